@@ -12,7 +12,6 @@ import (
 	"crypto/tls"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -103,27 +102,25 @@ func (n *Node) missing(turn int) (near []metadata.Member) {
 }
 
 // call tells the node at m's address that it has displaced m, if it is of another
-// mesh, and returns that node's name; else "".
+// mesh, and returns that node's name; else "". Unless m itself answers, the next round
+// calls again: a node may be starting there, and gossip needs seconds to see m down.
 func (n *Node) call(ctx context.Context, m metadata.Member) (name string) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	conn, err := (&tls.Dialer{
-		// A node of an earlier version chooses HTTP, and refuses or closes.
-		Config: n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }),
-	}).DialContext(ctx, "tcp", m.Address)
-	if closed := new(net.OpError); errors.As(err, &closed) && closed.Op == "dial" {
-		n.doubt(m.ID)
-	}
+	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", m.Address)
 	if err != nil {
+		n.doubt(m.ID)
 		return ""
 	}
+	// A node of an earlier version chooses HTTP, and refuses or closes.
+	conn := tls.Client(tcp, n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }))
 	defer conn.Close()
-	state := conn.(*tls.Conn).ConnectionState()
-	if state.NegotiatedProtocol != trust.ProtoCall || len(state.PeerCertificates) == 0 {
+	who, err := greetCalled(ctx, conn)
+	if who.ID == m.ID || ctx.Err() != nil { // more handshakes would only add to a congested link
 		return ""
 	}
-	who, err := trust.ReadIdentity(state.PeerCertificates[0])
-	if err != nil || who.ID == m.ID || who.Cluster == "" || who.Cluster == n.clusterID() {
+	n.doubt(m.ID)
+	if err != nil || conn.ConnectionState().NegotiatedProtocol != trust.ProtoCall || who.Cluster == "" || who.Cluster == n.clusterID() {
 		return ""
 	}
 	deadline, _ := ctx.Deadline()
@@ -137,6 +134,14 @@ func (n *Node) call(ctx context.Context, m metadata.Member) (name string) {
 		return ""
 	}
 	return answer.Name
+}
+
+// greetCalled does the handshake of a call, and returns who the other end claims to be.
+func greetCalled(ctx context.Context, conn *tls.Conn) (trust.Identity, error) {
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return trust.Identity{}, err
+	}
+	return trust.ReadIdentity(conn.ConnectionState().PeerCertificates[0]) // a server always sends one
 }
 
 // noteReplaced records for the status that by, a node of another mesh, has the address
@@ -157,10 +162,11 @@ func (n *Node) noteReplaced(m metadata.Member, by string) {
 
 // replacedMembers is the note of the status about such members.
 func (n *Node) replacedMembers() (lines []string) {
-	n.replaced.Range(func(_, line any) bool {
-		lines = append(lines, line.(string))
-		return true
-	})
+	for _, m := range n.catalog.Members() { // not those that were removed since
+		if line, ok := n.replaced.Load(m.ID); ok {
+			lines = append(lines, line.(string))
+		}
+	}
 	slices.Sort(lines)
 	return lines
 }

@@ -6,17 +6,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -64,6 +65,20 @@ func (c *cluster) refusesClients(i int) {
 	}
 }
 
+// awaitEmptyFolderNote waits until the other members show the note about n0, or do not.
+func (c *cluster) awaitEmptyFolderNote(shown bool) {
+	c.t.Helper()
+	for _, n := range c.nodes[1:] {
+		c.await(fmt.Sprintf("the note about n0 to be shown: %v", shown), func() error {
+			notes := strings.Join(n.Status(c.t.Context()).Notes, "\n")
+			if strings.Contains(notes, "n0 was started with an empty data folder") != shown {
+				return fmt.Errorf("notes: %s", notes)
+			}
+			return nil
+		})
+	}
+}
+
 // TestFounderWithoutDisk: a founder that is started on an empty data folder, as
 // when its disk is not mounted, serves no second mesh while its own one runs.
 func TestFounderWithoutDisk(t *testing.T) {
@@ -72,17 +87,7 @@ func TestFounderWithoutDisk(t *testing.T) {
 	c.push(1, "app", "v1", img)
 	c.nodes[0] = c.start(empty)
 	c.refusesClients(0)
-	note := func(i int) bool {
-		return slices.ContainsFunc(c.nodes[i].Status(t.Context()).Notes, func(s string) bool { return strings.Contains(s, "n0 was started with an empty data folder") })
-	}
-	for _, i := range []int{1, 2} {
-		c.await("a note at the other members", func() error {
-			if !note(i) {
-				return errors.New("there is none")
-			}
-			return nil
-		})
-	}
+	c.awaitEmptyFolderNote(true)
 
 	// It does not serve for a moment at its next start either.
 	c.nodes[0].Stop()
@@ -94,14 +99,7 @@ func TestFounderWithoutDisk(t *testing.T) {
 
 	c.restart(0)
 	c.pull(0, "app", "v1", img)
-	for _, i := range []int{1, 2} {
-		c.await("no note any more", func() error {
-			if note(i) {
-				return errors.New("there is one")
-			}
-			return nil
-		})
-	}
+	c.awaitEmptyFolderNote(false)
 }
 
 // TestFounderWithoutDiskComesFirst: after a power cut it may have taken pushes
@@ -193,4 +191,59 @@ func TestNameInUse(t *testing.T) {
 	again := c.config(1)
 	again.Name = c.cfgs[0].Name
 	c.mustEnd(again, "another member is called n0: if this machine is n0 and its disk is not mounted, mount it; if that disk is lost, run flotilla remove n0; else choose another --name")
+}
+
+// TestCallsGoOn: gossip needs seconds to see that a member is gone. Until then only an
+// answer of the member itself ends the calls.
+func TestCallsGoOn(t *testing.T) {
+	n := newCluster(t, 1).nodes[0]
+	listen := func() net.Listener {
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return ln
+	}
+	id := trust.NewID()
+	starting, err := trust.New([][]byte{make([]byte, 32)}, id, n.folder.key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := trust.NewPort(listen(), starting, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, n.log)
+	defer port.Close()
+
+	dying := listen()
+	var accepting sync.WaitGroup
+	defer accepting.Wait()
+	defer dying.Close()
+	accepting.Go(func() {
+		if conn, err := dying.Accept(); err == nil {
+			_ = conn.Close()
+		}
+	})
+
+	for _, tc := range []struct {
+		answers, member string
+		at              net.Addr
+		again           bool
+	}{
+		{"a node that has not created its mesh yet", trust.NewID(), port.Addr(), true},
+		{"a process that ends during the handshake", trust.NewID(), dying.Addr(), true},
+		{"the member", id, port.Addr(), false},
+	} {
+		n.call(t.Context(), metadata.Member{ID: tc.member, Name: "n1", Address: tc.at.String()})
+		if _, again := n.doubted.Load(tc.member); again != tc.again {
+			t.Errorf("%s answers; called again: %v", tc.answers, again)
+		}
+	}
+}
+
+// TestLostDiskIsRemoved: the note about an empty data folder ends once the operator
+// has followed it.
+func TestLostDiskIsRemoved(t *testing.T) {
+	c, empty := founderWithoutDisk(t)
+	c.nodes[0] = c.start(empty)
+	c.awaitEmptyFolderNote(true)
+	c.await("n0 to be removed", func() error { return c.nodes[1].Remove(t.Context(), "n0") })
+	c.awaitEmptyFolderNote(false)
 }
