@@ -277,3 +277,24 @@ func TestPinsUnknown(t *testing.T) {
 		}
 	}
 }
+
+// TestManyPinnedAreMissing: their number holds while the next pass counts them again,
+// though the node remembers only some of them.
+func TestManyPinnedAreMissing(t *testing.T) {
+	c, names, pins := pinned(t, "a", "a", "-b")
+	blobs := c.spread(t, names, 300)
+	for _, d := range blobs {
+		c.nodes[0].lose(t, d)
+		c.nodes[1].lose(t, d)
+	}
+	pins.set(blobs...)
+	keeper := c.nodes[2]
+	keeper.reconcile(t)
+	keeper.hold(t, bytesOf(1000, 10)) // the pass asks what names it, before it counts
+	var seen []int64
+	names.looked = func([]digest.Digest) { seen = append(seen, keeper.blobs.Health().Unkept) }
+	keeper.reconcile(t)
+	if len(seen) == 0 || slices.Min(seen) != 300 {
+		t.Errorf("of 300 blobs, %v were missing during the pass", seen)
+	}
+}

@@ -176,6 +176,7 @@ func (p *pass) survey(ctx context.Context) error {
 		}
 	}
 	p.publish(func(h *Health) { h.At = time.Now() })
+	p.b.unkept.allAdded()
 	return nil
 }
 

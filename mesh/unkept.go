@@ -17,7 +17,8 @@ const maxUnkept = 256
 type unkept struct {
 	mu    sync.Mutex
 	blobs map[digest.Digest]bool
-	cut   bool // some were left out since the last pass began
+	cut   bool // some were left out, and no pass has added all since
+	again bool // some were left out since the last pass began
 }
 
 // add notes d, unless there are too many.
@@ -30,14 +31,23 @@ func (u *unkept) add(d digest.Digest) {
 	if len(u.blobs) < maxUnkept {
 		u.blobs[d] = true
 	}
-	u.cut = u.cut || !u.blobs[d]
+	if !u.blobs[d] {
+		u.cut, u.again = true, true
+	}
 }
 
 // passBegins notes that a pass is about to add all blobs that are missing.
 func (u *unkept) passBegins() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.cut = false
+	u.again = false
+}
+
+// allAdded notes that the pass has done so.
+func (u *unkept) allAdded() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.cut = u.again
 }
 
 // recountUnkept forgets the blobs that are here by now, or that this node need not keep any
