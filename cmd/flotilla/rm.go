@@ -44,11 +44,7 @@ in another index. A manifest is not deleted while an index needs it.`,
 				return err
 			}
 			for _, one := range all {
-				text := one.tell()
-				if yes {
-					text = strings.ReplaceAll(text, " would ", " will ")
-				}
-				fmt.Fprintln(c.ErrOrStderr(), text)
+				fmt.Fprintln(c.ErrOrStderr(), one.tell(yes))
 			}
 			if !yes {
 				if err := confirm(c); err != nil {
@@ -209,8 +205,12 @@ func (r *remote) removal(ctx context.Context, arg string) (removal, error) {
 	return one, nil
 }
 
-// tell says what would go.
-func (one removal) tell() string {
+// tell says what would go, or what will where that is decided.
+func (one removal) tell(decided bool) string {
+	would := "would"
+	if decided {
+		would = "will"
+	}
 	bytes := ""
 	if one.outline.Size > 0 {
 		bytes = " (" + size(one.outline.Size) + ")"
@@ -218,21 +218,21 @@ func (one removal) tell() string {
 	switch {
 	case one.image.ref.Tag == "":
 	case one.left > 0:
-		return fmt.Sprintf("The tag %s would be removed. Its image keeps %s.", one.image, count(one.left, "other tag"))
+		return fmt.Sprintf("The tag %s %s be removed. Its image keeps %s.", one.image, would, count(one.left, "other tag"))
 	case len(one.outline.Indexes) > 0:
-		return fmt.Sprintf("The tag %s would be removed. Its image stays part of an index.", one.image)
+		return fmt.Sprintf("The tag %s %s be removed. Its image stays part of an index.", one.image, would)
 	default:
-		return fmt.Sprintf("The tag %s would be removed. Its image%s then has no tag; to delete it too: flotilla rm %s@%s", one.image, bytes, one.image.repo, one.Digest)
+		return fmt.Sprintf("The tag %s %s be removed. Its image%s then has no tag; to delete it too: flotilla rm %s@%s", one.image, would, bytes, one.image.repo, one.Digest)
 	}
-	text := fmt.Sprintf("%s%s would be deleted. It has no tags.", one.image, bytes)
+	text := fmt.Sprintf("%s%s %s be deleted. It has no tags.", one.image, bytes, would)
 	if len(one.Tags) > 0 {
-		text = fmt.Sprintf("%s%s would be deleted, with %s: %s", one.image, bytes, count(len(one.Tags), "tag"), strings.Join(one.Tags, ", "))
+		text = fmt.Sprintf("%s%s %s be deleted, with %s: %s", one.image, bytes, would, count(len(one.Tags), "tag"), strings.Join(one.Tags, ", "))
 	}
 	if len(one.Manifests) > 0 {
-		text += fmt.Sprintf("\n  %s that only this index needs would be deleted too.", count(len(one.Manifests), "manifest"))
+		text += fmt.Sprintf("\n  %s that only this index needs %s be deleted too.", count(len(one.Manifests), "manifest"), would)
 	}
 	if one.left > 0 {
-		text += fmt.Sprintf("\n  %s with a tag or in another index would stay.", count(one.left, "manifest"))
+		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", count(one.left, "manifest"), would)
 	}
 	return text
 }

@@ -105,19 +105,19 @@ func printWhere(out io.Writer, found node.Whereabouts) error {
 	for _, z := range found.Zones {
 		sums = append(sums, sumOf(z))
 	}
-	of := ""
-	if found.More {
-		of = "of the listed blobs, "
-	}
-	if absent := found.Absent(); len(absent) > 0 {
+	absent := found.Absent()
+	if len(absent) > 0 {
 		fmt.Fprintf(out, "the mesh lacks the image for %s\n", listed(absent))
-		of = "of the listed blobs, "
 	}
-	between := "; "
+	afterHeading, between := ", ", "; "
 	if len(sums) > zonesInLine {
-		of, between = "\n"+strings.Replace(of, ", ", ":\n", 1), "\n"
+		afterHeading, between = ":\n", "\n"
+		fmt.Fprintln(out)
 	}
-	fmt.Fprintln(out, of+strings.Join(sums, between))
+	if found.More || len(absent) > 0 {
+		fmt.Fprint(out, "of the listed blobs", afterHeading)
+	}
+	fmt.Fprintln(out, strings.Join(sums, between))
 	return nil
 }
 

@@ -178,7 +178,7 @@ story_lists() {
 
 # tell STORY: try has a shell of its own, and the nodes are its children.
 tell() {
-  trap 'kill -s KILL "${pid[@]}"; wait; umount -q "$work/data/102" || true; rm -rf "$work/data"' EXIT
+  trap 'kill -s KILL "${pid[@]}"; wait; umount "$work/data/102" 2>/dev/null || true; rm -rf "$work/data"' EXIT
   XDG_CONFIG_HOME=$work/$1 "story_$1"
 }
 
