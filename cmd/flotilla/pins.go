@@ -35,7 +35,7 @@ may pin for a zone that has no node yet.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(pinAddCommand(), pinListCommand(), pinRemoveCommand(), pinStatusCommand())
+	c.AddCommand(pinAddCommand(), plainListCommand("List the pins", pinsPath, printPins), pinRemoveCommand(), pinStatusCommand())
 	return c
 }
 
@@ -101,26 +101,6 @@ func pinRemoveCommand() *cobra.Command {
 // pinList is the answer to a request for the pins.
 type pinList struct {
 	Pins []node.Pin `json:"pins"`
-}
-
-func pinListCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "list",
-		Short: "List the pins",
-		Args:  noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			var list pinList
-			if err := r.look(c.Context(), pinsPath, &list); err != nil {
-				return err
-			}
-			return show(c, asJSON, list, printPins)
-		},
-	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	return c
 }
 
 func printPins(out io.Writer, list pinList) error {

@@ -25,6 +25,27 @@ func show[T any](c *cobra.Command, asJSON bool, answer T, print func(io.Writer, 
 	return print(c.OutOrStdout(), answer)
 }
 
+// plainListCommand is a "list" command that shows the answer at one path.
+func plainListCommand[T any](short, path string, print func(io.Writer, T) error) *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "list",
+		Short: short,
+		Args:  noArguments,
+		RunE: func(c *cobra.Command, _ []string) error {
+			var list T
+			if err := r.look(c.Context(), path, &list); err != nil {
+				return err
+			}
+			return show(c, asJSON, list, print)
+		},
+	}
+	r.flags(c)
+	jsonFlag(c, &asJSON)
+	return c
+}
+
 // quiet prints nothing, where a command that did what it was told has no more to say.
 func quiet[T any](io.Writer, T) error { return nil }
 

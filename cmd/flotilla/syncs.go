@@ -32,7 +32,7 @@ Syncs are the same on every node, and are called by their repositories.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(syncAddCommand(), syncListCommand(), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
+	c.AddCommand(syncAddCommand(), plainListCommand("List the syncs", syncsPath, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
 	return c
 }
 
@@ -133,29 +133,9 @@ func syncRunCommand() *cobra.Command {
 	return c
 }
 
-// syncList is what a node answers to who asks for the syncs.
+// syncList is the answer to a request for the syncs.
 type syncList struct {
 	Syncs []node.Sync `json:"syncs"`
-}
-
-func syncListCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "list",
-		Short: "List the syncs",
-		Args:  noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			var list syncList
-			if err := r.look(c.Context(), syncsPath, &list); err != nil {
-				return err
-			}
-			return show(c, asJSON, list, printSyncs)
-		},
-	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	return c
 }
 
 func printSyncs(out io.Writer, list syncList) error {

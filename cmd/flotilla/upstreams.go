@@ -146,7 +146,7 @@ func upstreamRemoveCommand() *cobra.Command {
 	return c
 }
 
-// upstreamList is what a node answers to who asks for the upstreams.
+// upstreamList is the answer to a request for the upstreams.
 type upstreamList struct {
 	Upstreams []node.UpstreamStatus `json:"upstreams"`
 }
