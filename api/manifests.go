@@ -91,10 +91,8 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	for _, b := range m.Blobs {
-		if err := s.linkCached(r, repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
-			return err // which blobs are missing, the metadata says below
-		}
+	if err := s.linkSkipped(r, repo, m); err != nil {
+		return err
 	}
 	var was named
 	if ref.Tag != "" {

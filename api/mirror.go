@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -42,6 +43,8 @@ type Mirror interface {
 	// HasHere reports whether an image here of a mirrored repository has a blob. No upstream
 	// is asked.
 	HasHere(ctx context.Context, repo string, d digest.Digest) bool
+	// Missing returns the blobs of a mirrored image that its repository does not link.
+	Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor
 	// Open returns the bytes of what Blob found, be it while they come in.
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
 }
@@ -68,8 +71,36 @@ func (s *server) unlinked(repo string, d digest.Digest) bool {
 	return err != nil || link.Stale
 }
 
-// linkCached stores a blob that repo has from its upstream as if r had uploaded it. The
-// client did not, since HEAD found it.
+// linkSkipped stores the parts of a pushed manifest that repo has from its upstream. The
+// client skipped them since HEAD found them: blobs, and whole images of an index.
+func (s *server) linkSkipped(r *http.Request, repo string, m oci.Manifest) error {
+	if !s.mirrored(repo) {
+		return nil
+	}
+	for _, b := range m.Blobs {
+		if err := s.linkCached(r, repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+			return err // the metadata lists missing blobs when it refuses the manifest
+		}
+	}
+	seen := map[digest.Digest]bool{}
+	for _, child := range m.Children {
+		if seen[child.Digest] {
+			continue
+		}
+		seen[child.Digest] = true
+		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
+			switch err := s.linkCached(r, repo, b.Digest); {
+			case errors.Is(err, oci.ErrBlobUnknown):
+				return oci.ErrManifestBlobUnknown.Because("the mesh has the manifest %s of this index, but not its layers: push that image under a tag first", child.Digest)
+			case err != nil:
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// linkCached stores a blob that repo has from its upstream as if r had uploaded it.
 func (s *server) linkCached(r *http.Request, repo string, d digest.Digest) error {
 	if !s.unlinked(repo, d) {
 		return nil

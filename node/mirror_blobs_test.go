@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -159,6 +160,38 @@ func TestPushOfMirroredLayers(t *testing.T) {
 		c.pull(0, repo, tag, img)
 	}
 	c.do(1, http.StatusBadRequest, http.MethodPut, "/v2/"+repo+"/manifests/x", private.manifest, "Content-Type", oci.TypeImage)
+}
+
+// TestPushOfMirroredPlatforms: a client that pushes an index skips the images that HEAD finds,
+// with all their layers. The push is acknowledged only when those are stored like its own.
+func TestPushOfMirroredPlatforms(t *testing.T) {
+	c := newCluster(t, 2)
+	s := c.outside(0, registrytest.Plain)
+	repo := s.Host + "/app"
+	cached, named := newImage(100_000), newImage(100_000)
+	cached.offer(s, "app")
+	c.pull(0, repo, "v", cached)
+	named.offer(s, "app")
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/"+named.digest.String(), nil)
+	c.addUpstream(0, Upstream{Host: s.Host, Offline: true})
+	pushIndex := func(img image, status int) string {
+		index := []byte(indexOf(img, digest.FromString("another platform")))
+		return string(c.do(1, status, http.MethodPut, "/v2/"+repo+"/manifests/all", index, "Content-Type", oci.TypeIndex).body)
+	}
+
+	pushIndex(cached, http.StatusCreated)
+	for d := range cached.blobs {
+		if _, err := c.nodes[1].catalog.BlobHere(repo, d); err != nil {
+			t.Fatalf("%s is only cached: %v", d, err)
+		}
+		c.awaitCopies(d, 2)
+	}
+
+	if said := pushIndex(named, http.StatusBadRequest); !strings.Contains(said, named.digest.String()) {
+		t.Errorf("the answer does not name the image: %s", said)
+	}
+	c.push(1, repo, "one", named) // as the answer advises
+	pushIndex(named, http.StatusCreated)
 }
 
 // TestMirrorCannotResume: an upstream that cuts each answer and ignores Range is given up soon,
