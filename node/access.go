@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
@@ -28,16 +27,14 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 	return a, nil
 }
 
-// Authorities reads a PEM file of certificate authorities.
+// Authorities reads a file of certificate authorities.
 func Authorities(file string) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(file)
+	pem, err := textfile.ReadCertificates(file)
 	if err != nil {
 		return nil, err
 	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(textfile.Decode(pem)) {
-		return nil, fmt.Errorf("%s holds no certificate in PEM", file)
-	}
+	pool.AppendCertsFromPEM(pem)
 	return pool, nil
 }
 

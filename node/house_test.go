@@ -41,7 +41,7 @@ var (
 		"metadata":           {"metadata/state", "node/durable", "node/loglimit", "api/oci", "metadata/wire"},
 		"metadata/state":     {"node/durable", "node/loglimit", "api/oci", "metadata/wire"},
 		"node/disk":          {"node/durable", "api/oci"},
-		"node/mirror":        {"api", "mesh/ring", "mesh/upstream", "metadata", "api/oci"},
+		"node/mirror":        {"api", "mesh/ring", "mesh/upstream", "metadata", "api/oci", "api/textfile"},
 		"node/trust":         {"metadata", "node/durable", "node/loglimit", "api/oci", "api/textfile"},
 		"node/durable":       {},
 		"node/loglimit":      {},

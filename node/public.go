@@ -172,25 +172,12 @@ func (k *keyPair) read() error {
 	if err != nil {
 		return err
 	}
-	pair, err := readKeyPair(k.cert, k.key)
+	pair, err := textfile.ReadKeyPair(k.cert, k.key)
 	if err != nil {
 		return err
 	}
 	k.pair, k.stamp = &pair, stamp
 	return nil
-}
-
-// readKeyPair is tls.LoadX509KeyPair for files in any text encoding.
-func readKeyPair(cert, key string) (tls.Certificate, error) {
-	var text [2][]byte
-	for i, name := range []string{cert, key} {
-		b, err := os.ReadFile(name)
-		if err != nil {
-			return tls.Certificate{}, err
-		}
-		text[i] = textfile.Decode(b)
-	}
-	return tls.X509KeyPair(text[0], text[1])
 }
 
 func (k *keyPair) stamps() (s [2]time.Time, err error) {

@@ -246,7 +246,7 @@ func TestSavedCertificates(t *testing.T) {
 		if err := os.WriteFile(cert, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := readKeyPair(cert, key); err != nil {
+		if _, err := loadKeyPair(cert, key, nil); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		if _, err := Authorities(cert); err != nil {

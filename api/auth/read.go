@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
@@ -31,7 +30,7 @@ func ParseDocument(b []byte) (Document, error) {
 	if len(b) > maxDocument {
 		return Document{}, oci.ErrUnsupported.Because("the access policy is larger than %d KiB", maxDocument>>10)
 	}
-	root, err := parseYAML(tidy(string(textfile.Decode(b))))
+	root, err := parseYAML(textfile.YAML(b))
 	if err != nil {
 		return Document{}, oci.ErrUnsupported.Because("access policy: %v", err)
 	}
@@ -47,38 +46,6 @@ func ParseDocument(b []byte) (Document, error) {
 	return d, nil
 }
 
-// tidy removes invisible characters that are errors in YAML: spaces at the end of a
-// line, and those that web pages make of others. No text of a document holds any.
-func tidy(text string) string {
-	var out strings.Builder
-	for line := range strings.Lines(strings.ReplaceAll(text, "\u00a0", " ")) {
-		out.WriteString(strings.TrimRight(line, " \t\n"))
-		out.WriteByte('\n')
-	}
-	return out.String()
-}
-
-// explain says of a text that is no YAML what may be wrong where the parser does
-// not.
-func explain(text string, err error) error {
-	n := 0
-	for line := range strings.Lines(text) {
-		n++
-		indent := line[:len(line)-len(strings.TrimLeft(line, " \t"))]
-		switch {
-		case !utf8.ValidString(line):
-			return fmt.Errorf("line %d is not UTF-8: save the file as UTF-8", n)
-		case strings.Contains(indent, "\t") && strings.Contains(err.Error(), fmt.Sprintf("line %d: found character", n)):
-			return fmt.Errorf("line %d begins with a tab: YAML is indented with spaces", n)
-		}
-	}
-	reason := strings.TrimPrefix(err.Error(), "yaml: ")
-	if !strings.HasPrefix(reason, "line ") { // the parser counts from 0, and leaves that out
-		reason = "line 1: " + reason
-	}
-	return errors.New(reason)
-}
-
 // parseYAML returns the only document's only value.
 func parseYAML(text string) (*yaml.Node, error) {
 	dec := yaml.NewDecoder(strings.NewReader(text))
@@ -86,14 +53,14 @@ func parseYAML(text string) (*yaml.Node, error) {
 	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || err == nil && len(doc.Content) != 1 {
 		return nil, errors.New("the document is empty; write {} for a policy that allows nothing")
 	} else if err != nil {
-		return nil, explain(text, err)
+		return nil, textfile.ExplainYAML(text, err)
 	}
 	var more yaml.Node
 	switch err := dec.Decode(&more); {
 	case err == nil:
 		return nil, fmt.Errorf("line %d: a second YAML document begins here", more.Line)
 	case !errors.Is(err, io.EOF):
-		return nil, err
+		return nil, textfile.ExplainYAML(text, err)
 	}
 	return doc.Content[0], nil
 }

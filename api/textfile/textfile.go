@@ -1,11 +1,11 @@
-// Package textfile reads text files as people save them: htpasswd files,
-// policies, secrets, settings and certificates come from editors and shells that
-// write byte-order marks, UTF-16 and the line ends of three systems.
 package textfile
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/binary"
+	"errors"
+	"io"
 	"unicode/utf16"
 )
 
@@ -29,6 +29,26 @@ func Decode(b []byte) []byte {
 	b = bytes.TrimPrefix(b, byteOrderMark)
 	return bytes.ReplaceAll(b, append([]byte("\n"), byteOrderMark...), []byte("\n"))
 }
+
+// FirstLine returns the first line of r, decoded and without its end. It does not wait
+// for the end of r unless that is UTF-16, which no terminal sends.
+func FirstLine(r io.Reader) (string, error) {
+	in := bufio.NewReader(r)
+	b, err := in.ReadBytes('\n')
+	if err == nil && IsUTF16(b) { // that byte is half a character
+		var rest []byte
+		rest, err = io.ReadAll(in)
+		b = append(b, rest...)
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
+		return "", err
+	}
+	line, _, _ := bytes.Cut(Decode(b), []byte("\n"))
+	return string(line), nil
+}
+
+// IsUTF16 reports whether a file begins like one in UTF-16.
+func IsUTF16(b []byte) bool { return utf16Order(b) != nil }
 
 // utf16Order returns the byte order of a file in UTF-16, nil for another one. A
 // file without a mark tells it too, as YAML 1.2, section 5.2, has it: its first

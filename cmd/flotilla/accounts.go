@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 const accountsPath = "/flotilla/v1/accounts"
@@ -296,11 +295,7 @@ func passwordFlag(c *cobra.Command, stdin *bool) {
 // readPassword takes one line from standard input, or asks on a terminal, twice.
 func readPassword(c *cobra.Command, stdin bool) (string, error) {
 	if stdin {
-		line, err := bufio.NewReader(io.LimitReader(c.InOrStdin(), 1024)).ReadString('\n')
-		if err != nil && !errors.Is(err, io.EOF) {
-			return "", err
-		}
-		return strings.TrimRight(line, "\r\n"), nil
+		return textfile.FirstLine(io.LimitReader(c.InOrStdin(), 1024))
 	}
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
 		return "", usageError{errors.New("no terminal to ask for the password; use --password-stdin")}

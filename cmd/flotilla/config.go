@@ -1,15 +1,18 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -49,7 +52,7 @@ serve only warns about them. The command starts nothing, and reads no other file
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if len(args) == 1 && filepath.Ext(args[0]) == ".env" {
+			if len(args) == 1 && word(filepath.Ext(args[0])) == ".env" {
 				if err := readEnvironment(args[0]); err != nil {
 					return usageError{err}
 				}
@@ -88,15 +91,27 @@ serve only warns about them. The command starts nothing, and reads no other file
 	return c
 }
 
+// trailingComment finds a # after a blank, outside quotes.
+var trailingComment = regexp.MustCompile(`^([^"']|"[^"]*"|'[^']*')*\s#`)
+
 // readEnvironment sets the variables of a file that systemd or "docker run --env-file" reads.
 func readEnvironment(path string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
+	switch {
+	case textfile.IsUTF16(text):
+		return fmt.Errorf("%s is UTF-16, which systemd and docker do not read: save it as UTF-8", path)
+	case bytes.HasPrefix(text, []byte("\uFEFFFLOTILLA_")):
+		return fmt.Errorf("%s: line 1: systemd skips a setting after a byte-order mark: save the file without one", path)
+	}
 	n := 0
 	for line := range strings.Lines(string(textfile.Decode(text))) {
 		n++
+		if !utf8.ValidString(line) {
+			return fmt.Errorf("%s: line %d is not UTF-8: save the file as UTF-8", path, n)
+		}
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' || line[0] == ';' {
 			continue
@@ -105,6 +120,9 @@ func readEnvironment(path string) error {
 		name = strings.TrimSpace(name)
 		if err := checkVariable(name); ok && err != nil {
 			return fmt.Errorf("%s: line %d: %w", path, n, err)
+		}
+		if trailingComment.MatchString(value) {
+			return fmt.Errorf("%s: line %d: the comment would be part of the value; put it on a line of its own", path, n)
 		}
 		if !ok || os.Setenv(name, value) != nil {
 			return fmt.Errorf("%s: line %d: expected a line such as FLOTILLA_ZONE=paris", path, n)

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -19,12 +17,15 @@ func TestValidateFindsMistakes(t *testing.T) {
 		"FLOTILLA_WEIGHT=-1":                good,
 		"export FLOTILLA_ZONE=a":            "without export",
 		"FLOTILA_JOIN=127.0.0.1:5002":       "did you mean FLOTILLA_JOIN?",
+		"FLOTILLA_DATA=/srv/f # big disk":   "line 1: the comment",
+		`FLOTILLA_DATA="/srv/disk #2"`:      good,
+		"\xff\xfeA\x00=\x001\x00":           "is UTF-16",
+		"\uFEFFFLOTILLA_ZONE=a":             "byte-order mark",
+		"\uFEFF# zone\r\nFLOTILLA_ZONE=a":   good,
+		"FLOTILLA_ZONE=a\n# f\xfcr":         "line 2 is not UTF-8",
 		"NO_PROXY=localhost":                good,
 	} {
-		if err := os.WriteFile(filepath.Join(l.dir, "a.env"), []byte(line), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if out, err := l.run("", "config", "validate", "a.env"); (err == nil) != (want == good) || !strings.Contains(out, want) {
+		if out, err := l.run("", "config", "validate", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
 			t.Errorf("%s: %v: %s", line, err, out)
 		}
 	}

@@ -75,7 +75,9 @@ func run(ctx context.Context, args []string) int {
 	if err == nil {
 		return 0
 	}
-	fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(err.Error(), "\n", "; "))
+	if !errors.As(err, new(loggedError)) {
+		fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
 	var usage usageError
 	if errors.As(err, &usage) {
 		return exitUsage
@@ -87,6 +89,11 @@ func run(ctx context.Context, args []string) int {
 type usageError struct{ error }
 
 func (u usageError) Unwrap() error { return u.error }
+
+// loggedError is an error that is in the node's log already.
+type loggedError struct{ error }
+
+func (l loggedError) Unwrap() error { return l.error }
 
 // noArguments is the rule of commands that stand alone, or above others.
 func noArguments(c *cobra.Command, args []string) error {

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -227,14 +229,9 @@ func (m *mirrorConfig) setup(c *cobra.Command, client mirrorClient) (s mirrorSet
 		if s.ca, err = filepath.Abs(m.ca); err != nil {
 			return s, err
 		}
-		if _, err := node.Authorities(m.ca); err != nil {
+		if s.authorities, err = plainAuthorities(m.ca); err != nil {
 			return s, usageError{fmt.Errorf("--ca: %w", err)}
 		}
-		pem, err := os.ReadFile(m.ca)
-		if err != nil {
-			return s, err
-		}
-		s.authorities = strings.TrimSuffix(string(pem), "\n") + "\n"
 	}
 	for _, text := range m.nodes {
 		u, err := nodeURL(text)
@@ -334,4 +331,23 @@ func nearNodes(server *url.URL, s node.Status, elsewhere bool) []*url.URL {
 		}
 	}
 	return near
+}
+
+// plainAuthorities returns the certificates of a file that clients can read as it is:
+// most of them get its name, not a copy.
+func plainAuthorities(file string) (string, error) {
+	all, err := textfile.ReadCertificates(file)
+	if err != nil {
+		return "", err
+	}
+	raw, err := os.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+	meant, seen := x509.NewCertPool(), x509.NewCertPool()
+	meant.AppendCertsFromPEM(all)
+	if seen.AppendCertsFromPEM(raw); !seen.Equal(meant) {
+		return "", fmt.Errorf("clients cannot read %s: save it as PEM in UTF-8, without a byte-order mark or indentation", file)
+	}
+	return string(all), nil
 }

@@ -44,6 +44,10 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 			}
 			spareCollector()
 			err = explainAccess(runNode(c.Context(), cfg))
+			if err != nil && word(logs.format) == "json" {
+				cfg.Log.Error("the node has stopped", "error", err)
+				err = loggedError{err}
+			}
 			if errors.Is(err, node.ErrConfig) || errors.Is(err, node.ErrRemoved) { // no restart mends it
 				return usageError{err}
 			}

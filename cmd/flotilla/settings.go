@@ -158,17 +158,18 @@ func readSettings(path string) (*yaml.Node, error) {
 	if len(b) > maxSettings {
 		return nil, fmt.Errorf("is larger than %d KiB", maxSettings>>10)
 	}
-	dec := yaml.NewDecoder(strings.NewReader(string(textfile.Decode(b))))
+	text := textfile.YAML(b)
+	dec := yaml.NewDecoder(strings.NewReader(text))
 	var doc, more yaml.Node
 	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || err == nil && len(doc.Content) == 0 {
 		return nil, nil
 	} else if err != nil {
-		return nil, errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
+		return nil, textfile.ExplainYAML(text, err)
 	}
 	if err := dec.Decode(&more); err == nil {
 		return nil, fmt.Errorf("line %d: a second YAML document begins here", more.Line)
 	} else if !errors.Is(err, io.EOF) {
-		return nil, errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
+		return nil, textfile.ExplainYAML(text, err)
 	}
 	if root := doc.Content[0]; root.ShortTag() != "!!null" {
 		return root, nil

@@ -148,7 +148,7 @@ func TestConfigValidate(t *testing.T) {
 		{[]string{bad}, exitUsage, "did you mean zone?"},
 		{[]string{bad + ".none"}, exitUsage, "no such file"},
 		{[]string{good + ".env"}, 0, "zone  rome"},
-		{[]string{bad + ".env"}, exitUsage, `--zone "rome # where it is"`},
+		{[]string{bad + ".env"}, exitUsage, "line 1: the comment would be part of the value"},
 		{[]string{good, bad}, exitUsage, "one file"},
 	} {
 		out, err := output(t, bin, append([]string{"config", "validate"}, row.args...)...)

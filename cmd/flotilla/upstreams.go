@@ -7,13 +7,13 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -67,7 +67,7 @@ before, and to names that --allow and --deny leave out.`,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			u.Host = args[0]
 			if authorities != "" {
-				pem, err := os.ReadFile(authorities)
+				pem, err := textfile.ReadCertificates(authorities)
 				if err != nil {
 					return usageError{fmt.Errorf("--upstream-ca: %w", err)}
 				}
@@ -104,7 +104,7 @@ before, and to names that --allow and --deny leave out.`,
 // readSecretText reads a password, or a key of several lines.
 func readSecretText(in io.Reader) (string, error) {
 	b, err := io.ReadAll(io.LimitReader(in, maxUpstreamPassword+1))
-	text := strings.TrimRight(string(b), "\r\n")
+	text := strings.Trim(string(textfile.Decode(b)), "\n")
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("read the password: %w", err)

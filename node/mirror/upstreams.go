@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -178,7 +179,15 @@ func Check(u api.Upstream) (api.Upstream, error) {
 		u.Host = dockerHub
 	}
 	u.CheckAfter = cmp.Or(u.CheckAfter, time.Minute)
-	return u, check(u)
+	if err := check(u); err != nil || u.CA == "" {
+		return u, err
+	}
+	ca, err := textfile.Certificates([]byte(u.CA)) // without a key, which policy get would print
+	if err != nil {
+		return u, oci.ErrUnsupported.Because("the ca of %s %v", u.Host, err)
+	}
+	u.CA = string(ca)
+	return u, nil
 }
 
 // Settings implements api.UpstreamKeeper.UpstreamSettings.

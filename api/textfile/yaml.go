@@ -1,0 +1,47 @@
+package textfile
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// YAML is Decode for a YAML or JSON file. It also removes invisible characters that are
+// errors there: blanks at the end of a line, and the no-break spaces of web pages.
+func YAML(b []byte) string {
+	var out strings.Builder
+	for line := range strings.Lines(strings.ReplaceAll(string(Decode(b)), "\u00a0", " ")) {
+		out.WriteString(strings.TrimRight(line, " \t\n"))
+		out.WriteByte('\n')
+	}
+	return out.String()
+}
+
+// ExplainYAML returns the line and the likely cause of a YAML parser's error in text.
+func ExplainYAML(text string, err error) error {
+	n := 0
+	for line := range strings.Lines(text) {
+		n++
+		words := strings.TrimLeft(line, " \t")
+		indent := line[:len(line)-len(words)]
+		switch {
+		case !utf8.ValidString(line):
+			return fmt.Errorf("line %d is not UTF-8: save the file as UTF-8", n)
+		case strings.ContainsFunc(line, func(r rune) bool { return unicode.IsControl(r) && !unicode.IsSpace(r) }):
+			return fmt.Errorf("line %d has a control character: save the whole file as UTF-8 text", n)
+		case strings.Contains(indent, "\t") && strings.Contains(err.Error(), fmt.Sprintf("line %d: found character", n)):
+			return fmt.Errorf("line %d begins with a tab: YAML is indented with spaces", n)
+		case strings.HasPrefix(words, "```"):
+			return fmt.Errorf("line %d: remove the fence of the Markdown code block", n)
+		case strings.HasPrefix(words, "// "), strings.HasPrefix(words, "/*"):
+			return fmt.Errorf("line %d: comments begin with #, also in JSON", n)
+		}
+	}
+	reason := strings.TrimPrefix(err.Error(), "yaml: ")
+	if !strings.HasPrefix(reason, "line ") { // the parser counts from 0, and leaves that out
+		reason = "line 1: " + reason
+	}
+	return errors.New(reason)
+}
