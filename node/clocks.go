@@ -6,9 +6,11 @@ import (
 	"time"
 )
 
-// clocksApart is how far the clocks of two nodes may differ before one refuses the
-// tokens of the other: the leeway in package api/auth.
+// clocksApart is how wrong a clock is when it is reported: well before nodes refuse each
+// other's tokens, at the leeway in package api/auth.
 const clocksApart = time.Minute
+
+const clockAdvice = "set it by NTP; logins fail at a difference of 5 minutes"
 
 // compareClocks finds out how far this node's clock is ahead of most voters'.
 func (n *Node) compareClocks(ctx context.Context) {
@@ -18,15 +20,15 @@ func (n *Node) compareClocks(ctx context.Context) {
 	}
 	n.clockAhead.Store(int64(ahead))
 	if ahead.Abs() >= clocksApart {
-		n.log.Warn("the clock of this node is wrong: logins through it fail; set it by NTP", "off", offBy(ahead))
+		n.log.Warn("the clock of this node is wrong: "+clockAdvice, "off", offBy(ahead))
 	}
 }
 
-// wrongClocks names the members whose clocks are so wrong that logins fail.
+// wrongClocks names the members whose clocks are wrong.
 func wrongClocks(s Status) (lines []string) {
 	for _, m := range s.Members {
 		if m.ClockAhead.Abs() >= clocksApart {
-			lines = append(lines, fmt.Sprintf("the clock of %s is %s: logins through it fail; set it by NTP", m.Name, offBy(m.ClockAhead)))
+			lines = append(lines, fmt.Sprintf("the clock of %s is %s: %s", m.Name, offBy(m.ClockAhead), clockAdvice))
 		}
 	}
 	return lines

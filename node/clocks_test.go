@@ -14,8 +14,8 @@ func TestWrongClocks(t *testing.T) {
 	}{
 		{59 * time.Second, nil},
 		{-30 * time.Second, nil},
-		{90 * time.Second, []string{"the clock of n3 is 1m30s ahead: logins through it fail; set it by NTP"}},
-		{-24 * time.Hour, []string{"the clock of n3 is 24h0m0s behind: logins through it fail; set it by NTP"}},
+		{90 * time.Second, []string{"the clock of n3 is 1m30s ahead: set it by NTP; logins fail at a difference of 5 minutes"}},
+		{-24 * time.Hour, []string{"the clock of n3 is 24h0m0s behind: set it by NTP; logins fail at a difference of 5 minutes"}},
 	} {
 		s := Status{Members: []MemberStatus{{Name: "n1"}, {Name: "n3", ClockAhead: row.ahead}}}
 		if got := wrongClocks(s); !slices.Equal(got, row.want) {

@@ -221,8 +221,8 @@ func (s *Store) run(ctx context.Context, f *fill, src Sender) {
 	if err != nil {
 		s.stats.count(func(s *Stats) { s.FillsFailed++ })
 		level := slog.LevelWarn
-		if errors.Is(err, oci.ErrBlobUnknown) {
-			level = slog.LevelDebug // no node has it: an answer, no failure
+		if errors.Is(err, oci.ErrBlobUnknown) || ctx.Err() != nil {
+			level = slog.LevelDebug // no node has it, or this one stops: no failure
 		}
 		s.log.Log(ctx, level, "fill failed", "digest", f.digest, "request", oci.RequestID(ctx), "error", err)
 	}
