@@ -66,9 +66,18 @@ func (s *server) status(w http.ResponseWriter, r *http.Request) error {
 
 // base answers GET /v2/ (end-1): this is a registry. It needs no other node, so that
 // clients get the answer during an election too.
-func (s *server) base(w http.ResponseWriter, _ *http.Request) error {
+func (s *server) base(w http.ResponseWriter, r *http.Request) error {
+	if visitOf(r).who.ByCertificate() && s.lowestLevel() >= levelInvitation {
+		if err := s.Auth.InviteLogin(w, r); err != nil {
+			return s.challenge(w, r, err)
+		}
+	}
 	return writeJSON(w, http.StatusOK, struct{}{})
 }
+
+// levelInvitation is a feature level whose nodes understand the answers to
+// Authority.InviteLogin. The client's next request may reach another node.
+const levelInvitation = 6
 
 // extension is described in distribution-spec, extensions/_oci.md.
 type extension struct {

@@ -317,6 +317,10 @@ func TestClientCertificates(t *testing.T) {
 	}
 	withPassword := shows("root", true, time.Hour)
 	withPassword.SetBasicAuth("bob", "wrong password")
+	noLogin := func(r *http.Request) *http.Request {
+		r.SetBasicAuth("", "")
+		return r
+	}
 	for name, row := range map[string]struct {
 		n    *node
 		r    *http.Request
@@ -332,6 +336,8 @@ func TestClientCertificates(t *testing.T) {
 		"everybody's name":                 {n, shows("*", true, time.Hour), oci.ErrUnauthorized},
 		"a name with a zero byte":          {n, shows("root\x00.example", true, time.Hour), oci.ErrUnauthorized},
 		"an account that is not read":      {n, shows("broken", true, time.Hour), oci.ErrUnauthorized},
+		"an empty login beside it":         {n, noLogin(shows("ann", true, time.Hour)), nil},
+		"an empty login, not verified":     {n, noLogin(shows("ann", false, time.Hour)), oci.ErrUnauthorized},
 		"bad credentials beside it":        {n, withPassword, oci.ErrUnauthorized},
 		"where certificates do not count":  {without, shows("root", true, time.Hour), oci.ErrUnauthorized},
 		"a connection without certificate": {n, show(http.MethodGet, "https://x/", nil), oci.ErrUnauthorized},
@@ -342,9 +348,21 @@ func TestClientCertificates(t *testing.T) {
 	}
 	wantErr(t, "what every account may", n.may(shows("machine-7", true, time.Hour), "shared/x", auth.Pull), nil)
 	ask := shows("root", true, time.Hour)
-	ask.URL.Path = "/token"
-	if _, err := n.ask(t, ask); !errors.Is(err, oci.ErrUnauthorized) {
-		t.Errorf("a token for a certificate: %v", err)
+	ask.URL.Path, ask.URL.RawQuery = "/token", "scope=repository:team-a/x:push"
+	given, err := n.ask(t, ask)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, row := range map[string]struct {
+		r    *http.Request
+		want *oci.Error
+	}{
+		"with it":          {shows("root", true, time.Hour), nil},
+		"with another one": {shows("machine-7", true, time.Hour), oci.ErrUnauthorized},
+		"without it":       {show(http.MethodGet, "https://x/", nil), oci.ErrUnauthorized},
+	} {
+		row.r.Header.Set("Authorization", "Bearer "+given.Token)
+		wantErr(t, "the token of a certificate, "+name, n.may(row.r, "team-a/x", auth.Push), row.want)
 	}
 	ask = shows("machine-7", true, time.Hour)
 	ask.URL.Path, ask.URL.RawQuery = "/token", "scope=repository:team-a/x:push"

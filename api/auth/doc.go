@@ -12,6 +12,7 @@
 //	principal.go  identifying an account, and deciding what it may do
 //	accounts.go   the mesh's accounts: users and robots
 //	htpasswd.go   the accounts of this node's htpasswd file
+//	certs.go      the accounts of client certificates
 //	password.go   checking passwords at a bounded cost
 //	tokens.go     making and checking tokens; keys.go has their keys
 //	session.go    logins to the web pages

@@ -42,7 +42,7 @@ type answer struct {
 // by Basic authentication. POST takes them, or a refresh token, in a form (RFC 6749,
 // sections 4.3 and 6). The token covers those of the requested actions that are
 // allowed, which may be none. An anonymous client gets one only if the policy allows
-// anonymous pulls.
+// anonymous pulls. A client with only a certificate always gets an anonymous one.
 //
 // Only a form gets a refresh token. "docker login" asks for one by GET, and with one
 // it would keep no password. A pull secret made from its file would then have none
@@ -106,9 +106,6 @@ func (a *Authority) readGet(r *http.Request) (req request, err error) {
 	}
 	if req.principal, err = a.Identify(r); err != nil {
 		return req, err
-	}
-	if req.principal.cert {
-		return req, oci.ErrUnauthorized.Because("clients with a certificate need no token; to use another account, send its name and password")
 	}
 	req.grant, err = parseScopes(query["scope"])
 	return req, err
@@ -192,6 +189,9 @@ func (a *Authority) issue(r *http.Request, req request) (answer, error) {
 	p := req.principal
 	if p.Anonymous() && !a.open(s) && len(s.policy.anonymous) == 0 {
 		return answer{}, oci.ErrUnauthorized
+	}
+	if p.cert { // its rights stay with the certificate: a token could be used without it
+		p = Principal{}
 	}
 	admin, err := a.standing(s, p)
 	if err != nil {

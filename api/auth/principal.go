@@ -63,14 +63,14 @@ func (p Principal) Name() string {
 // Anonymous reports that p has no account.
 func (p Principal) Anonymous() bool { return p.name == "" }
 
-// ByCertificate reports that p showed a client certificate and nothing else.
+// ByCertificate reports that p showed a client certificate and no login.
 func (p Principal) ByCertificate() bool { return p.cert }
 
 // maxBasic bounds name and password in base64: they have 64 and 72 bytes at most.
 const maxBasic = 512
 
 // Identify finds the sender of a request: from the header Authorization (RFC 7617,
-// RFC 6750) if there is one, else from the client's certificate, else it is
+// RFC 6750) if that names one, else from the client's certificate, else it is
 // anonymous. Invalid credentials are ErrUnauthorized, and never count as anonymous.
 // ErrTooManyRequests if passwords come faster than they can be checked, or than this
 // address may try them; ErrUnavailable if the mesh must be asked and cannot be.
@@ -95,11 +95,22 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	credentials = strings.Trim(credentials, " ")
 	switch {
 	case strings.EqualFold(scheme, "Bearer"):
-		return a.identifyToken(r.Context(), credentials)
+		p, err := a.identifyToken(r.Context(), credentials)
+		if err == nil && p.Anonymous() { // see InviteLogin
+			if machine, err := a.identifyCertificate(s, r); machine.cert || err != nil {
+				return machine, err
+			}
+		}
+		return p, err
 	case strings.EqualFold(scheme, "Basic"):
 		name, password, err := parseBasic(credentials)
 		if err != nil {
 			return Principal{}, err
+		}
+		if name == "" && password == "" { // see InviteLogin
+			if p, err := a.identifyCertificate(s, r); p.cert || err != nil {
+				return p, err
+			}
 		}
 		return a.login(r, name, password)
 	}
@@ -120,24 +131,6 @@ func parseBasic(credentials string) (name, password string, err error) {
 		return "", "", oci.ErrUnauthorized.Because("the Basic credentials have no colon between name and password")
 	}
 	return name, password, nil
-}
-
-// identifyCertificate takes the identity of a certificate that the TLS handshake
-// verified. If its common name is not a valid account name, the client is anonymous.
-func (a *Authority) identifyCertificate(s *state, r *http.Request) (Principal, error) {
-	if !a.certs || r.TLS == nil || len(r.TLS.VerifiedChains) == 0 || len(r.TLS.VerifiedChains[0]) == 0 {
-		return Principal{}, nil
-	}
-	leaf := r.TLS.VerifiedChains[0][0]
-	p := Principal{name: leaf.Subject.CommonName, cert: true}
-	if CheckAccountName(p.name) != nil {
-		return Principal{}, nil
-	}
-	if a.now().After(leaf.NotAfter) { // a connection may live longer than the certificate
-		return Principal{}, oci.ErrUnauthorized.Because("the client certificate has expired")
-	}
-	_, err := a.standing(s, p)
-	return p, err
 }
 
 func (a *Authority) identifyToken(ctx context.Context, text string) (Principal, error) {

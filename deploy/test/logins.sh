@@ -12,7 +12,7 @@ clients=(docker podman skopeo helm crane oras regctl)
 
 if [[ ${1:-} != apart ]]; then
   ((EUID == 0)) || die "run as root: clients are installed, a Docker engine is started and a network is made"
-  for command in curl jq openssl ip/iproute2 unshare/util-linux; do need "${command%/*}" "${command#*/}"; done
+  for command in curl jq openssl socat ip/iproute2 unshare/util-linux; do need "${command%/*}" "${command#*/}"; done
   for name in "${clients[@]}"; do install "$name" || die "$name does not install"; done
   build_balanced
   trap - EXIT
@@ -50,7 +50,7 @@ certificate() {
 start_mesh() {
   local name
   for name in registries people strangers; do authority "$name"; done
-  certificate registries node serverAuth IP:127.0.0.1
+  certificate registries node serverAuth IP:127.0.0.1,IP:192.0.2.1
   certificate registries registry.test serverAuth DNS:registry.test
   certificate people carol clientAuth
   certificate strangers mallory clientAuth
@@ -272,6 +272,29 @@ check_certificates() {
   say "carol pulls and pushes by certificate and is no administrator; one of another authority is not spoken to" >"$work/summary"
 }
 
+# check_both: the certificate of a machine does not hide the login of a person who works on it.
+check_both() {
+  local host=192.0.2.1:${public[1]#*:} client folder
+  for folder in /etc/{docker,containers}/certs.d; do
+    mkdir -p "$folder"
+    mount -t tmpfs certs "$folder"
+    mkdir "$folder/$host"
+    cp "$work/carol.crt" "$folder/$host/client.cert"
+    cp "$work/carol.key" "$folder/$host/client.key"
+  done
+  for client in docker podman skopeo; do
+    export HOME=$work/home/$client XDG_RUNTIME_DIR=$work/run/$client
+    "${client}_push" "team/both-$client"
+    "${client}_pull" "team/both-$client"
+    refused 'carol|denied|unauthorized|authentication required' "${client}_push" "other/$client"
+    refused 'unauthorized|invalid username/password' "${client}_login" root <"$work/wrong.secret"
+    "${client}_login" root <"$work/root.secret"
+    "${client}_push" "other/$client"
+    "${client}_logout"
+  done
+  say "with carol's certificate docker, podman and skopeo are carol, and root after a login; a wrong password is refused" >"$work/summary"
+}
+
 # check_policy: changes are in force at every node when the command returns.
 check_policy() {
   local node
@@ -361,7 +384,10 @@ for name in "${clients[@]}"; do
     *) try "$name" story "$name" builder ;;
   esac
 done
-for name in tokens certificates policy audit secrets; do try "$name" "check_$name"; done
+# Past the balancer, at an address for which Docker reads client certificates: it does not for loopback.
+spawn direct socat "TCP-LISTEN:${public[1]#*:},bind=192.0.2.1,fork" "TCP:${public[1]}"
+for name in tokens certificates both policy audit secrets; do try "$name" "check_$name"; done
+end direct || true
 end dockerd || true
 end balancer
 say "  $(sed -n 's/.*\(requests given\)/\1/p' "$work/balancer.log" | tail -n 1)"
