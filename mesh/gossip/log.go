@@ -82,6 +82,7 @@ func (l *libraryLog) AckPayload() []byte { return nil }
 
 // NotifyPingComplete hears of a probe by UDP that was answered.
 func (l *libraryLog) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
+	l.m.answered(n.Name)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.lost, n.Name)
@@ -89,6 +90,7 @@ func (l *libraryLog) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ [
 
 // udp hears of a node that answered a probe by TCP alone.
 func (l *libraryLog) udp(id string) {
+	l.m.answered(id)
 	l.mu.Lock()
 	l.lost[id]++
 	blocked := l.lost[id] >= blockedAfter

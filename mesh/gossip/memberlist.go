@@ -305,6 +305,7 @@ func (m *Members) appeared(n *memberlist.Node) {
 	}
 	was := ok && m.present(e)
 	e.Peer, e.alive, e.met, e.claimed = p, true, true, false
+	e.held, e.refuted = p, ""
 	now := m.present(e)
 	if now && !was {
 		m.log.Info("node is up", "node", p.Name, "id", p.ID, "zone", p.Zone, "address", p.Gossip)
@@ -327,7 +328,7 @@ func (m *Members) vanished(id string) {
 	if m.present(e) {
 		m.log.Info("node is down", "node", e.Name, "id", id, "zone", e.Zone)
 	}
-	e.alive = false
+	e.alive, e.refuted = false, ""
 	if e.claimed {
 		m.rejoinNow()
 	}
@@ -349,11 +350,22 @@ func (m *Members) conflict(n *memberlist.Node) {
 		return
 	}
 	m.rival(e, p.Gossip)
-	if e.claimed && e.Peer == p {
+	if e.claimed && e.Peer == p || p.Gossip == e.refuted {
 		return
 	}
 	m.log.Warn("node is announced at a new address; if it also runs at the old one, one is a copy of the other's data folder",
 		"node", p.Name, "id", p.ID, "old", e.Gossip, "new", p.Gossip)
 	e.Peer, e.claimed = p, true
 	m.touch()
+}
+
+// answered hears that a node answered a probe, at the address that gossip holds. Then it
+// has not moved: a claim came from a copy of its data folder, or from before a move.
+func (m *Members) answered(id string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e, ok := m.entries[id]; ok && e.claimed && e.alive {
+		e.Peer, e.claimed, e.refuted = e.held, false, e.Gossip
+		m.touch()
+	}
 }

@@ -140,6 +140,8 @@ type entry struct {
 	claimed bool // its addresses are newer than what gossip holds, see conflict
 	strange bool // of another mesh, and that was logged
 
+	held    Peer   // as gossip holds it
+	refuted string // a claimed gossip address beside which the held one still answered
 	rivalry rivalry
 }
 

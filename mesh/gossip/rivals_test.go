@@ -26,6 +26,20 @@ func TestRivals(t *testing.T) {
 	}
 }
 
+// TestCopyLeavesOriginalReachable: a second address counts only until the first one answers.
+func TestCopyLeavesOriginalReachable(t *testing.T) {
+	original, clone := memberConfig(t, 1), memberConfig(t, 1)
+	clone.Meta.Peer = "127.0.0.1:9"
+	a, b := startMember(t, memberConfig(t, 0)), startMember(t, original)
+	join(t, a, b)
+	join(t, startMember(t, clone), a)
+	eventually(t, a, "the address of the original, beside the note about the copy", func() bool {
+		noted := len(a.Rivals()) == 1
+		addr, _ := a.Addr(original.ID)
+		return noted && addr == original.Meta.Peer
+	})
+}
+
 // TestCopyOfOnlyMember: a machine that was cloned with the only node of a mesh on it, and is
 // to join that mesh. Both nodes say so.
 func TestCopyOfOnlyMember(t *testing.T) {
