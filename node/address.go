@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -41,18 +42,23 @@ func (c Config) advertised(ctx context.Context) (host string, guess bool) {
 	if host := c.fixedHost(); host != "" {
 		return host, false
 	}
-	if ip := net.ParseIP(c.movedTo); ip != nil && slices.ContainsFunc(c.machine.own(), ip.Equal) {
-		return c.movedTo, false
+	if ip := net.ParseIP(c.moved.to); ip != nil && slices.ContainsFunc(c.machine.own(), ip.Equal) {
+		return c.moved.to, c.moved.guess
 	}
 	if host := c.routed(ctx, nil); host != "" {
 		return host, false
 	}
-	for _, ip := range c.machine.own() {
-		if ip.IsGlobalUnicast() {
-			return ip.String(), true
+	return cmp.Or(firstUsable(c.machine.own(), nil), "127.0.0.1"), true
+}
+
+// firstUsable returns the first address that other machines could use, or "".
+func firstUsable(own, except []net.IP) string {
+	for _, ip := range own {
+		if ip.IsGlobalUnicast() && !slices.ContainsFunc(except, ip.Equal) {
+			return ip.String()
 		}
 	}
-	return "127.0.0.1", true
+	return ""
 }
 
 // routed returns the local address of the route to a join target, an expected
@@ -104,27 +110,35 @@ func routeTo(ctx context.Context, target string) net.IP {
 
 // movedError ends a node whose machine has another address now. Gossip and the
 // peers' record of it start with the address, so Run starts the node again.
-type movedError struct{ from, to string }
+type movedError struct {
+	from, to string
+	guess    bool // no route gave the new one
+}
 
 func (e movedError) Error() string {
 	return fmt.Sprintf("the address of this machine was %s and is %s now: restart the node, or set --advertise to an address that does not change", e.from, e.to)
 }
 
 // watchAddress ends the node when the address that it chose by itself is gone
-// from the machine, or was a guess, and a route gives another one.
+// from the machine, or was a guess, and a route gives another one. Without a route, an
+// address that the machine got since the start replaces one that is gone: an older one,
+// such as that of Docker's bridge, is all that is left while a cable is pulled.
 func (n *Node) watchAddress(ctx context.Context) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
 	chosen := net.ParseIP(host)
 	if n.cfg.fixedHost() != "" {
 		return
 	}
+	before := n.cfg.machine.own()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(min(addressEvery, n.pause())):
 		}
-		if !n.guessed && slices.ContainsFunc(n.cfg.machine.own(), chosen.Equal) {
+		own := n.cfg.machine.own()
+		has := slices.ContainsFunc(own, chosen.Equal)
+		if !n.guessed && has {
 			continue
 		}
 		var members []string
@@ -133,8 +147,12 @@ func (n *Node) watchAddress(ctx context.Context) {
 				members = append(members, m.Address)
 			}
 		}
-		if now := n.cfg.routed(ctx, members); now != "" && now != host {
-			n.fail(movedError{host, now})
+		moved := movedError{from: host, to: n.cfg.routed(ctx, members)}
+		if moved.to == "" && (!has || chosen.IsLoopback()) {
+			moved.to, moved.guess = firstUsable(own, before), true
+		}
+		if moved.to != "" && moved.to != host {
+			n.fail(moved)
 			return
 		}
 	}

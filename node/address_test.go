@@ -74,6 +74,32 @@ func TestAddressChanges(t *testing.T) {
 	}
 }
 
+// TestAddressChangesWithoutRoute: on a network without a gateway the node takes the machine's
+// new address, and not an old one that is left meanwhile.
+func TestAddressChangesWithoutRoute(t *testing.T) {
+	old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
+	looks := [][]net.IP{{old, bridge}, {bridge}, {bridge, next}}
+	member := newCluster(t, 1).nodes[0]
+	n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
+	n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", machine: machine{
+		route: func(context.Context, string) net.IP { return nil },
+		own: func() []net.IP {
+			now := looks[0]
+			looks = looks[min(1, len(looks)-1):]
+			return now
+		},
+	}}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	n.watchAddress(ctx)
+	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.moved) {
+		t.Fatal("the node stays at its old address")
+	}
+	if host, guess := n.cfg.advertised(ctx); host != next.String() || !guess {
+		t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
+	}
+}
+
 func TestCheckLoopback(t *testing.T) {
 	here := metadata.Member{ID: "1", Address: "127.0.0.1:5001"}
 	for _, row := range []struct {

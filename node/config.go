@@ -72,7 +72,7 @@ type Config struct {
 
 	sizes   sizes         // what CacheSize and the rates say
 	machine machine       // the zero value is this one
-	movedTo string        // see movedError
+	moved   movedError    // why Run started the node again
 	alone   time.Duration // of metadata.Timing, for tests
 
 	suspicion int  // of mesh.Timing, for tests

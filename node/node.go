@@ -107,7 +107,7 @@ func Run(ctx context.Context, cfg Config) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		cfg.movedTo = moved.to
+		cfg.moved = moved
 	}
 }
 
@@ -243,8 +243,8 @@ func (n *Node) end(err error) error {
 		n.stopped()
 		return nil
 	}
-	if errors.As(err, new(movedError)) {
-		n.log.Warn("the address of this machine has changed; restarting the node", "reason", err)
+	if moved := (movedError{}); errors.As(err, &moved) {
+		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.from, "new", moved.to)
 		n.grace = min(n.grace, lastGrace) // most connections broke with the old address
 		n.stopped()
 		return err
