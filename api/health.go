@@ -69,6 +69,7 @@ func (s *server) status(w http.ResponseWriter, r *http.Request) error {
 func (s *server) base(w http.ResponseWriter, r *http.Request) error {
 	if visitOf(r).who.ByCertificate() && s.lowestLevel() >= levelInvitation {
 		if err := s.Auth.InviteLogin(w, r); err != nil {
+			visitOf(r).action = "" // no refusal for the audit log
 			return s.challenge(w, r, err)
 		}
 	}

@@ -50,8 +50,9 @@ type auditWriter struct {
 
 	mu     sync.Mutex // guards the fields below
 	to     io.Writer
-	failed bool // the last line did not go out
-	torn   bool // a part of it did
+	failed bool  // the last line did not go out
+	torn   bool  // a part of it did
+	stuck  error // why the last reopen failed
 }
 
 // Write implements io.Writer.
@@ -87,6 +88,22 @@ func (w *auditWriter) failing() bool {
 	return w.failed
 }
 
+// notes returns the lines of the status about the audit log, which may be nil.
+func (w *auditWriter) notes() (lines []string) {
+	if w == nil {
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failed {
+		lines = append(lines, "this node cannot write its audit log, and the lines are lost: its own log has the reason")
+	}
+	if w.stuck != nil {
+		lines = append(lines, fmt.Sprintf("this node still writes to its old audit log (%v): correct that, and send it SIGHUP again", w.stuck))
+	}
+	return lines
+}
+
 // reopen writes the next line into the file that has the log's name by then.
 // Until the new file is open the old one stays in use, so that no line is lost.
 func (w *auditWriter) reopen() error {
@@ -94,11 +111,11 @@ func (w *auditWriter) reopen() error {
 		return nil
 	}
 	f, err := openAuditFile(w.path)
-	if err != nil {
-		return err
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.stuck = err; err != nil {
+		return err
+	}
 	old := w.to
 	w.to, w.torn = f, false
 	return closeFile(old)

@@ -77,3 +77,19 @@ func TestAuditLogRotation(t *testing.T) {
 		}
 	}
 }
+
+// TestAuditLogNotReopened: the status says so until a reload works.
+func TestAuditLogNotReopened(t *testing.T) {
+	dir := t.TempDir()
+	n := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = filepath.Join(dir, "audit.log") }).nodes[0]
+	for _, move := range [][2]string{{dir, dir + ".away"}, {dir + ".away", dir}} {
+		if err := os.Rename(move[0], move[1]); err != nil {
+			t.Fatal(err)
+		}
+		n.Reload()
+		notes := strings.Join(n.Status(t.Context()).Notes, "\n")
+		if strings.Contains(notes, "old audit log") != (move[1] != dir) {
+			t.Errorf("with the folder at %s: %q", move[1], notes)
+		}
+	}
+}
