@@ -35,6 +35,7 @@ type RecoverConfig struct {
 	ID     string   // its UUID
 	Keep   []string // UUIDs of the members that stay beside it; the others are removed
 	DryRun bool     // only look
+	Verify bool     // a dry run reads all metadata to find damage, as a recovery does
 	Log    *slog.Logger
 
 	atStep func(step string) // tests end the process, so to speak, at a step
@@ -76,6 +77,13 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 	}
 	r := &recovery{cfg: cfg, log: cfg.Log.With("part", "metadata")}
 	out, err := r.run()
+	if err = state.Damaged(err); errors.As(err, new(*state.Unfit)) {
+		advice := "leave this node out of --voters, and add it again with an empty data folder"
+		if r.state != nil { // it still knows its mesh
+			advice = "name another node first in --voters, on all nodes"
+		}
+		err = fmt.Errorf("%w; %s; if there is no other node, restore a backup", err, advice)
+	}
 	if err != nil {
 		return Recovered{}, fmt.Errorf("recover: %w", err)
 	}
@@ -138,6 +146,11 @@ func (r *recovery) run() (out Recovered, err error) {
 	defer func() { err = errors.Join(err, r.close()) }()
 	if err := r.open(); err != nil {
 		return out, err
+	}
+	if r.cfg.Verify || !r.cfg.DryRun {
+		if err := r.state.Verify(); err != nil {
+			return out, err
+		}
 	}
 	if out, err = r.look(); err != nil || r.cfg.DryRun {
 		return out, err

@@ -26,7 +26,8 @@ import (
 //   - until the node has caught up, it votes for no node, itself included, whose log
 //     ends before Floor: with its old log it would have refused them;
 //   - until then it knows the members from its old metadata, since Raft's log may
-//     begin with a mesh that has none of today's.
+//     begin with a mesh that has none of today's. If that part is damaged too, it
+//     asks a member (RenewAmong).
 //
 // The only voter has no node to fetch metadata from, and ends with an error.
 
@@ -57,10 +58,9 @@ func (c *Catalog) decide(u *state.Unfit, voters []string) error {
 	if known == nil && c.state != nil {
 		known = c.state.Shown()
 	}
-	if known == nil || len(known.Members) == 0 {
-		return fmt.Errorf("%w; no other member is known to have it: run flotilla remove for this node on another one, and start it with an empty data folder", u)
+	if known != nil {
+		r.Cluster, r.Members = known.Cluster, known.Members
 	}
-	r.Cluster, r.Members = known.Cluster, known.Members
 	err := error(nil)
 	if r.Floor == (state.Position{}) {
 		r.Floor, err = c.end()
@@ -156,6 +156,25 @@ func (c *Catalog) giveUp(fatal func(error)) error {
 		err = logs.SetUint64([]byte(emptiedKey), 0)
 	}
 	return errors.Join(err, logs.Close())
+}
+
+// RenewAmong gives a renewal the members that the old metadata could not. It is called
+// before any of them is admitted to Raft here, so the renewal cannot end meanwhile.
+// Without such a renewal it does nothing.
+func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
+	old := c.renewing.Load()
+	if old == nil || len(old.Members) > 0 {
+		return nil
+	}
+	r := *old
+	r.Cluster, r.Members = mesh, members
+	if err := r.write(c.cfg.Dir); err != nil {
+		return fmt.Errorf("write %s: %w", renewalFile, err)
+	}
+	c.renewing.Store(&r)
+	c.state.ShowMeanwhile(&state.Roster{Cluster: mesh, Members: members})
+	wake(c.roster)
+	return nil
 }
 
 // finishRenewal waits until this node has caught up: from then on it is a member

@@ -126,6 +126,9 @@ func entry(name string, size int64) *tar.Header {
 // would place them, and named all at once at the end. If the archive ends early,
 // garbage collection deletes the blobs that were placed.
 func (n *Node) Restore(ctx context.Context, r io.Reader) (any, error) {
+	if err := n.disk.Full(); err != nil { // also for a backup without blobs
+		return nil, err
+	}
 	repos, err := n.catalog.Repositories(ctx, metadata.Page{N: 1}, nil)
 	if err != nil {
 		return nil, err

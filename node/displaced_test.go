@@ -126,6 +126,34 @@ func TestFounderWithoutDiskComesFirst(t *testing.T) {
 	c.push(0, "other", "v2", newImage(1000))
 }
 
+// TestMembersOutliveTheirSeed: after a power cut the members find a node of another mesh
+// at their --join address. They go on without it.
+func TestMembersOutliveTheirSeed(t *testing.T) {
+	for _, secret := range []string{"its own", "the same"} {
+		t.Run(secret+" secret", func(t *testing.T) {
+			c, empty := founderWithoutDisk(t)
+			c.nodes[1].Stop()
+			c.nodes[2].Stop()
+			if secret == "the same" {
+				empty.SecretFile = c.cfgs[1].SecretFile
+			}
+			c.nodes[0] = c.start(empty)
+			c.await("the second mesh", c.nodes[0].Ready)
+			c.cfgs[1].Join = []string{c.nodes[0].GossipAddr()}
+			c.nodes[1] = c.start(c.cfgs[1])
+			c.refusesClients(0)
+			c.cfgs[2].Join = []string{c.nodes[1].GossipAddr()} // its port is a new one
+			c.nodes[2] = c.start(c.cfgs[2])
+			c.await("the mesh", func() error { return c.nodes[1].Writable(t.Context()) })
+			select {
+			case err := <-c.nodes[1].fatal:
+				t.Errorf("the member ends: %v", err)
+			default:
+			}
+		})
+	}
+}
+
 // hears calls node i as a stranger without a secret, until it has heard.
 func (c *cluster) hears(i int, said call) {
 	c.t.Helper()

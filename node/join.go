@@ -81,14 +81,8 @@ func (n *Node) announce(ctx context.Context) error {
 	if len(n.catalog.Members()) == 0 {
 		return nil // admitted just now: the entry is on its way here
 	}
-	if len(n.cfg.Join) > 0 {
-		_, err := n.members.Join(ctx, n.cfg.Join)
-		if errors.Is(err, mesh.ErrOtherMesh) {
-			return fmt.Errorf("the data folder %s belongs to mesh %s, --join names nodes of another: %w", n.cfg.Data, n.clusterID(), err)
-		}
-		if errors.Is(err, mesh.ErrSecret) {
-			return err
-		}
+	if err := n.meetSeeds(ctx); err != nil {
+		return err
 	}
 	return n.retry(ctx, func(ctx context.Context) error {
 		if n.isRemoved(ctx) { // it would never find a leader
@@ -103,6 +97,27 @@ func (n *Node) announce(ctx context.Context) error {
 		}
 		return err
 	})
+}
+
+// meetSeeds has a member try the addresses of --join. Finding another mesh there ends only
+// the sole member of a mesh, which was meant to join that one. Any other member goes on: the
+// node at that address may be the one that is wrong, and all members have the same --join.
+func (n *Node) meetSeeds(ctx context.Context) error {
+	if len(n.cfg.Join) == 0 {
+		return nil
+	}
+	_, err := n.members.Join(ctx, n.cfg.Join)
+	switch {
+	case errors.Is(err, mesh.ErrOtherMesh):
+		err = fmt.Errorf("the data folder %s belongs to mesh %s, --join names nodes of another: %w", n.cfg.Data, n.clusterID(), err)
+	case !errors.Is(err, mesh.ErrSecret):
+		return nil
+	}
+	if len(n.catalog.Members()) == 1 {
+		return err
+	}
+	n.log.Warn("the nodes of --join refuse this node, perhaps because they were started with an empty data folder; trying the other members", "reason", err)
+	return nil
 }
 
 // expect joins the mesh of any expected node. It creates one if all expected nodes
@@ -179,21 +194,26 @@ func (n *Node) gather(ctx context.Context, names []string) (founds bool, err err
 	return true, nil
 }
 
-// join asks the members that are found through --join until one admits this node.
+// join asks the members that are found through --join until one admits this node. One
+// that was a member before does not depend on --join, which may name the node that was lost.
 func (n *Node) join(ctx context.Context) error {
 	return n.retry(ctx, func(ctx context.Context) error {
 		if len(n.catalog.Members()) > 0 {
 			return nil // the log on this disk, replayed by now, had it all
 		}
+		var err error
 		if len(n.cfg.Join) > 0 {
-			if _, err := n.members.Join(ctx, n.cfg.Join); err != nil {
-				if errors.Is(err, mesh.ErrSecret) {
-					return final{err}
-				}
-				return err
-			}
+			_, err = n.members.Join(ctx, n.cfg.Join)
 		}
-		err := errors.New("no member was found yet")
+		switch {
+		case err == nil:
+			err = errors.New("no member was found yet")
+		case n.folder.known().mesh() != "": // gossip finds the members that this node knew
+		case errors.Is(err, mesh.ErrSecret):
+			return final{err}
+		default:
+			return err
+		}
 		for _, p := range n.members.Peers() {
 			if p.ID == n.id() || p.Cluster == "" {
 				continue
@@ -250,7 +270,7 @@ type greeting struct {
 // request asks to become a member.
 type request struct {
 	metadata.Member
-	Blank bool `json:"blank"` // the node holds nothing of the mesh's log
+	Blank bool `json:"blank"` // the node holds nothing of the mesh's log, and does not know where it ended
 }
 
 // admission is the answer to a new member: the mesh and its members.
@@ -268,13 +288,16 @@ func (n *Node) ask(ctx context.Context, p mesh.Peer) error {
 	if err := n.checkEpoch(ctx, p); err != nil {
 		return err
 	}
-	asked := request{Member: n.self(), Blank: len(n.catalog.Status().Voters) == 0}
+	asked := request{Member: n.self(), Blank: len(n.catalog.Status().Voters) == 0 && n.catalog.Renewing() == ""}
 	var in admission
 	if err := n.askJoin(ctx, http.MethodPost, p.ID, joinPath, asked, &in); err != nil {
 		if errors.Is(err, oci.ErrDenied) {
 			return final{fmt.Errorf("%s refuses this node: %w", p.Name, err)}
 		}
 		return fmt.Errorf("ask %s at its peer port %s to join: %w", p.Name, p.Addr, sameAddress(p.Name, p.Addr, err))
+	}
+	if err := n.catalog.RenewAmong(in.Cluster, in.Members); err != nil {
+		return err
 	}
 	n.trust.SetProvisional(in.Members)
 	n.hint(in.Members)

@@ -73,6 +73,10 @@ func Recover(r Recovery) (Recovered, error) {
 	switch {
 	case out.First && aside != "":
 		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, move %s back to %s", aside, f.path(catalogFolder))
+	case out.First && !r.Yes:
+		cfg.Verify = true
+		_, err := metadata.Recover(cfg)
+		return out, err
 	case !r.Yes, aside != "":
 		return out, nil
 	case out.First:

@@ -108,5 +108,5 @@ func (n *Node) cutOff() string {
 	if len(n.catalog.Members()) < 2 || len(n.members.Alive()) > 1 || raft.State == "leader" || raft.LastContact < silence {
 		return ""
 	}
-	return "no other member answers at its last address: if the machines have new addresses, restart this node with --join and the address of another member, such as --join 10.0.0.2:5002"
+	return "no other member answers at its last address: if the machines have new addresses, restart this node with --join and the address of another member, such as --join 10.0.0.2:5002; if the secret was changed, compare the secret files"
 }

@@ -168,7 +168,9 @@ func (s *State) open() error {
 		err = s.setCurrent(name)
 	}
 	if u := (*Unfit)(nil); errors.As(Damaged(err), &u) {
-		u.Known, _ = loadRoster(db) // what is damaged may be something else
+		if known, err := loadRoster(db); err == nil { // the damage may be elsewhere
+			u.Known = known
+		}
 		err = u
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -22,8 +23,10 @@ type Unfit struct {
 	Known *Roster  // where the state cannot be opened
 }
 
-// Error implements error.
-func (u *Unfit) Error() string { return u.Err.Error() }
+// Error implements error, without a marker that pebble adds for its own use.
+func (u *Unfit) Error() string {
+	return strings.ReplaceAll(u.Err.Error(), "\n<corruption detail carrier>", "")
+}
 
 func (u *Unfit) Unwrap() error { return u.Err }
 
@@ -45,4 +48,10 @@ func Damaged(err error) error {
 		return err
 	}
 	return &Unfit{Err: fmt.Errorf("the metadata on this disk is damaged: %w", err)}
+}
+
+// Verify reads the whole state, whose checksums are otherwise checked only where it
+// is used. Raft does not run meanwhile.
+func (s *State) Verify() error {
+	return Damaged(scan(s.db, nil, func(_, _ []byte) (bool, error) { return true, nil }))
 }
