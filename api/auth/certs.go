@@ -7,6 +7,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
+// certificateToken counts as no credentials, so that the rights stay with the certificate.
+// Unlike a signed token it needs no key, which a mesh without a majority could not make.
+const certificateToken = "client-certificate"
+
 // identifyCertificate takes the identity of a certificate that the TLS handshake
 // verified. If its common name is not a valid account name, the client is anonymous.
 func (a *Authority) identifyCertificate(s *state, r *http.Request) (Principal, error) {
@@ -32,8 +36,8 @@ func (a *Authority) identifyCertificate(s *state, r *http.Request) (Principal, e
 //
 //   - podman, skopeo and CRI-O read a challenge beside 200 (RFC 9110, section 11.6.1). Without
 //     a login they then send an empty name and password.
-//   - Docker reads it only beside 401, so it gets ErrUnauthorized. Without a login it then gets an
-//     anonymous token, if its certificate reaches the token endpoint.
+//   - Docker reads it only beside 401, so it gets ErrUnauthorized. Without a login it then gets
+//     certificateToken, if its certificate reaches the token endpoint.
 //
 // Identify takes the certificate beside either.
 func (a *Authority) InviteLogin(w http.ResponseWriter, r *http.Request) error {

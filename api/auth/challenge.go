@@ -51,9 +51,9 @@ var errScope = errors.New("the credentials do not cover this request")
 
 // complaint says what is wrong with the token that r shows, if it shows one.
 func complaint(r *http.Request, why error) string {
-	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	switch {
-	case !strings.EqualFold(scheme, "Bearer"):
+	case !strings.EqualFold(scheme, "Bearer"), token == certificateToken:
 		return ""
 	case errors.Is(why, errScope):
 		return `,error="insufficient_scope"`

@@ -42,7 +42,7 @@ type answer struct {
 // by Basic authentication. POST takes them, or a refresh token, in a form (RFC 6749,
 // sections 4.3 and 6). The token covers those of the requested actions that are
 // allowed, which may be none. An anonymous client gets one only if the policy allows
-// anonymous pulls. A client with only a certificate always gets an anonymous one.
+// anonymous pulls. A client with only a certificate gets certificateToken.
 //
 // Only a form gets a refresh token. "docker login" asks for one by GET, and with one
 // it would keep no password. A pull secret made from its file would then have none
@@ -190,16 +190,16 @@ func (a *Authority) issue(r *http.Request, req request) (answer, error) {
 	if p.Anonymous() && !a.open(s) && len(s.policy.anonymous) == 0 {
 		return answer{}, oci.ErrUnauthorized
 	}
-	if p.cert { // its rights stay with the certificate: a token could be used without it
-		p = Principal{}
-	}
 	admin, err := a.standing(s, p)
 	if err != nil {
 		return answer{}, err
 	}
 	granted := a.granted(s, p, admin, req.grant)
 	now := a.now().Truncate(time.Second)
-	text, err := a.sign(r.Context(), accessType, p, granted, now, now.Add(accessLife))
+	text := certificateToken
+	if !p.cert {
+		text, err = a.sign(r.Context(), accessType, p, granted, now, now.Add(accessLife))
+	}
 	if err != nil {
 		return answer{}, err
 	}

@@ -88,20 +88,14 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	if len(values) == 1 && strings.ContainsAny(values[0], "\r\n") { // which base64 decoders skip
 		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
 	}
-	if len(values) == 0 || values[0] == "" {
+	if len(values) == 0 || values[0] == "" || values[0] == "Bearer "+certificateToken {
 		return a.identifyCertificate(s, r)
 	}
 	scheme, credentials, _ := strings.Cut(values[0], " ")
 	credentials = strings.Trim(credentials, " ")
 	switch {
 	case strings.EqualFold(scheme, "Bearer"):
-		p, err := a.identifyToken(r.Context(), credentials)
-		if err == nil && p.Anonymous() { // see InviteLogin
-			if machine, err := a.identifyCertificate(s, r); machine.cert || err != nil {
-				return machine, err
-			}
-		}
-		return p, err
+		return a.identifyToken(r.Context(), credentials)
 	case strings.EqualFold(scheme, "Basic"):
 		name, password, err := parseBasic(credentials)
 		if err != nil {

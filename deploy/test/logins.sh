@@ -286,7 +286,7 @@ check_both() {
     export HOME=$work/home/$client XDG_RUNTIME_DIR=$work/run/$client
     "${client}_push" "team/both-$client"
     "${client}_pull" "team/both-$client"
-    refused 'carol|denied|unauthorized|authentication required' "${client}_push" "other/$client"
+    refused 'carol|unauthorized|authentication required' "${client}_push" "other/$client"
     refused 'unauthorized|invalid username/password' "${client}_login" root <"$work/wrong.secret"
     "${client}_login" root <"$work/root.secret"
     "${client}_push" "other/$client"
