@@ -319,7 +319,7 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 		return size, c.raft.Restore(meta, &asLeader{Reader: r, c: c, term: term}, 0)
 	})
 	if err != nil {
-		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then flotilla images").Wrap(err)
+		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then run flotilla images").Wrap(err)
 	}
 	wake(c.pulses)
 	return at.Index, nil

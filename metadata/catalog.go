@@ -297,3 +297,6 @@ func (c *Catalog) handOver(ctx context.Context, voters []string) error {
 // Applied returns the index of the last change that reads of this replica see. Status.Applied
 // may be ahead of that.
 func (c *Catalog) Applied() uint64 { return c.state.Applied() }
+
+// AlwaysAlone reports whether the mesh never had a second member.
+func (c *Catalog) AlwaysAlone() bool { return c.state.AlwaysAlone() }

@@ -28,6 +28,7 @@
 //
 //	fsm.go          the state as Raft drives it
 //	logstore.go     Raft's log on disk, and the end of the process if that disk hangs
+//	checksums.go    finding and repairing damage in that log
 //	snapstore.go    snapshots on disk; snapsink.go writes them
 //	transport.go    Raft's calls; heartbeats.go sends fewer of them over links
 //	inbox.go        Raft's calls from others, and entries of another history among them

@@ -38,6 +38,7 @@ type logStore struct {
 	given   func() uint64       // the last command that raft gave to it; nil without raft
 	wrote   func(time.Duration) // told how long entries took; may be nil
 	sealed  atomic.Bool         // nothing that is appended may count: this node discards its log
+	checked atomic.Bool         // the node runs on a log that was whole at its start
 
 	writing sync.Mutex
 	ticks   map[*string]int // writes under way and the ticks they have lasted
@@ -93,7 +94,7 @@ func (s *logStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{
 
 func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	began := time.Now()
-	err := s.write("append to the raft log", func() error { return s.walStore.StoreLogs(logs) })
+	err := s.write("append to the raft log", func() error { return s.walStore.StoreLogs(withChecksums(logs)) })
 	if err == nil && s.wrote != nil {
 		s.wrote(time.Since(began))
 	}

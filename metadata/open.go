@@ -198,6 +198,7 @@ func (c *Catalog) startTasks() {
 		c.logs.watch(ctx, t.C)
 	})
 	c.tasks.start(c.boundLog)
+	c.tasks.start(c.syncState)
 	c.tasks.start(c.pulse)
 	c.tasks.start(c.welcome)
 	c.tasks.start(c.tendVoters)

@@ -64,6 +64,9 @@ func (c *Catalog) openParts(fatal func(error)) (*snapshotStore, error) {
 	}
 	c.logs.before, c.logs.applied, c.logs.given = c.state.Sync, c.state.Applied, c.given
 	if r := c.renewing.Load(); r != nil {
+		if term, err := c.logs.GetUint64([]byte(termKey)); err == nil && term == 0 && r.Floor.Term > 0 {
+			return nil, errors.New("this node has lost its Raft term and vote; " + startAsNew)
+		}
 		c.state.ShowMeanwhile(&state.Roster{Cluster: r.Cluster, Members: r.Members})
 	}
 	snaps, err := newSnapshotStore(c.snapshotDir(), c.state, c.log)
@@ -78,6 +81,7 @@ func (c *Catalog) openParts(fatal func(error)) (*snapshotStore, error) {
 		return nil, fmt.Errorf("the metadata is of epoch %s of the mesh, and this node of epoch %s: one of them is from before a recovery", mesh.Epoch, c.cfg.Epoch)
 	}
 	c.state.Serve()
+	c.logs.checked.Store(true)
 	return snaps, nil
 }
 
@@ -145,7 +149,7 @@ func checkStores(s *state.State, logs *logStore, snaps *snapshotStore) error {
 	case end > 0 && end < newest.Index:
 		return emptyLog(logs, end)
 	}
-	return nil
+	return repairLog(s, logs, snaps, newest, first, end)
 }
 
 // startAsNew is what to do about a node that may have acknowledged what it lost.

@@ -106,6 +106,7 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 	logs, err := openLog(filepath.Join(dir, "raft"), newRaftLog(testLog()), n.bounds, func(err error) { t.Error(err) })
 	must(t, err)
 	logs.applied = func() uint64 { return have }
+	must(t, logs.SetUint64([]byte(termKey), meta.Term)) // as Raft does before it appends
 	for i := range have {
 		must(t, logs.StoreLog(logEntry(i+1, raft.LogCommand, 1)))
 	}

@@ -260,18 +260,7 @@ func (r *recovery) newEpoch(found Recovered) error {
 func (r *recovery) voteAlone() error {
 	voter := raft.Server{ID: raft.ServerID(r.cfg.ID), Address: raft.ServerAddress(r.cfg.ID)}
 	conf := raft.Configuration{Servers: []raft.Server{voter}}
-	snap, err := fsm{r.state}.Snapshot()
-	if err != nil {
-		return err
-	}
-	sink, err := r.snaps.Create(raft.SnapshotVersionMax, r.index, r.term, conf, r.index, nil)
-	if err != nil {
-		return err
-	}
-	if err := snap.Persist(sink); err != nil {
-		return errors.Join(err, sink.Cancel())
-	}
-	if err := sink.Close(); err != nil {
+	if err := takeSnapshot(r.state, r.snaps, state.Position{Term: r.term, Index: r.index}, conf, r.index); err != nil {
 		return err
 	}
 	r.step("snapshot")

@@ -95,16 +95,26 @@ func (r *recovery) eachEntry(index uint64, fn func(*raft.Log) error) error {
 
 // voters returns the voters by the log.
 func (r *recovery) voters(metas []snapshotMeta) ([]string, error) {
-	var conf raft.Configuration
+	var newest snapshotMeta
 	if len(metas) > 0 {
-		conf = metas[0].Configuration
+		newest = metas[0]
 	}
-	err := r.eachEntry(0, func(l *raft.Log) error {
-		if l.Type == raft.LogConfiguration && (len(metas) == 0 || l.Index > metas[0].Index) {
+	conf := newest.Configuration
+	first, err := r.logs.FirstIndex()
+	if err != nil {
+		return nil, err
+	}
+	last, err := r.logs.LastIndex()
+	for i := max(first, newest.Index+1); i <= last; i++ {
+		var l raft.Log
+		switch err := r.logs.GetLog(i, &l); {
+		case errors.Is(err, errDamagedEntry): // it names no voters
+		case err != nil:
+			return nil, err
+		case l.Type == raft.LogConfiguration:
 			conf = raft.DecodeConfiguration(l.Data)
 		}
-		return nil
-	})
+	}
 	var ids []string
 	for _, s := range conf.Servers {
 		if s.Suffrage == raft.Voter {

@@ -49,6 +49,7 @@ const renewalFile = "renewal.json"
 func (c *Catalog) decide(u *state.Unfit, voters []string) error {
 	if c.logs != nil {
 		c.logs.sealed.Store(true)
+		c.logs.checked.Store(false) // the node ends already
 	}
 	if len(without(voters, []string{c.cfg.ID})) == 0 {
 		return fmt.Errorf("%w; no other voter has the metadata: start this node with an empty data folder and restore a backup into it (flotilla restore)", u)
@@ -64,6 +65,9 @@ func (c *Catalog) decide(u *state.Unfit, voters []string) error {
 	err := error(nil)
 	if r.Floor == (state.Position{}) {
 		r.Floor, err = c.end()
+	}
+	if old := c.renewing.Load(); old != nil && r.Floor.Before(old.Floor) { // the log is only partly back
+		r.Floor = old.Floor
 	}
 	if err == nil {
 		err = r.write(c.cfg.Dir)

@@ -243,6 +243,21 @@ func loadRoster(r pebble.Reader) (*Roster, error) {
 	return t, err
 }
 
+// AlwaysAlone reports whether the mesh never had a second member; removed ones count.
+func (s *State) AlwaysAlone() bool {
+	db, err := s.acquire()
+	if err != nil {
+		return false
+	}
+	defer s.mu.RUnlock()
+	ever := 0
+	err = scan(db, []byte{keyMember}, func(_, _ []byte) (bool, error) {
+		ever++
+		return ever < 2, nil
+	})
+	return err == nil && ever == 1 && len(s.Shown().Members) == 1
+}
+
 // adopt makes l what the state is; in raft's goroutine, or before it runs.
 func (s *State) adopt(l loaded) {
 	s.at, s.receipts, s.settingSums, s.changes = l.at, l.receipts, l.settings, l.changes
