@@ -121,7 +121,7 @@ func (e movedError) Error() string {
 
 // watchAddress ends the node when the address that it chose by itself is gone
 // from the machine, or was a guess, and a route gives another one. Without a route, an
-// address that the machine got since the start replaces one that is gone: an older one,
+// address that the machine gets after the loss replaces it, until it returns. An older one,
 // such as that of Docker's bridge, is all that is left while a cable is pulled.
 func (n *Node) watchAddress(ctx context.Context) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
@@ -138,6 +138,9 @@ func (n *Node) watchAddress(ctx context.Context) {
 		}
 		own := n.cfg.machine.own()
 		has := slices.ContainsFunc(own, chosen.Equal)
+		if has {
+			before = own
+		}
 		if !n.guessed && has {
 			continue
 		}
@@ -148,7 +151,11 @@ func (n *Node) watchAddress(ctx context.Context) {
 			}
 		}
 		moved := movedError{from: host, to: n.cfg.routed(ctx, members)}
-		if moved.to == "" && (!has || chosen.IsLoopback()) {
+		switch last := n.cfg.moved; {
+		case moved.to != "":
+		case last.guess && slices.ContainsFunc(own, net.ParseIP(last.from).Equal):
+			moved.to = last.from
+		case !has:
 			moved.to, moved.guess = firstUsable(own, before), true
 		}
 		if moved.to != "" && moved.to != host {

@@ -78,7 +78,7 @@ func TestAddressChanges(t *testing.T) {
 // new address, and not an old one that is left meanwhile.
 func TestAddressChangesWithoutRoute(t *testing.T) {
 	old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
-	looks := [][]net.IP{{old, bridge}, {bridge}, {bridge, next}}
+	looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
 	member := newCluster(t, 1).nodes[0]
 	n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
 	n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", machine: machine{
@@ -97,6 +97,11 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 	}
 	if host, guess := n.cfg.advertised(ctx); host != next.String() || !guess {
 		t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
+	}
+	n.peerAddr, n.guessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
+	n.watchAddress(ctx)
+	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.moved) || n.cfg.moved.to != old.String() {
+		t.Errorf("the old address is back, and the node is at %s", n.cfg.moved.to)
 	}
 }
 

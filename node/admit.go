@@ -143,7 +143,7 @@ func (n *Node) checkAddress(ctx context.Context, m metadata.Member) error {
 			continue
 		}
 		if other.Address == m.Address {
-			return oci.ErrDenied.Because("%s is the address of %s: set --advertise", m.Address, other.Name)
+			return oci.ErrDenied.Because("%s is the address of %s: set --advertise, or, if that node is gone, run flotilla remove %[2]s", m.Address, other.Name)
 		}
 	}
 	if err := checkLoopback(m, n.catalog.Members()); err != nil {

@@ -64,3 +64,15 @@ func TestRecoverFromDamaged(t *testing.T) {
 		t.Errorf("as the second node: %+v, %v", done, err)
 	}
 }
+
+// TestMissingIdentity: the node takes no new id and key over its old metadata.
+func TestMissingIdentity(t *testing.T) {
+	c := newCluster(t, 1)
+	c.nodes[0].Stop()
+	if err := os.Remove(filepath.Join(c.cfgs[0].Data, "node.json")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := openFolder(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
+		t.Error(err)
+	}
+}

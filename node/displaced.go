@@ -112,10 +112,8 @@ func (n *Node) call(ctx context.Context, m metadata.Member) (name string) {
 		n.doubt(m.ID)
 		return ""
 	}
-	// A node of an earlier version chooses HTTP, and refuses or closes.
-	conn := tls.Client(tcp, n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }))
+	conn, who, err := n.greetCalled(ctx, tcp)
 	defer conn.Close()
-	who, err := greetCalled(ctx, conn)
 	if who.ID == m.ID || ctx.Err() != nil { // more handshakes would only add to a congested link
 		return ""
 	}
@@ -136,12 +134,28 @@ func (n *Node) call(ctx context.Context, m metadata.Member) (name string) {
 	return answer.Name
 }
 
-// greetCalled does the handshake of a call, and returns who the other end claims to be.
-func greetCalled(ctx context.Context, conn *tls.Conn) (trust.Identity, error) {
-	if err := conn.HandshakeContext(ctx); err != nil {
-		return trust.Identity{}, err
+// greetCalled does the handshake of a call, and returns who the other end claims to be, also
+// beside an error: a node of an earlier version chooses HTTP, and refuses or closes.
+func (n *Node) greetCalled(ctx context.Context, tcp net.Conn) (conn *tls.Conn, who trust.Identity, err error) {
+	conn = tls.Client(tcp, n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }))
+	err = conn.HandshakeContext(ctx)
+	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
+		if claimed, err := trust.ReadIdentity(shown[0]); err == nil {
+			who = claimed
+		}
 	}
-	return trust.ReadIdentity(conn.ConnectionState().PeerCertificates[0]) // a server always sends one
+	return conn, who, err
+}
+
+// runsAt reports whether m itself answers at its address, with whatever secret.
+func (n *Node) runsAt(ctx context.Context, m metadata.Member) bool {
+	tcp, err := (&net.Dialer{Timeout: callTime}).DialContext(ctx, "tcp", m.Address)
+	if err != nil {
+		return false
+	}
+	conn, who, _ := n.greetCalled(ctx, tcp)
+	defer conn.Close()
+	return who.ID == m.ID
 }
 
 // noteReplaced records for the status that by, a node of another mesh, has the address

@@ -154,6 +154,30 @@ func TestMembersOutliveTheirSeed(t *testing.T) {
 	}
 }
 
+// TestMemberWithWrongSecret: it ends, and does not serve old tags under old rules.
+func TestMemberWithWrongSecret(t *testing.T) {
+	c := newCluster(t, 2)
+	c.nodes[1].Stop()
+	c.cfgs[1].SecretFile = filepath.Join(newCluster(t, 1).cfgs[0].Data, "mesh.secret")
+	c.mustEnd(c.cfgs[1], "compare the secret files")
+}
+
+// TestSurvivorOutlivesItsSeed: the only member after a recovery has the only metadata.
+func TestSurvivorOutlivesItsSeed(t *testing.T) {
+	c, empty := founderWithoutDisk(t)
+	c.nodes[1].Stop()
+	c.nodes[2].Stop()
+	if _, err := Recover(Recovery{Data: c.cfgs[2].Data, Voters: []string{"n2"}, Yes: true}); err != nil {
+		t.Fatal(err)
+	}
+	c.nodes[0] = c.start(empty)
+	c.cfgs[2].Join = []string{c.nodes[0].GossipAddr()}
+	c.nodes[2] = c.start(c.cfgs[2])
+	if err := c.nodes[2].meetSeeds(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
 // hears calls node i as a stranger without a secret, until it has heard.
 func (c *cluster) hears(i int, said call) {
 	c.t.Helper()

@@ -90,18 +90,23 @@ func (f *folder) close() { _ = f.lock.Close() } // closing drops the lock
 
 func (f *folder) path(name string) string { return filepath.Join(f.dir, name) }
 
+const lostIdentity = "put the file back, or run flotilla remove for this node on another one, and start it with an empty data folder and --join"
+
 // load reads the identity, or makes one in an empty folder. The key is written
 // before the record, so a record always has its key.
 func (f *folder) load() error {
 	b, err := os.ReadFile(f.path("node.json"))
 	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(f.path(catalogFolder)); err == nil {
+			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.dir, lostIdentity)
+		}
 		return f.create()
 	}
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	if err := json.Unmarshal(b, &f.record); err != nil || !trust.ValidID(f.record.ID) {
-		return fmt.Errorf("data folder %s: node.json is damaged", f.dir)
+		return fmt.Errorf("data folder %s: node.json is damaged; %s", f.dir, lostIdentity)
 	}
 	b, err = os.ReadFile(f.path("node.key"))
 	if err != nil {
@@ -109,7 +114,7 @@ func (f *folder) load() error {
 	}
 	block, _ := pem.Decode(b)
 	if block == nil || len(block.Bytes) != ed25519.SeedSize {
-		return fmt.Errorf("data folder %s: node.key is damaged", f.dir)
+		return fmt.Errorf("data folder %s: node.key is damaged; %s", f.dir, lostIdentity)
 	}
 	f.key = ed25519.NewKeyFromSeed(block.Bytes)
 	return nil

@@ -7,6 +7,8 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -99,9 +101,10 @@ func (n *Node) announce(ctx context.Context) error {
 	})
 }
 
-// meetSeeds has a member try the addresses of --join. Finding another mesh there ends only
-// the sole member of a mesh, which was meant to join that one. Any other member goes on: the
-// node at that address may be the one that is wrong, and all members have the same --join.
+// meetSeeds has a member try the addresses of --join. A refusal there ends it only if this
+// node is the one that is wrong: it created a mesh where it was meant to join one, or its own
+// members refuse its secret. All members have the same --join, and must not end because that
+// node lost its disk.
 func (n *Node) meetSeeds(ctx context.Context) error {
 	if len(n.cfg.Join) == 0 {
 		return nil
@@ -113,11 +116,36 @@ func (n *Node) meetSeeds(ctx context.Context) error {
 	case !errors.Is(err, mesh.ErrSecret):
 		return nil
 	}
-	if len(n.catalog.Members()) == 1 {
+	if n.catalog.AlwaysAlone() || errors.Is(err, mesh.ErrSecret) && n.refusedByMembers(ctx) {
 		return err
 	}
 	n.log.Warn("the nodes of --join refuse this node, perhaps because they were started with an empty data folder; trying the other members", "reason", err)
 	return nil
+}
+
+// refusedByMembers reports whether other members run, and none of them accepts this node.
+func (n *Node) refusedByMembers(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, joinTime)
+	defer cancel()
+	var accepted, refused atomic.Bool
+	var asking sync.WaitGroup
+	for _, m := range n.catalog.Members() {
+		if m.ID == n.id() {
+			continue
+		}
+		asking.Go(func() {
+			if !n.runsAt(ctx, m) {
+				return
+			}
+			if _, err := n.hello(ctx, m.ID); err == nil {
+				accepted.Store(true)
+			} else if ctx.Err() == nil {
+				refused.Store(true)
+			}
+		})
+	}
+	asking.Wait()
+	return refused.Load() && !accepted.Load()
 }
 
 // expect joins the mesh of any expected node. It creates one if all expected nodes

@@ -14,7 +14,7 @@ import (
 
 // ErrRemoved ends a node that is not a member of its mesh any more, each time that it is
 // started.
-var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret in its data folder")
+var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret in its data folder, and start it with --join")
 
 // uploadPause is how long a client may take between two requests of an upload for which
 // a drained node waits. An upload ends with its node: the client would have to begin again.
@@ -105,5 +105,5 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 // outlived ends a node whose mesh was recovered without it. Other nodes of its epoch may run
 // too, and even be a majority of that epoch: pushes that they accept would be lost.
 func (n *Node) outlived(epoch metadata.Epoch) {
-	n.fail(fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if it was to stay; else start it with an empty data folder to join as a new node", epoch))
+	n.fail(fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; else start it with an empty data folder and --join", epoch))
 }

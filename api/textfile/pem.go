@@ -61,7 +61,7 @@ func Certificates(b []byte) ([]byte, error) {
 	case x509.NewCertPool().AppendCertsFromPEM(out): // bundles may hold some that Go cannot parse
 		return out, nil
 	case len(out) > 0, bytes.Contains(Decode(b), []byte("BEGIN "+certificateBlock+"-")):
-		return nil, errors.New("holds no certificate in PEM that is whole: copy it again, with its line breaks")
+		return nil, errors.New("holds an incomplete certificate: copy it again, with its line breaks")
 	case len(blocks) > 0:
 		return nil, fmt.Errorf("holds no certificate in PEM, but a block of the type %.40q", blocks[0].Type)
 	}

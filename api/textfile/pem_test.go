@@ -40,7 +40,7 @@ func TestKeyPairsAsPeopleSaveThem(t *testing.T) {
 		"both in one file":          {"Bag Attributes\n" + key + cert, cert + key, 1, ""},
 		"swapped":                   {key, cert, 0, `cert holds no certificate in PEM, but a block of the type "PRIVATE KEY"`},
 		"on one line":               {strings.ReplaceAll(cert, "\n", " "), key, 0, "with its line breaks"},
-		"cut off":                   {cert[:100], key, 0, "that is whole"},
+		"cut off":                   {cert[:100], key, 0, "incomplete"},
 		"empty":                     {"", key, 0, "holds no certificate"},
 		"with a passphrase":         {cert, block("ENCRYPTED PRIVATE KEY", keyDER), 0, "key holds a key with a passphrase"},
 		"without a key":             {cert, cert, 0, "key holds no private key"},

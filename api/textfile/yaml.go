@@ -40,7 +40,7 @@ func ExplainYAML(text string, err error) error {
 		}
 	}
 	reason := strings.TrimPrefix(err.Error(), "yaml: ")
-	if !strings.HasPrefix(reason, "line ") { // the parser counts from 0, and leaves that out
+	if !strings.HasPrefix(reason, "line ") && !strings.Contains(reason, "anchor") { // the parser counts from 0, and leaves that out
 		reason = "line 1: " + reason
 	}
 	return errors.New(reason)

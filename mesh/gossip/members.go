@@ -141,7 +141,7 @@ type entry struct {
 	strange bool // of another mesh, and that was logged
 
 	held    Peer   // as gossip holds it
-	refuted string // a claimed gossip address beside which the held one still answered
+	refuted string // a second gossip address that is ignored, see answered
 	rivalry rivalry
 }
 
