@@ -55,6 +55,9 @@ func (s *logStore) GetLog(index uint64, l *raft.Log) error {
 	if len(sum) == 0 || bytes.Equal(sum, checksum(*l)) {
 		return nil
 	}
+	if first, err := s.FirstIndex(); err == nil && index < first {
+		return raft.ErrLogNotFound // raft-wal still reads deleted entries of its last file
+	}
 	err, retyped := errDamagedEntry, *l
 	retyped.Type = raft.LogConfiguration
 	if l.Type == raft.LogConfiguration || bytes.Equal(sum, checksum(retyped)) {

@@ -42,7 +42,9 @@ func TestDamagedEntryIsNotReplicated(t *testing.T) {
 	damageLog(t, n.dir, "precious")
 	n.start(nil)
 	other := m.add("z")
-	m.mended(t)
+	if m.mended(t) > 0 {
+		t.Error("the repaired node ended")
+	}
 	must(t, other.pull("r", "precious", 1))
 	must(t, other.pull("r", "later", 2))
 }
