@@ -112,8 +112,8 @@ func (n *Node) call(ctx context.Context, m metadata.Member) (name string) {
 		n.doubt(m.ID)
 		return ""
 	}
+	defer tcp.Close()
 	conn, who, err := n.greetCalled(ctx, tcp)
-	defer conn.Close()
 	if who.ID == m.ID || ctx.Err() != nil { // more handshakes would only add to a congested link
 		return ""
 	}
@@ -153,8 +153,8 @@ func (n *Node) runsAt(ctx context.Context, m metadata.Member) bool {
 	if err != nil {
 		return false
 	}
-	conn, who, _ := n.greetCalled(ctx, tcp)
-	defer conn.Close()
+	defer tcp.Close()
+	_, who, _ := n.greetCalled(ctx, tcp)
 	return who.ID == m.ID
 }
 
