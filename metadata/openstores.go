@@ -44,6 +44,10 @@ func (c *Catalog) openStores(fatal func(error)) (*snapshotStore, error) {
 	return c.openParts(fatal)
 }
 
+// Exists reports whether a node has kept metadata in dir. The folder alone says nothing:
+// it may be the mount point of a disk of its own.
+func Exists(dir string) bool { return state.Find(filepath.Join(dir, "state")) == nil }
+
 func (c *Catalog) raftDir() string { return filepath.Join(c.cfg.Dir, "raft") }
 
 func (c *Catalog) openParts(fatal func(error)) (*snapshotStore, error) {

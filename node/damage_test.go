@@ -67,7 +67,11 @@ func TestRecoverFromDamaged(t *testing.T) {
 
 // TestMissingIdentity: the node takes no new id and key over its old metadata.
 func TestMissingIdentity(t *testing.T) {
-	c := newCluster(t, 1)
+	c := newCluster(t, 1, func(cfg *Config) { // a new disk for the metadata is not metadata
+		if err := os.MkdirAll(filepath.Join(cfg.Data, catalogFolder, "lost+found"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	})
 	c.nodes[0].Stop()
 	if err := os.Remove(filepath.Join(c.cfgs[0].Data, "node.json")); err != nil {
 		t.Fatal(err)

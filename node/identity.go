@@ -97,7 +97,7 @@ const lostIdentity = "put the file back, or run flotilla remove for this node on
 func (f *folder) load() error {
 	b, err := os.ReadFile(f.path("node.json"))
 	if errors.Is(err, fs.ErrNotExist) {
-		if _, err := os.Stat(f.path(catalogFolder)); err == nil {
+		if metadata.Exists(f.path(catalogFolder)) {
 			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.dir, lostIdentity)
 		}
 		return f.create()
