@@ -83,20 +83,6 @@ func TestSavedUpstreamFiles(t *testing.T) {
 	l.fails("holds no certificate", "upstreams: [{host: u.example, offline: true, ca: hello}]", "policy", "apply", "-f", "-")
 }
 
-// TestSettingsErrorsNameTheLine: and the cause, where the YAML parser gives neither.
-func TestSettingsErrorsNameTheLine(t *testing.T) {
-	for text, want := range map[string]string{
-		"zone: a\n# f\xfcr Paris\n":         "line 2 is not UTF-8",
-		"zone: a\nn\x00a\x00m\x00e\x00":     "line 2 has a control character",
-		"```yaml\nzone: a\n```\n":           "line 1: remove the fence",
-		"// Paris\n{\n\"zone\": \"a\"\n}\n": "line 1: comments begin with #",
-	} {
-		if _, _, err := settled(t, []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", text, err)
-		}
-	}
-}
-
 // TestLastWordsInJSON: a collector that drops other lines still gets the reason for a stop.
 func TestLastWordsInJSON(t *testing.T) {
 	l := newLaptop(t, build(t))

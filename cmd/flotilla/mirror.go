@@ -336,13 +336,13 @@ func nearNodes(server *url.URL, s node.Status, elsewhere bool) []*url.URL {
 // plainAuthorities returns the certificates of a file that clients can read as it is:
 // most of them get its name, not a copy.
 func plainAuthorities(file string) (string, error) {
-	all, err := textfile.ReadCertificates(file)
-	if err != nil {
-		return "", err
-	}
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		return "", err
+	}
+	all, err := textfile.Certificates(raw)
+	if err != nil {
+		return "", fmt.Errorf("%s %w", file, err)
 	}
 	meant, seen := x509.NewCertPool(), x509.NewCertPool()
 	meant.AppendCertsFromPEM(all)

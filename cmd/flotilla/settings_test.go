@@ -69,16 +69,20 @@ func TestSettingsAsPeopleSaveThem(t *testing.T) {
 
 func TestWrongSettings(t *testing.T) {
 	for file, want := range map[string]string{
-		"zone: paris\nreplicas: many\n": "line 2: replicas: \"many\" is not a whole number",
-		"zone: a\nzone: b\n":            "line 2: zone: appears twice",
-		"zone: [a, b]\n":                "line 1: zone: must be a single value",
-		"join: {a: b}\n":                "line 1: join: must be a single value",
-		"- zone\n":                      "line 1: expected lines such as",
-		"zone: a\n---\nzone: b\n":       "a second YAML document",
-		"config: other.yaml\n":          "cannot name another",
-		"zone: \"a\n":                   "line",
-		"zone: &a b\nname: *a\n":        "line 2: name: must be a single value",
-		strings.Repeat("#", 2<<20):      "larger than",
+		"zone: paris\nreplicas: many\n":     "line 2: replicas: \"many\" is not a whole number",
+		"zone: a\nzone: b\n":                "line 2: zone: appears twice",
+		"zone: [a, b]\n":                    "line 1: zone: must be a single value",
+		"join: {a: b}\n":                    "line 1: join: must be a single value",
+		"- zone\n":                          "line 1: expected lines such as",
+		"zone: a\n---\nzone: b\n":           "a second YAML document",
+		"zone: a\n# f\xfcr Paris\n":         "line 2 is not UTF-8",
+		"zone: a\nn\x00a\x00m\x00e\x00":     "line 2 has a control character",
+		"```yaml\nzone: a\n```\n":           "line 1: remove the fence",
+		"// Paris\n{\n\"zone\": \"a\"\n}\n": "line 1: comments begin with #",
+		"config: other.yaml\n":              "cannot name another",
+		"zone: \"a\n":                       "line",
+		"zone: &a b\nname: *a\n":            "line 2: name: must be a single value",
+		strings.Repeat("#", 2<<20):          "larger than",
 	} {
 		if _, _, err := settled(t, []byte(file)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %v, want %q", file, err, want)
