@@ -82,12 +82,7 @@ func (s *server) linkSkipped(r *http.Request, repo string, m oci.Manifest) error
 			return err // the metadata lists missing blobs when it refuses the manifest
 		}
 	}
-	seen := map[digest.Digest]bool{}
 	for _, child := range m.Children {
-		if seen[child.Digest] {
-			continue
-		}
-		seen[child.Digest] = true
 		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
 			switch err := s.linkCached(r, repo, b.Digest); {
 			case errors.Is(err, oci.ErrBlobUnknown):
