@@ -33,8 +33,7 @@
 //
 //	upstreams.go      upstream
 //	syncs.go          sync
-//	mirror.go         mirror config; mirrorclients.go has what each client needs
-//	configfile.go     edits of these clients' configuration files
+//	mirror.go         mirror config; package runtimeconfig has the clients' files
 //
 //	archive.go        backup and restore; transfer.go shows their progress
 //	recover.go        recover; owner_*.go run it as the owner of the data folder

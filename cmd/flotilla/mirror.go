@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -81,75 +82,52 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if m.write && m.remove {
 		return usageError{errors.New("say --write or --remove, not both")}
 	}
-	hosts, warning := containerdFolder, ""
-	if name == "containerd" {
-		config, err := readConfig(filepath.Join(m.root, "etc/containerd/config.toml"))
-		if err != nil {
-			return err
-		}
-		hosts, warning = containerdHosts(config)
+	runtime, err := runtimeconfig.Lookup(name, m.root)
+	if errors.Is(err, runtimeconfig.ErrUnknownRuntime) {
+		return usageError{fmt.Errorf("unknown client %q; --help lists the supported clients", name)}
 	}
-	clients := mirrorClients(hosts)
-	i := slices.IndexFunc(clients, func(c mirrorClient) bool { return c.name == name })
-	if i < 0 {
-		return usageError{fmt.Errorf("%q is none of the clients that mirror config knows; --help lists them", name)}
+	if err != nil {
+		return err
 	}
-	client := clients[i]
-	if client.files == nil && (m.write || m.remove) {
+	if !runtime.HasFiles() && (m.write || m.remove) {
 		return usageError{errors.New("talos has no files to write: print the patch, and apply it with talosctl patch machineconfig")}
 	}
 	if m.remove {
-		return m.install(c, client, nil)
+		return m.install(c, runtime, nil)
 	}
-	setup, err := m.setup(c, client)
+	setup, err := m.setup(c, runtime)
 	if err != nil {
 		return err
 	}
-	fragments, err := client.fragments(setup)
+	fragments, err := runtime.Render(setup)
 	if err != nil {
 		return usageError{err}
 	}
-	if warning != "" {
-		fmt.Fprintln(c.ErrOrStderr(), "warning:", warning)
+	if runtime.Warning != "" {
+		fmt.Fprintln(c.ErrOrStderr(), "warning:", runtime.Warning)
 	}
 	if m.write {
-		return m.install(c, client, fragments)
+		return m.install(c, runtime, fragments)
 	}
-	return show(c, m.asJSON, filesOf(fragments), printFiles)
+	return show(c, m.asJSON, runtimeconfig.Files(fragments), runtimeconfig.Print)
 }
 
 // install brings the files of the client up to the fragments.
-func (m *mirrorConfig) install(c *cobra.Command, client mirrorClient, fragments []fragment) error {
-	changes, err := planFiles(m.root, client, fragments)
-	if err != nil {
-		return err
-	}
-	done := []changedFile{}
-	for _, change := range changes {
-		if err = change.apply(); err != nil {
-			break
-		}
-		done = append(done, changedFile{change.path, change.remove})
-	}
+func (m *mirrorConfig) install(c *cobra.Command, runtime runtimeconfig.Runtime, fragments []runtimeconfig.Fragment) error {
+	done, err := runtime.Install(m.root, fragments)
 	if err == nil || len(done) > 0 {
 		err = errors.Join(err, show(c, m.asJSON, done, printChanged))
 	}
 	if err != nil {
 		return err
 	}
-	if len(changes) > 0 && client.apply != "" {
-		fmt.Fprintf(c.ErrOrStderr(), "note: %s, which reads this when it starts\n", client.apply)
+	if len(done) > 0 && runtime.RestartHint != "" {
+		fmt.Fprintf(c.ErrOrStderr(), "note: %s, which reads this when it starts\n", runtime.RestartHint)
 	}
 	return nil
 }
 
-// changedFile is a file that the command has written or removed.
-type changedFile struct {
-	File    string `json:"file"`
-	Removed bool   `json:"removed"`
-}
-
-func printChanged(out io.Writer, files []changedFile) error {
+func printChanged(out io.Writer, files []runtimeconfig.Change) error {
 	if len(files) == 0 {
 		_, err := fmt.Fprintln(out, "nothing to change")
 		return err
@@ -159,47 +137,7 @@ func printChanged(out io.Writer, files []changedFile) error {
 		if f.Removed {
 			verb = "removed"
 		}
-		if _, err := fmt.Fprintln(out, verb, f.File); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// clientFile is a file as it is where nobody else has written to it.
-type clientFile struct {
-	File string `json:"file,omitempty"` // "" for a patch
-	Text string `json:"text"`
-}
-
-func filesOf(fragments []fragment) (files []clientFile) {
-	for _, f := range fragments {
-		text := f.text
-		if f.under != "" {
-			text = f.under + ":\n" + indented(text, 2)
-		}
-		path := f.file
-		if path != "" {
-			path = "/" + strings.TrimPrefix(path, "/")
-		}
-		if n := len(files); n > 0 && files[n-1].File == path {
-			files[n-1].Text += text
-		} else {
-			files = append(files, clientFile{path, text})
-		}
-	}
-	return files
-}
-
-func printFiles(out io.Writer, files []clientFile) error {
-	for i, f := range files {
-		if i > 0 {
-			fmt.Fprintln(out)
-		}
-		if f.File != "" {
-			fmt.Fprintf(out, "# %s\n", f.File)
-		}
-		if _, err := io.WriteString(out, f.Text); err != nil {
+		if _, err := fmt.Fprintln(out, verb, f.Path); err != nil {
 			return err
 		}
 	}
@@ -211,25 +149,25 @@ var registryHost = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1
 
 // setup collects what the client is told, from the command line and, for what
 // that leaves out, from the mesh.
-func (m *mirrorConfig) setup(c *cobra.Command, client mirrorClient) (s mirrorSetup, err error) {
-	s.only, s.registries = m.only, m.registries
-	if len(s.registries) == 0 {
-		if s.registries, err = m.upstreams(c.Context()); err != nil {
+func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
+	s.Only, s.Registries = m.only, m.registries
+	if len(s.Registries) == 0 {
+		if s.Registries, err = m.upstreams(c.Context()); err != nil {
 			return s, err
 		}
 	}
-	for _, host := range s.registries {
+	for _, host := range s.Registries {
 		if !registryHost.MatchString(host) {
 			return s, usageError{fmt.Errorf("--registry: %q is not the host of a registry, such as docker.io", host)}
 		}
 	}
-	slices.Sort(s.registries)
-	s.registries = slices.Compact(s.registries)
+	slices.Sort(s.Registries)
+	s.Registries = slices.Compact(s.Registries)
 	if m.ca != "" {
-		if s.ca, err = filepath.Abs(m.ca); err != nil {
+		if s.CAFile, err = filepath.Abs(m.ca); err != nil {
 			return s, err
 		}
-		if s.authorities, err = plainAuthorities(m.ca); err != nil {
+		if s.CAPEM, err = plainAuthorities(m.ca); err != nil {
 			return s, usageError{fmt.Errorf("--ca: %w", err)}
 		}
 	}
@@ -238,9 +176,9 @@ func (m *mirrorConfig) setup(c *cobra.Command, client mirrorClient) (s mirrorSet
 		if err != nil {
 			return s, usageError{fmt.Errorf("--node: %w", err)}
 		}
-		s.nodes = append(s.nodes, u)
+		s.Nodes = append(s.Nodes, u)
 	}
-	if len(s.nodes) > 0 {
+	if len(s.Nodes) > 0 {
 		return s, nil
 	}
 	server, err := nodeURL(m.server)
@@ -251,7 +189,7 @@ func (m *mirrorConfig) setup(c *cobra.Command, client mirrorClient) (s mirrorSet
 	if err != nil {
 		return s, err
 	}
-	if s.nodes = nearNodes(server, status, client.files == nil); len(s.nodes) > 1 {
+	if s.Nodes = nearNodes(server, status, !runtime.HasFiles()); len(s.Nodes) > 1 {
 		fmt.Fprintf(c.ErrOrStderr(), "note: the other nodes are taken to serve clients at port %s too; --node says it where they do not\n", server.Port())
 	}
 	return s, nil

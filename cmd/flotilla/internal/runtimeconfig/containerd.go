@@ -1,0 +1,46 @@
+package runtimeconfig
+
+import (
+	"fmt"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"github.com/pelletier/go-toml/v2"
+)
+
+const defaultContainerdHostsDir = "/etc/containerd/certs.d"
+
+// findContainerdHostsDir reads in containerd's own configuration where Kubernetes' pulls
+// look for hosts.toml files, and warns where they may look nowhere: containerd 1
+// does so by default, and containerd 2 if there are two folders, as there are by
+// default.
+func findContainerdHostsDir(config []byte) (folder, warning string) {
+	var all map[string]any
+	readable := toml.Unmarshal(config, &all) == nil
+	section := "io.containerd.cri.v1.images"
+	if version := all["version"]; version == int64(1) || version == int64(2) {
+		section = "io.containerd.grpc.v1.cri"
+	}
+	var folders []string
+	for _, name := range []string{section, "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"} {
+		if value, _ := lookupTree(all, "plugins", name, "registry", "config_path").(string); len(folders) == 0 {
+			folders = filepath.SplitList(value)
+		}
+	}
+	if len(folders) == 1 && path.IsAbs(folders[0]) {
+		return folders[0], ""
+	}
+	folder, why := defaultContainerdHostsDir, "names no folder"
+	switch {
+	case !readable:
+		why = "cannot be read"
+	case len(folders) > 1:
+		why = "names two folders, of which containerd 2 reads neither"
+		if !slices.Contains(folders, folder) {
+			folder = folders[0]
+		}
+	}
+	return folder, fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may not ask the mesh before it says\n  [plugins.%q.registry]\n    config_path = %q",
+		why, section, folder)
+}

@@ -1,0 +1,166 @@
+package runtimeconfig
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// maxFileSize is far more than such files have.
+const maxFileSize = 1 << 20
+
+// Change is a file that is written or removed.
+type Change struct {
+	Path    string `json:"file"`
+	Removed bool   `json:"removed"`
+	content []byte
+}
+
+// Install replaces the fragments in the runtime's files below root; without fragments it
+// removes them all. Every file is checked before the first is written. If a write fails,
+// Install returns the changes that were made until then.
+func (r Runtime) Install(root string, fragments []Fragment) ([]Change, error) {
+	changes, err := planChanges(root, r, fragments)
+	if err != nil {
+		return nil, err
+	}
+	done := []Change{}
+	for _, change := range changes {
+		if err := change.apply(); err != nil {
+			return done, err
+		}
+		done = append(done, change)
+	}
+	return done, nil
+}
+
+// planChanges says what changes below a root folder where the fragments take the
+// place of all that were written before. It changes nothing itself.
+func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, error) {
+	wanted := map[string][]Fragment{}
+	for _, pattern := range runtime.files {
+		found, err := filepath.Glob(filepath.Join(root, pattern))
+		if err != nil {
+			return nil, err
+		}
+		for _, file := range found {
+			wanted[file] = nil
+		}
+	}
+	for _, f := range fragments {
+		file := resolveHostFile(filepath.Join(root, f.file))
+		wanted[file] = append(wanted[file], f)
+	}
+	var changes []Change
+	for _, file := range slices.Sorted(maps.Keys(wanted)) {
+		old, err := readFileIfExists(file)
+		if err != nil {
+			return nil, err
+		}
+		content, had, err := removeFragments(old)
+		for _, f := range wanted[file] {
+			if err == nil {
+				content, err = addFragment(content, f)
+			}
+		}
+		if err == nil && len(old) == 0 && len(content) > 0 {
+			err = checkNoHiddenCertificates(file)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s %w; nothing was changed", file, err)
+		}
+		if !bytes.Equal(old, content) {
+			changes = append(changes, Change{Path: file, content: content, Removed: had && len(content) == 0})
+		}
+	}
+	return changes, nil
+}
+
+// resolveHostFile is the file in the folder of a host with a port, whose name may have
+// underscores in place of the colon. containerd prefers that one.
+func resolveHostFile(file string) string {
+	folder, name := filepath.Split(file)
+	host := filepath.Base(folder)
+	other := filepath.Join(filepath.Dir(filepath.Clean(folder)), strings.Replace(host, ":", "_", 1)+"_")
+	if !strings.Contains(host, ":") {
+		return file
+	}
+	if _, err := os.Stat(other); err != nil {
+		return file
+	}
+	return filepath.Join(other, name)
+}
+
+// checkNoHiddenCertificates refuses a new hosts.toml that would switch off the certificates beside it.
+func checkNoHiddenCertificates(file string) error {
+	if filepath.Base(file) != "hosts.toml" {
+		return nil
+	}
+	for _, kind := range []string{"*.crt", "*.cert"} {
+		if found, _ := filepath.Glob(filepath.Join(filepath.Dir(file), kind)); len(found) > 0 {
+			return fmt.Errorf("would switch off %s, which is read only where there is no hosts.toml: name it in one first", found[0])
+		}
+	}
+	return nil
+}
+
+// readFileIfExists returns nothing for a file that is not there.
+func readFileIfExists(file string) ([]byte, error) {
+	f, err := os.Open(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
+	if err == nil && len(b) > maxFileSize {
+		err = fmt.Errorf("%s has more than %d bytes", file, maxFileSize)
+	}
+	return b, err
+}
+
+// apply makes the change. A file that others may read at any moment is whole
+// before and after.
+func (c Change) apply() error {
+	if c.Removed {
+		if err := os.Remove(c.Path); err != nil {
+			return err
+		}
+		if folder := filepath.Dir(c.Path); filepath.Base(filepath.Dir(folder)) == "certs.d" {
+			_ = os.Remove(folder) // stays unless it is empty
+		}
+		return nil
+	}
+	path, mode := c.Path, fs.FileMode(0o644)
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	}
+	if info, err := os.Stat(path); err == nil {
+		mode = info.Mode().Perm()
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".flotilla-*")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(c.content)
+	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
+	if err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name())
+	}
+	return err
+}

@@ -1,0 +1,47 @@
+package runtimeconfig
+
+import (
+	"fmt"
+	"io"
+	"strings"
+)
+
+// File is a file as it is where nobody else has written to it.
+type File struct {
+	File string `json:"file,omitempty"` // "" for a patch
+	Text string `json:"text"`
+}
+
+func Files(fragments []Fragment) (files []File) {
+	for _, f := range fragments {
+		text := f.text
+		if f.parentKey != "" {
+			text = f.parentKey + ":\n" + indentLines(text, 2)
+		}
+		path := f.file
+		if path != "" {
+			path = "/" + strings.TrimPrefix(path, "/")
+		}
+		if n := len(files); n > 0 && files[n-1].File == path {
+			files[n-1].Text += text
+		} else {
+			files = append(files, File{path, text})
+		}
+	}
+	return files
+}
+
+func Print(out io.Writer, files []File) error {
+	for i, f := range files {
+		if i > 0 {
+			fmt.Fprintln(out)
+		}
+		if f.File != "" {
+			fmt.Fprintf(out, "# %s\n", f.File)
+		}
+		if _, err := io.WriteString(out, f.Text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
