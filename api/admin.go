@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/gorilla/mux"
-	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -22,33 +22,11 @@ type Members interface {
 	Remove(ctx context.Context, name string) error
 }
 
-// Garbage is what a round of collection would drop now.
-type Garbage struct {
-	Entries []GarbageEntry `json:"entries"`
-	More    bool           `json:"more"`             // Entries is not all
-	Silent  []string       `json:"silent,omitempty"` // names of members that did not say
-
-	// LaterBytes is the size of blobs that no manifest of a repository needs since
-	// lately: they go after LaterAfter, but for those that another repository has.
-	LaterBytes int64     `json:"laterBytes,omitempty"`
-	LaterAfter time.Time `json:"laterAfter,omitzero"`
-}
-
-// GarbageEntry is one name, or one node's copy of a blob.
-type GarbageEntry struct {
-	Kind   string        `json:"kind"`  // link, manifest, bytes
-	Where  string        `json:"where"` // the repository, or the node
-	Digest digest.Digest `json:"digest"`
-	Size   int64         `json:"size"` // -1 where it is not known
-	Since  time.Time     `json:"since"`
-	Why    string        `json:"why"`
-}
-
 // Collector drops what nothing needs any more.
 type Collector interface {
 	// Garbage returns at most n of the names and blobs that would go now, and
 	// why.
-	Garbage(ctx context.Context, n int) (Garbage, error)
+	Garbage(ctx context.Context, n int) (admin.Garbage, error)
 	// Collect begins a round at every node that can be reached.
 	Collect(ctx context.Context) error
 	// KeepUntagged sets how long a manifest without a tag is kept; 0 means forever.
@@ -59,15 +37,7 @@ type Collector interface {
 type Dropper interface {
 	// DropUnneeded has every repository forget the blobs that no manifest of it needs,
 	// also those of pushes under way, and every member delete the blobs that nothing names then.
-	DropUnneeded(ctx context.Context) (Dropped, error)
-}
-
-// Dropped is what POST /flotilla/v1/gc?deleted= answers.
-type Dropped struct {
-	Links int   `json:"links"` // blobs that repositories have forgotten
-	Bytes int64 `json:"bytes"` // freed on all disks together
-	// Unfinished names the members that may have more to delete. They do so after a day.
-	Unfinished []string `json:"unfinished,omitempty"`
+	DropUnneeded(ctx context.Context) (admin.Dropped, error)
 }
 
 // Tuner changes settings of the whole mesh that it was created with.
@@ -212,10 +182,7 @@ func (s *server) stateHash(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, struct {
-		Index  uint64 `json:"index"`
-		SHA256 string `json:"sha256"`
-	}{index, hash})
+	return writeJSON(w, http.StatusOK, admin.StateHash{Index: index, SHA256: hash})
 }
 
 // accepted answers a change that the mesh has agreed on and goes on to act on.

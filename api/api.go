@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -67,14 +68,14 @@ type Config struct {
 	Status func(ctx context.Context, digests bool) any
 	// Where returns who holds what the reference names in the repository. It errs
 	// as a pull would.
-	Where func(ctx context.Context, repo string, ref oci.Reference) (Whereabouts, error)
+	Where func(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error)
 	// Sites has images fetched where they are needed; nil: not offered.
 	Sites Sites
 	// Web returns what the web pages tell of the mesh; nil serves no pages.
 	Web func(ctx context.Context) web.Mesh
 	// Latest returns where images of the first web page are, as of some minutes ago,
 	// without those that are not known now; nil where no page tells it.
-	Latest  func(ctx context.Context, images []ImageID) map[ImageID]Whereabouts
+	Latest  func(ctx context.Context, images []ImageID) map[ImageID]admin.Whereabouts
 	Admin   Admin           // what an operator may do to the mesh
 	Auth    *auth.Authority // access control
 	Mirror  Mirror          // of other registries; nil mirrors none

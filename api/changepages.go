@@ -11,6 +11,7 @@ import (
 
 	"github.com/gorilla/mux"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -116,7 +117,7 @@ func (s *server) shownChanges(r *http.Request, changes []metadata.NameChange) (s
 			Time: c.Time, By: shownTo(r, c.By), Kind: kindOfChange(c), Repository: c.Repository, Tags: c.Tags,
 			MoreTags: c.Tagged - len(c.Tags), Digest: c.Digest.String(), Before: c.Before.String(),
 		}
-		if (one.Kind == ChangeRemoved || one.Kind == ChangeMoved) && s.Auth.Allow(who, c.Repository, auth.Push) == nil && s.pushes(c.Repository, auth.Push) == nil {
+		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(who, c.Repository, auth.Push) == nil && s.pushes(c.Repository, auth.Push) == nil {
 			now, err := s.Catalog.TagHere(c.Repository, one.Tag())
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
 			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.mayGo(c.Repository, one.Tag()) == nil)

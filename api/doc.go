@@ -21,6 +21,7 @@
 //	location.go   the Location header
 //	errors.go     the only place where an error becomes a status
 //	audit.go      the audit log
+//	compat.go     released names of types that moved to package admin
 //
 // A handler checks its input with package oci before it reads or writes anything.
 // It returns an error instead of writing an error response.

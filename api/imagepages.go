@@ -13,6 +13,7 @@ import (
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -29,9 +30,6 @@ const (
 
 // predicateType is the annotation by which attestations say what they are about.
 const predicateType = "in-toto.io/predicate-type"
-
-// noPlatform is what BuildKit gives for the platform of an attestation.
-const noPlatform = "unknown/unknown"
 
 // byImage matches /images/NAME, or where it has a reference, /images/NAME:TAG and
 // /images/NAME@DIGEST, so that what follows /images/ is what clients pull.
@@ -100,7 +98,7 @@ func pasted(text string) string {
 }
 
 // shownTag is a tag as pages show it.
-func shownTag(t TagInfo) web.Tag {
+func shownTag(t admin.TagInfo) web.Tag {
 	return web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.Platforms, Set: t.Set, By: t.Account}
 }
 
@@ -123,7 +121,7 @@ func (s *server) repositoryPage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	view.Total = total
-	known := map[digest.Digest]TagInfo{} // many tags may name one image
+	known := map[digest.Digest]admin.TagInfo{} // many tags may name one image
 	for _, tag := range tags.Items {
 		info, ok := known[tag.Digest]
 		if !ok {
@@ -184,10 +182,10 @@ func (s *server) imagePage(w http.ResponseWriter, r *http.Request) error {
 }
 
 // addParts adds what the image is made of, and how much of that each zone has.
-func (s *server) addParts(view *web.Image, found Whereabouts) {
+func (s *server) addParts(view *web.Image, found admin.Whereabouts) {
 	for _, p := range found.Parts {
 		view.Size += p.Size
-		if p.Platform != "" && p.Platform != noPlatform && p.State != PartAbsent {
+		if p.Platform != "" && p.Platform != admin.AttestationPlatform && p.State != admin.PartAbsent {
 			view.Platforms = append(view.Platforms, web.Platform{Name: p.Platform, Size: s.sizeOf(found.Repository, p.Digest)})
 		}
 	}
@@ -198,8 +196,8 @@ func (s *server) addParts(view *web.Image, found Whereabouts) {
 			view.More = true
 			break
 		}
-		part := web.Part{Kind: p.Kind, Platform: p.Platform, Digest: p.Digest.String(), Size: p.Size, Everywhere: p.State == PartInLog}
-		if p.Platform == noPlatform {
+		part := web.Part{Kind: p.Kind, Platform: p.Platform, Digest: p.Digest.String(), Size: p.Size, Everywhere: p.State == admin.PartInLog}
+		if p.Platform == admin.AttestationPlatform {
 			part.Kind, part.Platform = "attestation", ""
 		}
 		switch p.State {
@@ -219,10 +217,10 @@ func (s *server) addParts(view *web.Image, found Whereabouts) {
 }
 
 // places returns how much of an image each zone has.
-func places(found Whereabouts) (shown []web.Place) {
+func places(found admin.Whereabouts) (shown []web.Place) {
 	total := int64(0)
 	for _, p := range found.Parts {
-		if p.State == PartPlaced {
+		if p.State == admin.PartPlaced {
 			total += p.Size
 		}
 	}

@@ -10,12 +10,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,80 +26,6 @@ import (
 const (
 	maxDescribed = 1000
 	maxLooked    = 5000
-)
-
-// ImageList is what GET /flotilla/v1/images answers, and `flotilla images` prints. A
-// list with More goes on after its last repository.
-type ImageList struct {
-	Images []ImageSummary `json:"images"`
-	More   bool           `json:"more,omitempty"`
-}
-
-// ImageSummary is a repository, and the tag of it that was set last.
-type ImageSummary struct {
-	Repository string   `json:"repository"`
-	Tags       int      `json:"tags"`
-	Newest     *TagInfo `json:"newest,omitempty"` // nil without tags
-}
-
-// TagList is what GET /flotilla/v1/tags answers, and `flotilla tags` prints. A list
-// with More goes on after its last tag.
-type TagList struct {
-	Repository string    `json:"repository"`
-	Tags       []TagInfo `json:"tags"`
-	More       bool      `json:"more,omitempty"`
-}
-
-// TagInfo is a tag with what it names.
-type TagInfo struct {
-	Tag    string        `json:"tag"`
-	Digest digest.Digest `json:"digest"`
-	// Size is that of all that comes with the image, for all its platforms: what is
-	// shared counts once. It is 0 where the manifest is too large to be looked at.
-	Size      int64     `json:"size"`
-	Platforms []string  `json:"platforms,omitempty"` // as an index lists them
-	Set       time.Time `json:"set,omitzero"`        // when it was last pushed, or the mesh began to keep that
-	Account   string    `json:"account,omitempty"`   // that pushed it; "" without one, and for anonymous clients
-}
-
-// ImageOutline is what GET /flotilla/v1/tags answers for one image: what `flotilla rm`
-// must know before it deletes that.
-type ImageOutline struct {
-	Digest   digest.Digest   `json:"digest"`
-	Size     int64           `json:"size,omitempty"` // as in TagInfo
-	Tags     []string        `json:"tags,omitempty"`
-	Indexes  []ImageOutline  `json:"indexes,omitempty"`  // that list it, 100 at most; with Digest and Tags only
-	Children []digest.Digest `json:"children,omitempty"` // manifests that it lists and the repository holds
-	// Immutable are those of Tags that can be neither moved nor deleted.
-	Immutable []string `json:"immutable,omitempty"`
-}
-
-// HistoryList is what GET /flotilla/v1/history answers, and `flotilla history`
-// prints. A list with More goes on before its last number.
-type HistoryList struct {
-	Changes []TagChange `json:"changes"` // newest first
-	More    bool        `json:"more,omitempty"`
-}
-
-// TagChange is a change of a tag, or the deletion of a manifest.
-type TagChange struct {
-	Number     uint64        `json:"number"`
-	Time       time.Time     `json:"time"`
-	Account    string        `json:"account,omitempty"` // as in TagInfo
-	Change     string        `json:"change"`            // one of the constants below
-	Repository string        `json:"repository"`
-	Tags       []string      `json:"tags,omitempty"`   // the tag; of those that went with a manifest, the first few
-	Tagged     int           `json:"tagged,omitempty"` // how many tags went with a manifest
-	Digest     digest.Digest `json:"digest,omitempty"` // what the tag names since
-	Before     digest.Digest `json:"before,omitempty"` // what it named before, or the manifest that was deleted
-}
-
-// The kinds of a TagChange.
-const (
-	ChangeSet     = "set"     // the tag is new
-	ChangeMoved   = "moved"   // it names another image than before
-	ChangeRemoved = "removed" // the tag was removed; its manifest stayed
-	ChangeDeleted = "deleted" // a manifest was deleted, with all tags on it
 )
 
 // listImages answers GET /flotilla/v1/images?repo=PATTERN&n=&last=.
@@ -122,14 +48,14 @@ func (s *server) listImages(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	warnAge(w, repos.Freshness)
-	list := ImageList{Images: []ImageSummary{}, More: repos.More}
+	list := admin.ImageList{Images: []admin.ImageSummary{}, More: repos.More}
 	looked := 0
 	for _, one := range repos.Items {
 		if looked >= maxLooked {
 			list.More = true
 			break
 		}
-		image := ImageSummary{Repository: one.Name, Tags: one.Tags}
+		image := admin.ImageSummary{Repository: one.Name, Tags: one.Tags}
 		if one.Tags > 0 {
 			info, n := s.describe(one.Name, one.Newest.Digest)
 			tag := ofTag(r, info, one.Newest)
@@ -156,8 +82,8 @@ func (s *server) tagDetails(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	warnAge(w, tags.Freshness)
-	list := TagList{Repository: repo, Tags: []TagInfo{}, More: tags.More}
-	known := map[digest.Digest]TagInfo{} // many tags may name one image
+	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
+	known := map[digest.Digest]admin.TagInfo{} // many tags may name one image
 	looked := 0
 	for _, tag := range tags.Items {
 		if looked >= maxLooked {
@@ -193,9 +119,9 @@ func (s *server) outline(w http.ResponseWriter, r *http.Request, repo, ref strin
 		return err
 	}
 	info, _ := s.describe(repo, o.Digest)
-	out := ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutable(repo, o.Tags)}
+	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutable(repo, o.Tags)}
 	for _, index := range o.Indexes {
-		out.Indexes = append(out.Indexes, ImageOutline{Digest: index.Digest, Tags: index.Tags})
+		out.Indexes = append(out.Indexes, admin.ImageOutline{Digest: index.Digest, Tags: index.Tags})
 	}
 	return writeJSON(w, http.StatusOK, out)
 }
@@ -232,9 +158,9 @@ func (s *server) history(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	warnAge(w, changes.Freshness)
-	list := HistoryList{Changes: make([]TagChange, len(changes.Items)), More: changes.More}
+	list := admin.HistoryList{Changes: make([]admin.TagChange, len(changes.Items)), More: changes.More}
 	for i, c := range changes.Items {
-		list.Changes[i] = TagChange{
+		list.Changes[i] = admin.TagChange{
 			Number: c.Number, Time: c.Time, Account: shownTo(r, c.By), Change: kindOfChange(c), Repository: c.Repository,
 			Tags: c.Tags, Tagged: c.Tagged, Digest: c.Digest, Before: c.Before,
 		}
@@ -245,13 +171,13 @@ func (s *server) history(w http.ResponseWriter, r *http.Request) error {
 func kindOfChange(c metadata.NameChange) string {
 	switch {
 	case c.Kind == metadata.ManifestDeleted:
-		return ChangeDeleted
+		return admin.ChangeDeleted
 	case c.Kind == metadata.TagRemoved:
-		return ChangeRemoved
+		return admin.ChangeRemoved
 	case c.Before != "":
-		return ChangeMoved
+		return admin.ChangeMoved
 	}
-	return ChangeSet
+	return admin.ChangeSet
 }
 
 // seen returns which repositories the sender of r may list, of those that the pattern
@@ -298,14 +224,14 @@ type content struct {
 }
 
 // ofTag adds to what is known of an image what is known of a tag on it.
-func ofTag(r *http.Request, info TagInfo, tag metadata.TagDetails) TagInfo {
+func ofTag(r *http.Request, info admin.TagInfo, tag metadata.TagDetails) admin.TagInfo {
 	info.Tag, info.Set, info.Account = tag.Name, tag.Set, shownTo(r, tag.By)
 	return info
 }
 
 // describe returns the size and the platforms of an image, by the manifests that this
 // node has with the names, and how many of these it has looked at.
-func (s *server) describe(repo string, d digest.Digest) (info TagInfo, looked int) {
+func (s *server) describe(repo string, d digest.Digest) (info admin.TagInfo, looked int) {
 	info.Digest = d
 	var top contents
 	size, ok := s.contents(repo, d, &top)
@@ -326,7 +252,7 @@ func (s *server) describe(repo string, d digest.Digest) (info TagInfo, looked in
 			sizes[child.Digest] = size
 			add(c)
 		}
-		if name := oci.PlatformName(child.Platform); name != "" && name != "unknown/unknown" && !slices.Contains(info.Platforms, name) {
+		if name := oci.PlatformName(child.Platform); name != "" && name != admin.AttestationPlatform && !slices.Contains(info.Platforms, name) {
 			info.Platforms = append(info.Platforms, name)
 		}
 	}
@@ -359,9 +285,7 @@ func (s *server) setTags(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, struct {
-		Digest digest.Digest `json:"digest"`
-	}{d})
+	return writeJSON(w, http.StatusOK, admin.Tagged{Digest: d})
 }
 
 // tagAgain sets tags on the manifest that r refers to, and returns its digest. The

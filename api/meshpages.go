@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
@@ -94,7 +95,7 @@ func (s *server) upstreamsPage(w http.ResponseWriter, r *http.Request) error {
 	}
 	for _, one := range status.Syncs {
 		row := web.Sync{
-			Repositories: one.Repo, Tags: one.Sync.Tags, Platforms: one.Platforms, State: one.State, Trouble: one.State == SyncBehind,
+			Repositories: one.Repo, Tags: one.Sync.Tags, Platforms: one.Platforms, State: one.State, Trouble: one.State == admin.SyncBehind,
 			Why: cut(one.Why), Done: one.TagsDone, Of: one.Tags, Succeeded: one.Succeeded, Next: one.Next,
 		}
 		for _, f := range one.Failures[:min(len(one.Failures), maxFailures)] {

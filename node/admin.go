@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -58,12 +57,6 @@ func (n *Node) Remove(ctx context.Context, name string) error {
 	}
 	return n.catalog.Remove(ctx, m.ID)
 }
-
-// Garbage is what a round of collection would drop now.
-type Garbage = api.Garbage
-
-// GarbageEntry is one name, or one node's copy of a blob.
-type GarbageEntry = api.GarbageEntry
 
 // Garbage implements api.Collector. Names come first: bytes are deleted only once
 // no name refers to them.

@@ -27,15 +27,6 @@ const (
 	ArchiveCatalogue = "catalogue"
 )
 
-// Restored is what a backup held.
-type Restored struct {
-	Blobs int   `json:"blobs"`
-	Bytes int64 `json:"bytes"` // of the blobs
-	// Opened says that it held settings but no account, and replaced the accounts of
-	// the mesh by none: from now on every client may do everything.
-	Opened bool `json:"opened,omitempty"`
-}
-
 // Backup implements api.Archive. It holds the metadata and the list of blobs as they
 // are when it begins. A blob that cannot be read fails the backup, unless its last
 // name was deleted meanwhile.

@@ -38,7 +38,6 @@
 //	status.go     the status, which notes.go, votes.go, clocks.go and troubles.go explain in words
 //	look.go       what the status needs of the other members
 //	lastup.go     when each member was last up
-//	whole.go      why layers crossed a link whole, in words
 //	about.go      what a member says of itself: version, disk, troubles
 //	size.go       numbers of bytes for people
 //	ignored.go    warnings of settings that the mesh decides
@@ -48,6 +47,7 @@
 //	timings.go    its histograms of latencies, and what operators forget
 //	metricport.go a port of its own for /metrics
 //	lastbackup.go when the last backup was taken
+//	compat.go     released names of types that moved to other packages
 //
 // Only this package knows all parts of a process: the packages mesh and metadata do not
 // import each other, and what one needs of the other is joined in parts.go. Secrets and

@@ -24,11 +24,18 @@ type meshLook struct {
 // seen is what the members answered.
 type seen struct {
 	copies    CopiesStatus
+	backlog   repairBacklog
 	zones     []ZoneTraffic
 	transfers []TransferStatus
 	total     int                      // transfers
 	clocks    map[string]time.Duration // of members, as Catalog.Clocks has them
 	about     map[string]selfReport
+}
+
+// repairBacklog is the copying that remains until no blob has too few copies; see mesh.Health.ShortBytes.
+type repairBacklog struct {
+	bytes    int64
+	timeLeft time.Duration
 }
 
 func (n *Node) look(ctx context.Context) seen {
@@ -39,7 +46,7 @@ func (n *Node) look(ctx context.Context) seen {
 		// The end of one request must not end the look for the others.
 		ctx := context.WithoutCancel(ctx)
 		var asking sync.WaitGroup
-		asking.Go(func() { l.last.copies, l.last.zones = n.lookAtCopies(ctx) })
+		asking.Go(func() { l.last.copies, l.last.backlog, l.last.zones = n.lookAtCopies(ctx) })
 		asking.Go(func() { l.last.clocks = n.catalog.Clocks(ctx, n.members.Alive()) })
 		asking.Go(func() { l.last.about = n.aboutMembers(ctx, n.members.Alive()) })
 		asking.Go(func() { l.last.transfers, l.last.total = n.lookAtTransfers(ctx) })
@@ -49,12 +56,11 @@ func (n *Node) look(ctx context.Context) seen {
 	return l.last
 }
 
-func (n *Node) lookAtCopies(ctx context.Context) (CopiesStatus, []ZoneTraffic) {
+func (n *Node) lookAtCopies(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {
 	h, silent := n.blobs.MeshHealth(ctx)
 	c := CopiesStatus{
 		At: h.At, Blobs: h.Blobs, Short: h.Short, OneZone: h.OneZone, Lost: h.Lost, Unkept: h.Unkept,
 		BytesToMove: h.BytesToMove, TimeToGo: h.TimeToGo, Recent: h.Short == int64(len(h.ShortOnes)),
-		shortBytes: h.ShortBytes, shortTime: h.ShortTime,
 	}
 	for _, m := range n.catalog.Members() {
 		if slices.Contains(h.UnkeptAt, m.ID) {
@@ -65,7 +71,7 @@ func (n *Node) lookAtCopies(ctx context.Context) (CopiesStatus, []ZoneTraffic) {
 		}
 	}
 	slices.Sort(c.UnkeptAt)
-	return c, zoneTraffic(h)
+	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}, zoneTraffic(h)
 }
 
 // zoneTraffic makes a row of each way between two zones. Its lists are in order.

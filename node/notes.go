@@ -42,7 +42,7 @@ func (n *Node) notes(s Status, seen seen) []note {
 		n.troubleNotes(s),
 		n.othersTroubles(s, seen),
 		noted(n.copiedMembers(), "a node runs twice", seeNodes),
-		membersAndCopies(s),
+		membersAndCopies(s, seen.backlog),
 		noted(n.unreachablePins(s), "", seePins),
 		noted(betterVotes(s), "", seeStatus),
 		noted(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),
@@ -52,7 +52,7 @@ func (n *Node) notes(s Status, seen seen) []note {
 }
 
 // membersAndCopies describes what the table of members does not show.
-func membersAndCopies(s Status) (notes []note) {
+func membersAndCopies(s Status, backlog repairBacklog) (notes []note) {
 	add := func(line, wrong string, more web.More) {
 		notes = append(notes, note{line: line, wrong: wrong, more: more})
 	}
@@ -72,7 +72,7 @@ func membersAndCopies(s Status) (notes []note) {
 		one.text = unreachable(s.Members, time.Now())
 		if s.Votes.Down > 0 && s.Votes.Spare <= 0 {
 			one.wrong, _, _ = strings.Cut(one.text, " since ")
-			one.text += ": " + s.Votes.outlook(1)
+			one.text += ": " + quorumOutlook(s.Votes, 1)
 		}
 		notes = append(notes, one)
 	}
@@ -89,8 +89,8 @@ func membersAndCopies(s Status) (notes []note) {
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
 		}
-		if c.shortBytes > 0 {
-			line += fmt.Sprintf("; %s to copy, %s left", FormatSize(c.shortBytes), max(c.shortTime.Round(time.Second), time.Second))
+		if backlog.bytes > 0 {
+			line += fmt.Sprintf("; %s to copy, %s left", FormatSize(backlog.bytes), max(backlog.timeLeft.Round(time.Second), time.Second))
 		}
 		add(line, "", web.More{})
 	}

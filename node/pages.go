@@ -15,7 +15,7 @@ func (n *Node) pages() func(context.Context) web.Mesh {
 	if n.cfg.NoWeb {
 		return nil
 	}
-	return func(ctx context.Context) web.Mesh { return pageOf(n.Status(ctx)) }
+	return func(ctx context.Context) web.Mesh { return pageOf(n.buildStatusReport(ctx)) }
 }
 
 // moment returns t in words, with the day unless that is today.
@@ -27,7 +27,7 @@ func moment(t, now time.Time) string {
 }
 
 // pageNotes returns the notes for a page, first those that an operator must act on.
-func pageNotes(s Status) (notes []web.Note) {
+func pageNotes(s statusReport) (notes []web.Note) {
 	for _, one := range s.notes {
 		notes = append(notes, web.Note{Text: sentence(cmp.Or(one.text, one.line), s.Members), Wrong: one.wrong, More: one.more})
 	}
@@ -60,7 +60,7 @@ func sentence(line string, members []MemberStatus) string {
 }
 
 // pageOf is a Status for people who read the glossary rather than the API.
-func pageOf(s Status) web.Mesh {
+func pageOf(s statusReport) web.Mesh {
 	m := web.Mesh{Notes: pageNotes(s), MoreTransfers: s.TransfersTotal - len(s.Transfers)}
 	for _, t := range s.Transfers {
 		m.Transfers = append(m.Transfers, web.Transfer{

@@ -38,8 +38,7 @@ func TestNotesOfPages(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := Status{Members: c.members, Copies: c.copies, Votes: votesOf(c.members)}
-			s.notes = membersAndCopies(s)
-			m := web.Mesh{Notes: pageNotes(s)}
+			m := web.Mesh{Notes: pageNotes(statusReport{Status: s, notes: membersAndCopies(s, repairBacklog{})})}
 			var texts []string
 			for _, one := range m.Notes {
 				texts = append(texts, one.Text)

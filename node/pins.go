@@ -15,7 +15,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -34,12 +33,6 @@ const (
 	maxNamed = 1000 // stored manifests that wait to be fetched; a pass fetches the others
 	maxRepos = 1000 // repositories whose pins are remembered while blobs are checked
 )
-
-// Pin names images that a zone always stores.
-type Pin = api.Pin
-
-// PinChange is the answer to a change of the pins.
-type PinChange = api.PinChange
 
 // pin is a parsed Pin.
 type pin struct {

@@ -16,15 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// PinsStatus says how complete the images of all pins are.
-type PinsStatus = api.PinsStatus
-
-// PinFailure is why a node could not copy blobs of a pin.
-type PinFailure = api.PinFailure
-
-// PinStatus says how complete the images of one pin are in its zone.
-type PinStatus = api.PinStatus
-
 // pinsLook is the last status of the pins.
 type pinsLook struct {
 	looking chan struct{} // holds a token while a request checks the pins

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/flotilla-registry/flotilla/api"
 )
 
 // purgePath is where a member asks another to delete the blobs that nothing names, however
@@ -17,9 +15,6 @@ const purgePath = "/node/purge"
 
 // purgeTime is how long the members may take. The command waits for a minute.
 const purgeTime = 45 * time.Second
-
-// Dropped is the answer of DropUnneeded, see package api.
-type Dropped = api.Dropped
 
 // DropUnneeded implements api.Dropper.
 func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {

@@ -4,32 +4,6 @@ import (
 	"context"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/flotilla-registry/flotilla/api"
-)
-
-// Sync is a scheduled copy of images from an upstream.
-type Sync = api.Sync
-
-// SyncChange answers a change of the syncs.
-type SyncChange = api.SyncChange
-
-// SyncsStatus says how far the syncs are.
-type SyncsStatus = api.SyncsStatus
-
-// SyncStatus says how far one sync is.
-type SyncStatus = api.SyncStatus
-
-// SyncFailure is why a tag was not copied.
-type SyncFailure = api.SyncFailure
-
-// The states of a sync, see package api.
-const (
-	SyncDue     = api.SyncDue
-	SyncRunning = api.SyncRunning
-	SyncWaiting = api.SyncWaiting
-	SyncCurrent = api.SyncCurrent
-	SyncBehind  = api.SyncBehind
 )
 
 // Syncs implements api.Syncer.

@@ -7,21 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
-
-// Upstream is an outside registry that the mesh mirrors.
-type Upstream = api.Upstream
-
-// UpstreamStatus is what is known of an upstream.
-type UpstreamStatus = api.UpstreamStatus
-
-// UpstreamChange answers a change of the upstreams.
-type UpstreamChange = api.UpstreamChange
 
 // levelUpstreams is a feature level that only members with upstreams have.
 const levelUpstreams = 6

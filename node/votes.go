@@ -7,17 +7,6 @@ import (
 	"strings"
 )
 
-// VotesStatus says how many more voters may fail before pushes stop. Voters that are down
-// count as lost.
-type VotesStatus struct {
-	Summary string `json:"summary,omitempty"` // the other fields in words; "" where this node knows no voter
-	Voters  int    `json:"voters"`
-	Down    int    `json:"down"`
-	Spare   int    `json:"spare"` // voters that may fail; below 0: so many must come back before pushes are accepted
-	// NeededZones are zones whose loss alone stops pushes.
-	NeededZones []string `json:"neededZones,omitempty"`
-}
-
 // votesOf counts the voters and their zones.
 func votesOf(members []MemberStatus) VotesStatus {
 	var v VotesStatus
@@ -52,7 +41,7 @@ func votesOf(members []MemberStatus) VotesStatus {
 	if len(zones) > 1 {
 		v.Summary += ", " + places(slices.Sorted(maps.Keys(up)), v.Voters)
 	}
-	v.Summary += ": " + v.outlook(len(zones))
+	v.Summary += ": " + quorumOutlook(v, len(zones))
 	return v
 }
 
@@ -68,8 +57,8 @@ func places(zones []string, voters int) string {
 	return "in zone " + zones[0]
 }
 
-// outlook says which failures pushes survive, in a mesh with so many zones.
-func (v VotesStatus) outlook(zones int) string {
+// quorumOutlook says which failures pushes survive, in a mesh with so many zones.
+func quorumOutlook(v VotesStatus, zones int) string {
 	switch {
 	case v.Spare < 0 && v.Voters == 1:
 		return "pushes are refused until it is back"

@@ -12,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,41 +25,6 @@ const (
 	maxImageBodies    = 64 << 20 // bytes of manifests that are parsed
 	imagesAtOnce      = 4        // requests; others wait
 	locateTime        = time.Minute
-)
-
-// The answer of Where, see package api.
-type (
-	Whereabouts = api.Whereabouts
-	ImagePart   = api.ImagePart
-	ZoneParts   = api.ZoneParts
-	NodeName    = api.NodeName
-)
-
-// The answers about images, tags and their history, see package api.
-type (
-	ImageList    = api.ImageList
-	ImageSummary = api.ImageSummary
-	ImageOutline = api.ImageOutline
-	TagList      = api.TagList
-	TagInfo      = api.TagInfo
-	HistoryList  = api.HistoryList
-	TagChange    = api.TagChange
-)
-
-// The kinds of a TagChange.
-const (
-	ChangeSet     = api.ChangeSet
-	ChangeMoved   = api.ChangeMoved
-	ChangeRemoved = api.ChangeRemoved
-	ChangeDeleted = api.ChangeDeleted
-)
-
-// The states of an ImagePart.
-const (
-	PartPlaced  = api.PartPlaced
-	PartInLog   = api.PartInLog
-	PartAbsent  = api.PartAbsent
-	PartUnknown = api.PartUnknown
 )
 
 // Where returns which members hold the image that ref names in repo. It fails where a pull of

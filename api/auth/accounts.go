@@ -16,28 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Kind is what an account is for.
-type Kind string
-
-// The kinds of accounts. Users are people, with passwords of their own choice;
-// robots have secrets made here, and may expire. File is an account of a node's
-// htpasswd file.
-const (
-	User  Kind = "user"
-	Robot Kind = "robot"
-	File  Kind = "file"
-)
-
-// Account is what may be told about an account.
-type Account struct {
-	Name    string    `json:"name"`
-	Kind    Kind      `json:"kind"`
-	Admin   bool      `json:"admin"`            // may do everything, whatever the policy says
-	Made    time.Time `json:"made,omitzero"`    // when it got its password or secret, by the clock of the node that took it
-	Expires time.Time `json:"expires,omitzero"` // zero: never
-	Broken  bool      `json:"broken,omitempty"` // this node cannot read it, and refuses its logins
-}
-
 // robotPrefix marks secrets of robots, so that people and scanners know them.
 const robotPrefix = "flr_"
 
@@ -254,7 +232,7 @@ func (a *Authority) rehash(ctx context.Context, actor, name string, kind Kind, p
 			return nil, oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
 		}
 		now := a.now().UTC().Truncate(time.Second)
-		expires, err := in.end(acc, now)
+		expires, err := rotatedExpiry(in, acc, now)
 		if err != nil {
 			return nil, err
 		}
@@ -265,10 +243,10 @@ func (a *Authority) rehash(ctx context.Context, actor, name string, kind Kind, p
 	return rec.account(name), everywhere, err
 }
 
-// end returns when an account ends that gets another secret now: unless in says
+// rotatedExpiry returns when an account ends that gets another secret now: unless in says
 // so, after the span that the former secret had. That is from when it was made,
 // so both change together.
-func (in NewSecret) end(acc *account, now time.Time) (time.Time, error) {
+func rotatedExpiry(in NewSecret, acc *account, now time.Time) (time.Time, error) {
 	switch {
 	case in.Forever && !in.Expires.IsZero():
 		return time.Time{}, oci.ErrUnsupported.Because("an account that is to last forever cannot have an expiry date")
@@ -278,15 +256,6 @@ func (in NewSecret) end(acc *account, now time.Time) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	return now.Add(acc.expires.Sub(acc.made)), nil
-}
-
-// endsSoon is how long before its end, and after it, an account is told of.
-const endsSoon = 7 * 24 * time.Hour
-
-// Ending reports that the account ends within days, or has ended days ago; of one
-// that was made for less than a month, that less than a quarter of its time is left.
-func (acc Account) Ending(now time.Time) bool {
-	return !acc.Expires.IsZero() && acc.Expires.Sub(now).Abs() < min(endsSoon, acc.Expires.Sub(acc.Made)/4)
 }
 
 // RemoveAccount removes an account of the mesh; its password and tokens are refused

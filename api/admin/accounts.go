@@ -1,0 +1,79 @@
+package admin
+
+import "time"
+
+// AccountKind tells how an account is created and how it authenticates.
+type AccountKind string
+
+// The kinds of account.
+const (
+	UserAccount  AccountKind = "user"  // a person, who chooses a password
+	RobotAccount AccountKind = "robot" // a program; the registry generates its secret, which may expire
+	FileAccount  AccountKind = "file"  // an entry in a node's htpasswd file
+)
+
+// Account describes an account. It contains no secrets.
+type Account struct {
+	Name    string      `json:"name"`
+	Kind    AccountKind `json:"kind"`
+	Admin   bool        `json:"admin"`            // the account may do everything, regardless of the access policy
+	Made    time.Time   `json:"made,omitzero"`    // when the password or secret was set, by the clock of the node that set it
+	Expires time.Time   `json:"expires,omitzero"` // zero means never
+	Broken  bool        `json:"broken,omitempty"` // the responding node cannot parse the account and refuses its logins
+}
+
+// expiryWarningWindow is how long before and after its expiry an account is reported.
+const expiryWarningWindow = 7 * 24 * time.Hour
+
+// Ending reports whether now is within a week of the account's expiry, before or after it.
+// For a secret that is valid for less than four weeks, the window is a quarter of its lifetime.
+func (acc Account) Ending(now time.Time) bool {
+	return !acc.Expires.IsZero() && acc.Expires.Sub(now).Abs() < min(expiryWarningWindow, acc.Expires.Sub(acc.Made)/4)
+}
+
+// AccountList is the response of GET /flotilla/v1/accounts.
+type AccountList struct {
+	Accounts []Account `json:"accounts"`
+}
+
+// NewAccount is the request body of POST /flotilla/v1/accounts.
+type NewAccount struct {
+	Name     string      `json:"name"`
+	Kind     AccountKind `json:"kind"`               // UserAccount or RobotAccount
+	Password string      `json:"password,omitempty"` // users only; the registry generates a robot's secret
+	Admin    bool        `json:"admin,omitempty"`
+	Expires  time.Time   `json:"expires,omitzero"` // robots only; zero means never
+}
+
+// NewSecret is the request body of POST /flotilla/v1/accounts/NAME/secret, which replaces
+// a user's password or a robot's secret.
+type NewSecret struct {
+	Password string    `json:"password,omitempty"` // empty for a robot
+	Expires  time.Time `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
+	Forever  bool      `json:"forever,omitempty"`  // robots only; the new secret never expires
+}
+
+// MadeAccount is the response to creating an account or replacing its secret. The first
+// account of a mesh always becomes an administrator; Account.Admin reports that.
+type MadeAccount struct {
+	Account    Account `json:"account,omitzero"` // zero if a node of an older release replaced the secret
+	Secret     string  `json:"secret,omitempty"` // a robot's secret, which is never shown again
+	Everywhere bool    `json:"everywhere"`       // every live node has applied the change
+	// Rules lists the rules of the access policy that already named the new account.
+	Rules []string `json:"rules,omitempty"`
+}
+
+// Done is the response to a change of accounts or tokens that returns no other data.
+type Done struct {
+	Everywhere bool `json:"everywhere"` // every live node has applied the change
+	// Rules lists the rules of the access policy that still name a removed account.
+	Rules []string `json:"rules,omitempty"`
+}
+
+// Applied is the response of PUT /flotilla/v1/policy, which applies a configuration document.
+type Applied struct {
+	Changes    string `json:"changes"`    // the difference from the previous configuration, as text
+	Everywhere bool   `json:"everywhere"` // every live node has applied the document
+	// Warnings point out parts of the document that may not have the intended effect.
+	Warnings []string `json:"warnings,omitempty"`
+}

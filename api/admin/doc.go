@@ -1,0 +1,17 @@
+// Package admin defines the JSON types of the admin API, whose routes begin with
+// /flotilla/v1/. The server and its clients share these types. The package imports
+// only package oci, so a client that uses it links neither Raft nor a storage engine.
+//
+//	status.go     the status of the mesh, its members, voters and transfers
+//	traffic.go    traffic between zones
+//	storage.go    garbage collection, restore and the state hash
+//	accounts.go   accounts, and the result of applying a configuration document
+//	images.go     repositories, tags and their history
+//	where.go      which nodes hold an image
+//	pins.go       images that a zone always holds
+//	upstreams.go  mirrored registries
+//	syncs.go      scheduled copies from upstreams
+//
+// A time.Duration is encoded as a number of nanoseconds. Released JSON field names
+// never change. A node of an older version omits the fields that it does not know.
+package admin

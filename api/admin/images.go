@@ -1,0 +1,85 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// ImageList is the response of GET /flotilla/v1/images.
+type ImageList struct {
+	Images []ImageSummary `json:"images"`
+	More   bool           `json:"more,omitempty"` // the next page starts after the last repository in Images
+}
+
+// ImageSummary describes a repository and its most recently set tag.
+type ImageSummary struct {
+	Repository string   `json:"repository"`
+	Tags       int      `json:"tags"`
+	Newest     *TagInfo `json:"newest,omitempty"` // nil if the repository has no tags
+}
+
+// TagList is the response of GET /flotilla/v1/tags.
+type TagList struct {
+	Repository string    `json:"repository"`
+	Tags       []TagInfo `json:"tags"`
+	More       bool      `json:"more,omitempty"` // the next page starts after the last tag in Tags
+}
+
+// TagInfo describes a tag and the image that it points to.
+type TagInfo struct {
+	Tag    string        `json:"tag"`
+	Digest digest.Digest `json:"digest"`
+	// Size is the total size of the image's manifests and blobs for all platforms, counting
+	// shared blobs once. It is zero if the manifest is too large to be stored in the metadata.
+	Size      int64    `json:"size"`
+	Platforms []string `json:"platforms,omitempty"` // platforms that the index lists
+	// Set is when the tag was last pushed. For a tag that is older than the mesh's record of
+	// push times, it is when that record began.
+	Set     time.Time `json:"set,omitzero"`
+	Account string    `json:"account,omitempty"` // who pushed the tag; empty if unknown, and hidden from anonymous clients
+}
+
+// Tagged is the response of PUT /flotilla/v1/tags.
+type Tagged struct {
+	Digest digest.Digest `json:"digest"` // the manifest that the tags now point to
+}
+
+// ImageOutline is the response of GET /flotilla/v1/tags?ref=. It lists what refers to
+// a manifest and what the manifest refers to, so that a client can delete it safely.
+type ImageOutline struct {
+	Digest   digest.Digest   `json:"digest"`
+	Size     int64           `json:"size,omitempty"` // see TagInfo.Size
+	Tags     []string        `json:"tags,omitempty"`
+	Indexes  []ImageOutline  `json:"indexes,omitempty"`  // up to 100 indexes that list the manifest, with only Digest and Tags set
+	Children []digest.Digest `json:"children,omitempty"` // child manifests that the repository holds
+	// Immutable lists the tags in Tags that can be neither moved nor deleted.
+	Immutable []string `json:"immutable,omitempty"`
+}
+
+// HistoryList is the response of GET /flotilla/v1/history.
+type HistoryList struct {
+	Changes []TagChange `json:"changes"`        // newest first
+	More    bool        `json:"more,omitempty"` // the next page has the changes before the last Number in Changes
+}
+
+// TagChange is one history entry: a tag was set, moved or removed, or a manifest was deleted.
+type TagChange struct {
+	Number     uint64        `json:"number"`
+	Time       time.Time     `json:"time"`
+	Account    string        `json:"account,omitempty"` // see TagInfo.Account
+	Change     string        `json:"change"`            // ChangeSet, ChangeMoved, ChangeRemoved or ChangeDeleted
+	Repository string        `json:"repository"`
+	Tags       []string      `json:"tags,omitempty"`   // the changed tag, or the first few tags of a deleted manifest
+	Tagged     int           `json:"tagged,omitempty"` // number of tags that a deleted manifest had
+	Digest     digest.Digest `json:"digest,omitempty"` // the tag's new target
+	Before     digest.Digest `json:"before,omitempty"` // the tag's previous target, or the deleted manifest
+}
+
+// The values of TagChange.Change.
+const (
+	ChangeSet     = "set"     // the tag was created
+	ChangeMoved   = "moved"   // the tag was pointed at another manifest
+	ChangeRemoved = "removed" // the tag was removed, and its manifest remains
+	ChangeDeleted = "deleted" // a manifest was deleted together with its tags
+)

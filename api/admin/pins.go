@@ -1,0 +1,88 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Pin is a rule that a zone always holds the matching images.
+type Pin struct {
+	Zone string `json:"zone"`
+	// Repo is a repository pattern, with the syntax of the access policy; see oci.Pattern.
+	Repo string `json:"repo"`
+	// Tag is a tag pattern. It limits the pin to the images that currently have a matching
+	// tag. If Tag is empty, the pin covers all images, including untagged ones.
+	Tag string `json:"tag,omitempty"`
+}
+
+// String formats the pin as ZONE REPO[:TAG].
+func (p Pin) String() string {
+	if p.Tag == "" {
+		return p.Zone + " " + p.Repo
+	}
+	return p.Zone + " " + p.Repo + ":" + p.Tag
+}
+
+// Check validates the pin's patterns. It returns oci.ErrUnsupported for an invalid one.
+func (p Pin) Check() error {
+	if _, err := oci.ParsePattern(p.Repo); err != nil {
+		return oci.ErrUnsupported.Because("invalid repository pattern %.80q: %v", p.Repo, err)
+	}
+	if p.Tag == "" {
+		return nil
+	}
+	if err := oci.CheckTagPattern(p.Tag); err != nil {
+		return oci.ErrUnsupported.Because("invalid tag pattern %.80q: %v", p.Tag, err)
+	}
+	return nil
+}
+
+// PinList is the response of GET /flotilla/v1/pins.
+type PinList struct {
+	Pins []Pin `json:"pins"`
+}
+
+// PinChange is the response to adding or removing a pin.
+type PinChange struct {
+	Everywhere bool     `json:"everywhere"` // every live node has applied the change
+	Warnings   []string `json:"warnings,omitempty"`
+}
+
+// PinsStatus is the response of GET /flotilla/v1/pins/status.
+type PinsStatus struct {
+	At     time.Time   `json:"at"` // when the check started
+	Pins   []PinStatus `json:"pins"`
+	Silent []string    `json:"silent,omitempty"` // names of members that did not respond
+	// Failures lists the nodes that failed to copy missing blobs, sorted by pin and node.
+	Failures []PinFailure `json:"failures,omitempty"`
+	// Degraded reports that the mesh was unreachable, so pins and images were read from
+	// local metadata that may be stale.
+	Degraded bool `json:"degraded,omitempty"`
+}
+
+// PinStatus reports how much of a pin's images its zone holds.
+type PinStatus struct {
+	Pin
+	Holds bool   `json:"holds"`         // every blob is on a node of the zone that is not leaving the mesh
+	Why   string `json:"why,omitempty"` // why the pin is incomplete, or why its state is unknown
+
+	Images int64 `json:"images"` // manifests that match the pin, not counting their children and referrers
+	Blobs  int64 `json:"blobs"`
+	Bytes  int64 `json:"bytes"`
+
+	MissingBlobs int64 `json:"missingBlobs"`
+	MissingBytes int64 `json:"missingBytes"` // excludes the received part of a blob that is still arriving
+	// TimeToGo estimates the time until the zone holds the missing bytes of all its pins, at
+	// the current transfer rate. Before any bytes arrive, it uses the copy rate of the nodes
+	// that lack them and the zone's rate limit. It is zero if unknown.
+	TimeToGo time.Duration `json:"timeToGo"`
+}
+
+// PinFailure is the error from a node's latest attempt to copy the blobs of a pin.
+type PinFailure struct {
+	Pin
+	Node string    `json:"node"`
+	Why  string    `json:"why"`
+	At   time.Time `json:"at"`
+}

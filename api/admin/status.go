@@ -1,0 +1,136 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Status is the response of GET /flotilla/v1/status: the mesh as one node sees it.
+type Status struct {
+	Node    NodeStatus     `json:"node"`
+	Cluster ClusterStatus  `json:"cluster"`
+	Health  string         `json:"health"`           // "ok", or the first problem of the responding node
+	Notes   []string       `json:"notes,omitempty"`  // warnings for the operator, most serious first
+	Leader  string         `json:"leader,omitempty"` // member ID of the Raft leader
+	Term    uint64         `json:"term"`
+	Commit  uint64         `json:"commit"`
+	Applied uint64         `json:"applied"`
+	Disk    DiskStatus     `json:"disk"`
+	Copies  CopiesStatus   `json:"copies"`
+	Votes   VotesStatus    `json:"votes"`
+	Zones   []ZoneTraffic  `json:"zones,omitempty"`
+	Members []MemberStatus `json:"members"`
+	// Transfers lists running blob transfers to the members that responded, ordered by
+	// remaining bytes, largest first. The list is cut at mesh.MaxTransfers entries.
+	Transfers []TransferStatus `json:"transfers"`
+	// TransfersTotal counts all running transfers, including those cut from Transfers.
+	TransfersTotal int `json:"transfersTotal"`
+}
+
+// NodeStatus identifies the responding node.
+type NodeStatus struct {
+	ID      string `json:"id"`
+	Name    string `json:"name"`
+	Zone    string `json:"zone"`
+	Version string `json:"version"`
+}
+
+// ClusterStatus identifies the mesh and reports its mesh-wide settings.
+type ClusterStatus struct {
+	ID          string `json:"id"`
+	Epoch       string `json:"epoch"` // metadata.Epoch, formatted for display
+	Replicas    int    `json:"replicas"`
+	AllowSparse bool   `json:"allowSparse"`
+	// UntaggedAfter is how long an untagged manifest is kept. Zero means forever.
+	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
+}
+
+// CopiesStatus summarises blob replication across the mesh. It sums the latest check
+// of each member that responded.
+type CopiesStatus struct {
+	At          time.Time     `json:"at"`      // time of the oldest check; zero before the first check
+	Blobs       int64         `json:"blobs"`   // blobs that some repository references
+	Short       int64         `json:"short"`   // blobs with too few copies
+	Recent      bool          `json:"recent"`  // Short is current, rather than as old as At
+	OneZone     int64         `json:"oneZone"` // blobs with all copies in one zone, although their owners are in two
+	Lost        int64         `json:"lost"`    // blobs that no member holds
+	Unkept      int64         `json:"unkept"`  // pinned blobs that are missing in the zone that pins them
+	BytesToMove int64         `json:"bytesToMove"`
+	TimeToGo    time.Duration `json:"timeToGo"`         // estimated time to copy BytesToMove
+	Silent      []string      `json:"silent,omitempty"` // names of members that did not respond
+	// UnkeptAt names the members that lack the blobs counted in Unkept.
+	UnkeptAt []string `json:"unkeptAt,omitempty"`
+}
+
+// VotesStatus reports how many more voters may fail before pushes stop. A voter that
+// is down counts as failed.
+type VotesStatus struct {
+	Summary string `json:"summary,omitempty"` // the other fields as a sentence; empty if the node knows no voter
+	Voters  int    `json:"voters"`
+	Down    int    `json:"down"`
+	// Spare is how many voters may still fail. A negative value is how many must return
+	// before pushes are accepted again.
+	Spare int `json:"spare"`
+	// NeededZones lists each zone whose loss alone would stop pushes.
+	NeededZones []string `json:"neededZones,omitempty"`
+}
+
+// TransferStatus is a running transfer of a blob to the member that requested it. A
+// member that has since left the mesh appears with its ID as its name and no zone.
+type TransferStatus struct {
+	Digest   digest.Digest `json:"digest,omitempty"` // empty if the client may not see digests
+	From     NodeName      `json:"from"`
+	To       NodeName      `json:"to"`
+	Received int64         `json:"received"` // bytes
+	Size     int64         `json:"size"`
+	Rate     int64         `json:"rate,omitempty"` // bytes per second, over the last few seconds
+	Repair   bool          `json:"repair"`         // a background copy that no client waits for
+}
+
+// NodeName identifies a node for display.
+type NodeName struct {
+	Name string `json:"name"`
+	Zone string `json:"zone"`
+}
+
+// DiskStatus is the space on a node's data disk, in bytes.
+type DiskStatus struct {
+	Free  uint64 `json:"free"`
+	Total uint64 `json:"total"`
+}
+
+// MemberStatus is one member as the responding node sees it.
+type MemberStatus struct {
+	ID     string `json:"id"`
+	Name   string `json:"name"`
+	Zone   string `json:"zone"`
+	Weight uint32 `json:"weight"` // GiB
+	Role   string `json:"role"`   // "leader", "voter", "replica" (a non-voter) or "joining"
+	State  string `json:"state"`  // "up" or "down", according to gossip
+	// Standing tells whether the member owns blobs: "in" if it does, "out" after it has
+	// been down for a long time, "draining" while it is being taken out of service.
+	Standing string `json:"standing"`
+	Address  string `json:"address"`
+	// ClockAhead is how far the member's clock is ahead of the majority of voters, rounded
+	// to a second. It is zero if the member did not respond.
+	ClockAhead time.Duration `json:"clockAhead,omitempty"`
+	NoVote     bool          `json:"noVote,omitempty"` // the member runs with --voter=false
+	// LastUp is when a member that is down was last seen. It is zero if the member went
+	// down before the responding node started.
+	LastUp time.Time `json:"lastUp,omitzero"`
+
+	// The member reports the remaining fields itself. They are empty if it did not
+	// respond, or if its version is too old to report them.
+	Version            string     `json:"version,omitempty"`
+	Level              uint32     `json:"level,omitempty"` // feature level
+	Disk               DiskStatus `json:"disk,omitzero"`
+	CertificateExpires time.Time  `json:"certificateExpires,omitzero"` // expiry of the public port's certificate
+	Failing            *Failing   `json:"failing,omitempty"`
+}
+
+// Failing summarises the blobs that a member has failed to copy from other members.
+type Failing struct {
+	Blobs int    `json:"blobs"`
+	Why   string `json:"why,omitempty"` // the latest error; empty if the client may not see digests
+}

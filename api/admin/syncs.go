@@ -1,0 +1,74 @@
+package admin
+
+import "time"
+
+// Sync is a scheduled copy of images from an upstream. Repo identifies the sync.
+type Sync struct {
+	// Repo is a repository pattern that begins with the host of an upstream, such as
+	// docker.io/library/alpine or registry.example/**. It has the syntax of the access policy.
+	Repo      string        `json:"repo"`
+	Tags      []string      `json:"tags,omitempty"`      // tag patterns; empty means all tags
+	Platforms []string      `json:"platforms,omitempty"` // such as linux/arm64; empty means all platforms
+	Every     time.Duration `json:"every,omitempty"`     // interval between runs; zero means six hours
+	Prune     bool          `json:"prune,omitempty"`     // delete tags that the upstream no longer has
+}
+
+// SyncList is the response of GET /flotilla/v1/syncs.
+type SyncList struct {
+	Syncs []Sync `json:"syncs"`
+}
+
+// SyncChange is the response to adding, changing or removing a sync.
+type SyncChange struct {
+	Everywhere bool     `json:"everywhere"` // every live node has applied the change
+	Warnings   []string `json:"warnings,omitempty"`
+}
+
+// SyncsStatus is the response of GET /flotilla/v1/syncs/status.
+type SyncsStatus struct {
+	Syncs []SyncStatus `json:"syncs"`
+}
+
+// The values of SyncStatus.State.
+const (
+	SyncDue     = "due"     // a run is about to start
+	SyncRunning = "running" // a run is listing tags or copying images
+	SyncWaiting = "waiting" // a run is paused; Why gives the reason
+	SyncCurrent = "current" // the mesh has every image that matched in the last run
+	SyncBehind  = "behind"  // the last run left images uncopied; see Why and Failures
+)
+
+// SyncStatus reports the progress of a sync. The counters describe the current run, or
+// the last run if none is in progress.
+type SyncStatus struct {
+	Sync
+	State string `json:"state"`
+	Why   string `json:"why,omitempty"`
+	Node  string `json:"node,omitempty"` // name of the node that runs the sync
+
+	Began     time.Time `json:"began,omitzero"`
+	Ended     time.Time `json:"ended,omitzero"`     // end of the last run; zero while a run is in progress
+	Succeeded time.Time `json:"succeeded,omitzero"` // end of the last run that copied everything
+	Next      time.Time `json:"next,omitzero"`
+
+	Repositories     int   `json:"repositories"`
+	RepositoriesDone int   `json:"repositoriesDone"`
+	Tags             int   `json:"tags"` // matching tags in the repositories listed so far
+	TagsDone         int   `json:"tagsDone"`
+	Moved            int   `json:"moved"`            // tags that the run created or moved
+	Bytes            int64 `json:"bytes"`            // size of the blobs that were new to the mesh
+	OtherPlatforms   int   `json:"otherPlatforms"`   // tags skipped because they have no image for Platforms
+	Removed          int   `json:"removed"`          // tags that the mesh has and the upstream no longer has
+	Pruned           int   `json:"pruned,omitempty"` // tags counted in Removed that the run deleted
+	Failed           int   `json:"failed"`           // tags and repositories that could not be copied
+
+	// Failures describes the first few of the failures counted in Failed.
+	Failures []SyncFailure `json:"failures,omitempty"`
+}
+
+// SyncFailure explains why a tag was not copied. If Tag is empty, the whole repository failed.
+type SyncFailure struct {
+	Repo string `json:"repo"`
+	Tag  string `json:"tag,omitempty"`
+	Why  string `json:"why"`
+}

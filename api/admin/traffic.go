@@ -1,0 +1,52 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// ZoneTraffic counts the blob bytes sent from one zone to another. Each receiving
+// member counts from its own start, and members that did not respond are left out.
+type ZoneTraffic struct {
+	From      string `json:"from"`
+	To        string `json:"to"`
+	Pull      int64  `json:"pull"`      // bytes that pulling clients waited for
+	Push      int64  `json:"push"`      // bytes of uploads and of the copies that pushes make
+	Repair    int64  `json:"repair"`    // bytes copied because a blob had too few copies
+	Rebalance int64  `json:"rebalance"` // bytes copied because a blob's owners changed
+
+	Saved int64 `json:"saved,omitempty"` // bytes that delta transfers avoided sending
+	// Deltas counts layers by result: "made" or "reused" for a delta transfer, and
+	// otherwise the reason why the layer was sent whole.
+	Deltas map[string]int64 `json:"deltas,omitempty"`
+}
+
+// wholeTransferReasons maps a key of ZoneTraffic.Deltas to an explanation of why the layer
+// was sent whole. Small layers and fast links have no entry, because no delta is expected there.
+var wholeTransferReasons = map[string]string{
+	"no_base":         "without an earlier version",
+	"unknown_encoder": "from an unknown encoder",
+	"not_worth_it":    "with hardly any saving",
+	"busy":            "while a node was busy",
+	"broken":          "after a difference failed",
+	"disk_full":       "while a disk was full",
+	"unsupported":     "from a node of an earlier release, or with --deltas=never",
+}
+
+// Whole returns how many layers were sent whole although a delta transfer was wanted,
+// and the reasons as text, most frequent first.
+func (z ZoneTraffic) Whole() (layers int64, why string) {
+	var results, phrases []string
+	for result, n := range z.Deltas {
+		if n > 0 && wholeTransferReasons[result] != "" {
+			results, layers = append(results, result), layers+n
+		}
+	}
+	slices.SortFunc(results, func(a, b string) int { return cmp.Or(cmp.Compare(z.Deltas[b], z.Deltas[a]), cmp.Compare(a, b)) })
+	for _, result := range results {
+		phrases = append(phrases, fmt.Sprintf("%d %s", z.Deltas[result], wholeTransferReasons[result]))
+	}
+	return layers, strings.Join(phrases, ", ")
+}

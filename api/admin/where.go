@@ -1,0 +1,91 @@
+package admin
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Whereabouts is the response of GET /flotilla/v1/where: the nodes that hold each
+// manifest and blob of an image.
+type Whereabouts struct {
+	Repository string        `json:"repository"`
+	Reference  string        `json:"reference"` // the requested tag or digest
+	Digest     digest.Digest `json:"digest"`    // the manifest that Reference resolves to
+	// Degraded reports that the tag was resolved from local metadata that may be stale.
+	Degraded bool `json:"degraded,omitempty"`
+	// Age is the maximum age of that metadata, or zero if unknown.
+	Age time.Duration `json:"age,omitempty"`
+	// Parts lists each manifest and blob once, after the first manifest that refers to it. A
+	// non-distributable layer is listed only if the repository has it.
+	Parts []ImagePart `json:"parts"`
+	// More reports that Parts is incomplete, because the image has too many parts or a
+	// manifest could not be read.
+	More   bool        `json:"more,omitempty"`
+	Zones  []ZoneParts `json:"zones"`            // every zone of the mesh, sorted by name
+	Silent []NodeName  `json:"silent,omitempty"` // members that did not respond
+}
+
+// ImagePart is one manifest or blob of an image.
+type ImagePart struct {
+	Kind     string        `json:"kind"` // "index", "manifest", "config" or "layer"
+	Digest   digest.Digest `json:"digest"`
+	Size     int64         `json:"size"`
+	Platform string        `json:"platform,omitempty"` // os/architecture/variant of a manifest, as its index lists it
+	State    string        `json:"state"`              // PartPlaced, PartInLog, PartAbsent or PartUnknown
+	// Holders maps each zone to the names of its nodes that hold the part. It is set for PartPlaced.
+	Holders map[string][]string `json:"holders,omitempty"`
+	// Lacking names the owners of the part that reported not holding it.
+	Lacking []string `json:"lacking,omitempty"`
+}
+
+// The values of ImagePart.State.
+const (
+	PartPlaced  = "placed"  // stored as a blob on the nodes in Holders
+	PartInLog   = "inlog"   // a small manifest, which every node stores in its metadata
+	PartAbsent  = "absent"  // the repository lacks the part, or every copy is lost
+	PartUnknown = "unknown" // the responding node lacks a record of the part, and cannot prove that it is absent
+)
+
+// AttestationPlatform is the platform under which BuildKit lists an attestation in an index.
+const AttestationPlatform = "unknown/unknown"
+
+// ZoneParts reports how many of an image's placed parts the nodes of one zone hold between them.
+type ZoneParts struct {
+	Zone    string `json:"zone"`
+	Blobs   int    `json:"blobs"`   // parts that some node of the zone holds
+	Of      int    `json:"of"`      // all placed parts of the image
+	Missing int64  `json:"missing"` // total size in bytes of the parts that the zone lacks
+	// Unsure reports that some members of the zone did not respond, so the zone may hold more.
+	Unsure bool `json:"unsure,omitempty"`
+	// Received is how many bytes of Missing have arrived so far. If the request names a zone,
+	// Received and Why are set for that zone only.
+	Received int64 `json:"received,omitempty"`
+	// Why explains what delays the remaining bytes, if that is known.
+	Why string `json:"why,omitempty"`
+}
+
+// Left returns how many bytes the zone has yet to receive.
+func (z ZoneParts) Left() int64 { return max(z.Missing-z.Received, 0) }
+
+// Absent returns the platforms of the child manifests that the mesh lacks, or the digest of a
+// child without a platform. Zones does not count the blobs of these manifests.
+func (w Whereabouts) Absent() (images []string) {
+	for _, p := range w.Parts {
+		if p.State == PartAbsent && (p.Kind == "manifest" || p.Kind == "index") && p.Platform != AttestationPlatform {
+			images = append(images, cmp.Or(p.Platform, p.Digest.String()))
+		}
+	}
+	return images
+}
+
+// MissingAt returns the placed parts that no node of the zone is known to hold.
+func (w Whereabouts) MissingAt(zone string) (missing []digest.Digest) {
+	for _, p := range w.Parts {
+		if p.State == PartPlaced && len(p.Holders[zone]) == 0 {
+			missing = append(missing, p.Digest)
+		}
+	}
+	return missing
+}
