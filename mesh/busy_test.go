@@ -124,3 +124,16 @@ func TestBusySender(t *testing.T) {
 		}
 	}
 }
+
+// TestDeltaExpansionLimit: the sender gives up on a layer that expands to more than 20 times its
+// size, although its base is within the limit. The layer then crosses whole.
+func TestDeltaExpansionLimit(t *testing.T) {
+	t.Parallel()
+	text := []byte(hex.EncodeToString(bytesOf(100, 3<<19)))
+	u := upgrade{packed(t, text), packed(t, append(text, make([]byte, 40<<20)...))}
+	_, ship := hubAndShip(t, u, option{})
+	ship.mustRead(t, u.v2)
+	if got := ship.results(); got != "not_worth_it 1" {
+		t.Errorf("results: %s", got)
+	}
+}

@@ -158,12 +158,27 @@ func (s *sealer) seal() {
 	}
 }
 
+// expansionLimit is a writer that declines the delta once a layer's uncompressed stream exceeds
+// the limit. It keeps the work for a delta proportional to the layer's size: a node encodes one
+// delta at a time, so a gzip bomb would block all others.
+type expansionLimit struct {
+	w         io.Writer
+	remaining int64 // bytes
+}
+
+func (l *expansionLimit) Write(p []byte) (int, error) {
+	if l.remaining -= int64(len(p)); l.remaining < 0 {
+		return 0, declined{deltaNotWorth, fmt.Errorf("the layer expands to more than %d times its size", maxText)}
+	}
+	return l.w.Write(p)
+}
+
 // pack writes all records of the delta from the base that x knows to a blob.
 func pack(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, x *delta.Index) error {
 	p := &packer{w: to}
 	seals := newSealer(p, size)
 	text := x.NewWriter(&frames{packer: p, blob: seals})
-	if err := recipe.Split(io.TeeReader(blob, seals), text, layouts{p}); err != nil {
+	if err := recipe.Split(io.TeeReader(blob, seals), &expansionLimit{text, maxText * size}, layouts{p}); err != nil {
 		return err
 	}
 	if seals.seal(); seals.size != size {
