@@ -15,6 +15,7 @@
 //	platforms.go    which images of an index are whole here
 //	lists.go        lists that an upstream is asked for, such as tags
 //	fetcher.go      the one node that fetches a blob from it
+//	delta_bases.go  which delta bases an upstream may be offered
 //	peers.go        how nodes ask each other for either
 //	access.go       what the account of the mesh may read no more
 //	origins.go      this node's clients of the upstreams

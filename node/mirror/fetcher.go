@@ -316,8 +316,12 @@ func (m *Mirror) openAt(ctx context.Context, j *job, off int64, ask http.Header)
 	if j.repeats.Load() >= maxRepeats {
 		return nil, 0, nil, final{oci.ErrUnavailable.Because("%s breaks off the download of the blob, and cannot resume it", u.Host)}
 	}
+	offer, err := m.restrictBases(u, ask)
+	if err != nil {
+		return nil, 0, nil, err
+	}
 	c, cause := m.counts(u.Host), cmp.Or(j.Cause, CausePull)
-	body, size, told, err := o.storage.Delta(ctx, j.Name, oci.Descriptor{Digest: j.Digest, Size: j.Size}, off, ask, func(skipped int64) {
+	body, size, told, err := o.storage.Delta(ctx, j.Name, oci.Descriptor{Digest: j.Digest, Size: j.Size}, off, offer, func(skipped int64) {
 		j.repeats.Add(1)
 		c.received(cause, skipped, false)
 	})
@@ -331,6 +335,7 @@ func (m *Mirror) openAt(ctx context.Context, j *job, off int64, ask http.Header)
 		_ = body.Close()
 		return nil, 0, nil, fmt.Errorf("size of a mirrored blob: %w", err)
 	}
+	adjustDeltaResponse(told, ask, offer)
 	c.received(cause, 0, off == 0)
 	return m.inTurn(ctx, j, &counted{body, c, cause}), size, told, nil
 }

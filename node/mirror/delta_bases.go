@@ -1,0 +1,61 @@
+package mirror
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Headers of a delta transfer, which package mesh writes and reads.
+const (
+	offeredBasesHeader = "If-None-Match"  // one quoted digest in each value
+	chosenBaseHeader   = "Delta-Base"     // the base that the upstream chose, quoted
+	deltaResultHeader  = "Flotilla-Delta" // how a delta was made, or why there is none
+)
+
+// restrictBases returns the headers of a delta request with only those bases that an image of
+// u's repositories names, or nil if no base is left.
+//
+// The mesh finds bases by following annotations that the upstream controls, so they can be layers
+// of any repository. A digest is enough to request a layer through a mirrored repository: an
+// upstream must not learn those of the mesh's own repositories, or of another upstream's.
+func (m *Mirror) restrictBases(u *entry, request http.Header) (http.Header, error) {
+	candidates := request.Values(offeredBasesHeader)
+	if len(candidates) == 0 {
+		return nil, nil
+	}
+	bases := make([]digest.Digest, len(candidates))
+	for i, quoted := range candidates {
+		bases[i] = digest.Digest(strings.Trim(quoted, `"`))
+	}
+	upstreams := m.known() // before Homes, whose callback must not read the settings
+	var allowed []string
+	err := m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
+		if owner := upstreams.at(repo); owner == nil || owner.Host != u.Host {
+			return metadata.Elsewhere
+		}
+		allowed = append(allowed, candidates[i])
+		return metadata.Enough
+	})
+	if err != nil || len(allowed) == 0 {
+		return nil, err
+	}
+	offer := request.Clone()
+	offer[offeredBasesHeader] = allowed
+	return offer, nil
+}
+
+// adjustDeltaResponse corrects an upstream's response headers for the mesh, which made request
+// and does not know that only offer was sent.
+func adjustDeltaResponse(response, request, offer http.Header) {
+	if !slices.Contains(offer.Values(offeredBasesHeader), response.Get(chosenBaseHeader)) {
+		response.Del(chosenBaseHeader) // so the mesh refuses a delta from a base that was withheld
+	}
+	if len(request) > 0 && len(offer) == 0 {
+		response.Set(deltaResultHeader, "no_base")
+	}
+}
