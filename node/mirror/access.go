@@ -26,8 +26,8 @@ type access struct {
 
 // readable returns an error where copies of a repository are not to be served any more.
 // Clients do not wait for the upstream: what it says counts for those that come after.
-func (m *Mirror) readable(ctx context.Context, u *entry, q question) error {
-	if !u.asked() || u.Username == "" && u.Helper == "" {
+func (m *Mirror) readable(ctx context.Context, u *upstreamConfig, q question) error {
+	if !u.IsOnline() || u.Username == "" && u.Helper == "" {
 		return nil
 	}
 	known, _ := m.access.get(q.Repo)
@@ -57,7 +57,7 @@ func (m *Mirror) readable(ctx context.Context, u *entry, q question) error {
 
 // access says whether the account of the mesh may still read a repository, by something in
 // it that the mesh has. Only the headers are asked for, which is no pull.
-func (o *origin) access(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) access(ctx context.Context, q question) (found, error) {
 	err, known := o.looked.get(q.Repo)
 	if !known {
 		_, err = o.briefly(ctx, q, func(ctx context.Context) (found, error) {
@@ -84,13 +84,13 @@ func (o *origin) access(ctx context.Context, q question) (found, error) {
 }
 
 // withdrawn is the error for copies that are not served any more.
-func (o *origin) withdrawn() error {
+func (o *upstreamClient) withdrawn() error {
 	return oci.ErrDenied.Because("%s has not let the account of this mesh read it for %s", o.u.Host, o.m.Withdrawn)
 }
 
 // takenBack reports whether copies of a repository are not to be served any more, err being
 // what the upstream says now: the account of the mesh may not read it, and that for long.
-func (o *origin) takenBack(repo string, err error) bool {
+func (o *upstreamClient) takenBack(repo string, err error) bool {
 	switch {
 	case o.u.Username == "" && o.u.Helper == "":
 		return false

@@ -78,11 +78,11 @@ const (
 	longestPause = 5 * time.Minute
 )
 
-// origin is what this node knows of one upstream, as its coordinator or as a
+// upstreamClient is what this node knows of one upstream, as its coordinator or as a
 // fetcher of blobs.
-type origin struct {
+type upstreamClient struct {
 	m        *Mirror
-	u        *entry
+	u        *upstreamConfig
 	registry *upstream.Registry // with the account: the coordinator's
 	storage  *upstream.Registry // for blobs, with the coordinator's tokens
 
@@ -110,7 +110,7 @@ type confirmation struct {
 }
 
 // answer answers a question as the coordinator.
-func (o *origin) answer(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) answer(ctx context.Context, q question) (found, error) {
 	switch {
 	case q.Token:
 		return o.token(ctx, q)
@@ -133,7 +133,7 @@ func (o *origin) answer(ctx context.Context, q question) (found, error) {
 
 // tag says what a tag names. Where the mesh has a copy, the upstream is waited for
 // briefly, and whatever it says the copy is served.
-func (o *origin) tag(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) tag(ctx context.Context, q question) (found, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := o.confirmed.get(key)
 	if left := last.good - time.Since(last.at); left > 0 && o.m.holds(q.Repo, last.digest) {
@@ -160,7 +160,7 @@ func (o *origin) tag(ctx context.Context, q question) (found, error) {
 
 // briefly has ask wait for the upstream as long as it pays: where there is a copy that
 // is not long, and not at all while the upstream is silent.
-func (o *origin) briefly(ctx context.Context, q question, ask func(context.Context) (found, error)) (found, error) {
+func (o *upstreamClient) briefly(ctx context.Context, q question, ask func(context.Context) (found, error)) (found, error) {
 	if q.Have == "" {
 		return ask(ctx)
 	}
@@ -178,7 +178,7 @@ func (o *origin) briefly(ctx context.Context, q question, ask func(context.Conte
 
 // check asks the upstream what a tag names. What the mesh lacks of that is fetched
 // by its digest, which is one pull, and named.
-func (o *origin) check(ctx context.Context, q question) (f found, err error) {
+func (o *upstreamClient) check(ctx context.Context, q question) (f found, err error) {
 	key := reference{q.Repo, q.Reference}
 	if err := o.mayAsk(key); err != nil {
 		return f, err
@@ -208,7 +208,7 @@ func (o *origin) check(ctx context.Context, q question) (f found, err error) {
 
 // mayAsk returns an error where the answer to a question is known, or the registry is
 // not to be asked now.
-func (o *origin) mayAsk(key reference) error {
+func (o *upstreamClient) mayAsk(key reference) error {
 	if err, known := o.missing.get(key); known {
 		return err
 	}
@@ -217,7 +217,7 @@ func (o *origin) mayAsk(key reference) error {
 
 // miss remembers for a while that the upstream lacks something, or fails to answer for it
 // alone.
-func (o *origin) miss(key reference, err error) error {
+func (o *upstreamClient) miss(key reference, err error) error {
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
 		o.missing.put(key, err, o.m.Pause)
 	}
@@ -229,7 +229,7 @@ func (o *origin) miss(key reference, err error) error {
 
 // goneFor is how long it is remembered that something is not there. A tag may come as soon as
 // it may move.
-func (o *origin) goneFor(key reference) time.Duration {
+func (o *upstreamClient) goneFor(key reference) time.Duration {
 	if strings.Contains(key.name, ":") { // a digest
 		return missTime
 	}
@@ -237,7 +237,7 @@ func (o *origin) goneFor(key reference) time.Duration {
 }
 
 // bring stores a manifest in the mesh. fetched says that the mesh did not have it.
-func (o *origin) bring(ctx context.Context, q question, d digest.Digest) (fetched bool, err error) {
+func (o *upstreamClient) bring(ctx context.Context, q question, d digest.Digest) (fetched bool, err error) {
 	parsed, body, fetched, err := o.load(ctx, q, d)
 	if err != nil {
 		return fetched, err
@@ -246,7 +246,7 @@ func (o *origin) bring(ctx context.Context, q question, d digest.Digest) (fetche
 }
 
 // load returns a manifest from the mesh, or else from the upstream.
-func (o *origin) load(ctx context.Context, q question, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
+func (o *upstreamClient) load(ctx context.Context, q question, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
 	parsed, body, err = o.m.read(ctx, q.Repo, d)
 	if fetched = err != nil; fetched {
 		parsed, body, err = o.registry.Manifest(ctx, q.Name, d.String())
@@ -259,7 +259,7 @@ func (o *origin) load(ctx context.Context, q question, d digest.Digest) (parsed 
 }
 
 // manifest has the mesh hold a manifest that was asked for by its digest.
-func (o *origin) manifest(ctx context.Context, q question, d digest.Digest) (found, error) {
+func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Digest) (found, error) {
 	known, err := o.m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Digest: d})
 	if err == nil && !known.Stale {
 		return found{Digest: d}, nil
@@ -286,7 +286,7 @@ func (o *origin) manifest(ctx context.Context, q question, d digest.Digest) (fou
 }
 
 // blob asks the upstream whether a repository has a blob. No byte of it comes.
-func (o *origin) blob(ctx context.Context, q question, d digest.Digest) (found, error) {
+func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) (found, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
 	f, err := o.checks.do(ctx, o.m, key, func(ctx context.Context) (f found, err error) {
 		if err := o.mayAsk(key); err != nil {
@@ -326,11 +326,11 @@ func (m *Mirror) store(ctx context.Context, repo string, of oci.Manifest, body [
 }
 
 // heard takes down how the registry answered.
-func (o *origin) heard(err error) { o.note(err, upstream.IsSilent(err)) }
+func (o *upstreamClient) heard(err error) { o.note(err, upstream.IsSilent(err)) }
 
 // note is heard where it is known whether the registry is silent. One that fails a single
 // request is not: one image that it cannot serve must not keep clients from all others.
-func (o *origin) note(err error, silent bool) {
+func (o *upstreamClient) note(err error, silent bool) {
 	if errors.Is(err, context.Canceled) {
 		return // the asker went; the registry said nothing
 	}
@@ -349,7 +349,7 @@ func (o *origin) note(err error, silent bool) {
 
 // resting returns an error while the registry is not to be asked, since it gave no
 // answer just now.
-func (o *origin) resting() error {
+func (o *upstreamClient) resting() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	wait := time.Until(o.until)
@@ -364,14 +364,14 @@ func (o *origin) resting() error {
 
 // rest is how long an answer without the registry's word is good: until it may be
 // asked again.
-func (o *origin) rest() time.Duration {
+func (o *upstreamClient) rest() time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return max(o.m.Pause, time.Until(o.until))
 }
 
 // stale is the warning that goes with a copy which the upstream does not confirm.
-func stale(u *entry, err error, confirmed time.Time) string {
+func stale(u *upstreamConfig, err error, confirmed time.Time) string {
 	why := u.Host + " cannot be reached"
 	switch {
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):

@@ -145,7 +145,7 @@ func (r *run) signatures(ctx context.Context, s *source, of []digest.Digest) err
 func (r *run) signatureTags(ctx context.Context, s *source, d digest.Digest) error {
 	tags := upstream.SignatureTags(d)
 	for _, tag := range append(tags, strings.TrimSuffix(tags[0], ".sig")) {
-		if !s.has(tag) || r.plan.takes(tag) { // then it is copied for its own sake
+		if !s.has(tag) || r.plan.matchesTag(tag) { // then it is copied for its own sake
 			continue
 		}
 		if _, err := r.copyTag(ctx, s, tag); err != nil && !passable(err) {
@@ -303,7 +303,7 @@ const attested = "vnd.docker.reference.digest"
 
 // chosen returns the children of a manifest that the sync is for: of an index the
 // images of its platforms, their attestations, and what is for no platform.
-func (p *plan) chosen(m oci.Manifest, body []byte) ([]oci.Descriptor, error) {
+func (p *syncPlan) chosen(m oci.Manifest, body []byte) ([]oci.Descriptor, error) {
 	if len(p.platforms) == 0 || len(m.Children) == 0 {
 		return m.Children, nil
 	}

@@ -140,9 +140,9 @@ type report struct {
 // reports returns what this node knows, by folder.
 func (m *Mirror) reports() map[string]report {
 	all := map[string]report{}
-	m.origins.mu.Lock()
-	defer m.origins.mu.Unlock()
-	for folder, o := range m.origins.byFolder {
+	m.clients.mu.Lock()
+	defer m.clients.mu.Unlock()
+	for folder, o := range m.clients.byFolder {
 		r := o.report()
 		r.Today = m.counts(o.u.Host).receivedToday()
 		all[folder] = r
@@ -150,7 +150,7 @@ func (m *Mirror) reports() map[string]report {
 	return all
 }
 
-func (o *origin) report() (r report) {
+func (o *upstreamClient) report() (r report) {
 	budget := o.registry.Budget()
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -171,7 +171,7 @@ func (o *origin) report() (r report) {
 }
 
 // statuses returns what the live members know of all upstreams together.
-func (m *Mirror) statuses(ctx context.Context, all []*entry) []api.UpstreamStatus {
+func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
 	nodes := m.Ring().Nodes()
 	heard := make([]map[string]report, len(nodes))
 	var asking sync.WaitGroup
@@ -198,12 +198,12 @@ func (m *Mirror) statuses(ctx context.Context, all []*entry) []api.UpstreamStatu
 	asking.Wait()
 	var list []api.UpstreamStatus
 	for _, u := range all {
-		s := api.UpstreamStatus{Upstream: u.shown(), Reachable: true, Removed: u.Removed}
-		if who := m.coordinators(u); len(who) > 0 && u.asked() {
+		s := api.UpstreamStatus{Upstream: u.Spec(), Reachable: true, Removed: u.Removed}
+		if who := m.coordinators(u); len(who) > 0 && u.IsOnline() {
 			s.Coordinator = who[0]
 		}
 		for _, reports := range heard {
-			r := reports[u.folder]
+			r := reports[u.Folder]
 			s.BytesToday += r.Today
 			if r.At.After(s.At) {
 				s.At, s.Answer, s.Reachable = r.At, r.Answer, r.Reachable

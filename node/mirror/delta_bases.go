@@ -23,7 +23,7 @@ const (
 // The mesh finds bases by following annotations that the upstream controls, so they can be layers
 // of any repository. A digest is enough to request a layer through a mirrored repository: an
 // upstream must not learn those of the mesh's own repositories, or of another upstream's.
-func (m *Mirror) restrictBases(u *entry, request http.Header) (http.Header, error) {
+func (m *Mirror) restrictBases(u *upstreamConfig, request http.Header) (http.Header, error) {
 	candidates := request.Values(offeredBasesHeader)
 	if len(candidates) == 0 {
 		return nil, nil
@@ -32,10 +32,10 @@ func (m *Mirror) restrictBases(u *entry, request http.Header) (http.Header, erro
 	for i, quoted := range candidates {
 		bases[i] = digest.Digest(strings.Trim(quoted, `"`))
 	}
-	upstreams := m.known() // before Homes, whose callback must not read the settings
+	upstreams := m.upstreamSet() // before Homes, whose callback must not read the settings
 	var allowed []string
 	err := m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
-		if owner := upstreams.at(repo); owner == nil || owner.Host != u.Host {
+		if owner := upstreams.Lookup(repo); owner == nil || owner.Host != u.Host {
 			return metadata.Elsewhere
 		}
 		allowed = append(allowed, candidates[i])

@@ -32,7 +32,7 @@ type exceptions struct {
 }
 
 // covers reports whether a repository is mirrored from the upstream for all names.
-func (u *entry) covers(repo string) bool {
+func (u *upstreamConfig) covers(repo string) bool {
 	if u == nil {
 		return false
 	}
@@ -40,7 +40,7 @@ func (u *entry) covers(repo string) bool {
 		return true
 	}
 	_, own := slices.BinarySearch(u.Own, repo)
-	return !own && !u.Removed && u.mirrors(repo)
+	return !own && !u.Removed && u.Allows(repo)
 }
 
 // home returns the host of a URL, which names the upstream for all names in messages, and
@@ -53,25 +53,25 @@ func home(address string) string {
 	return strings.ToLower(u.Host)
 }
 
-// repo is what a repository of the upstream is called here.
-func (u *entry) repo(name string) string {
-	if u.folder == everything {
+// LocalName is what a repository of the upstream is called here.
+func (u *upstreamConfig) LocalName(name string) string {
+	if u.Folder == everything {
 		return name
 	}
-	return u.folder + "/" + name
+	return u.Folder + "/" + name
 }
 
-// shown returns the settings of the upstream as they were given.
-func (u *entry) shown() api.Upstream {
+// Spec returns the settings of the upstream as they were given.
+func (u *upstreamConfig) Spec() api.Upstream {
 	s := u.Upstream
-	if u.folder == everything {
+	if u.Folder == everything {
 		s.Host = everything
 	}
 	return s
 }
 
-// at returns the upstream of a repository by its name here, or nil.
-func (s *upstreams) at(repo string) *entry {
+// Lookup returns the upstream of a repository by its name here, or nil.
+func (s *upstreams) Lookup(repo string) *upstreamConfig {
 	folder, _, within := strings.Cut(repo, "/")
 	one, all := s.byFolder[folder], s.byFolder[everything]
 	switch covered := all.covers(repo); {
@@ -85,17 +85,17 @@ func (s *upstreams) at(repo string) *entry {
 
 // except finds the repositories here that patterns alone would take for the mesh's own, or
 // for the upstream's, once next is in place of what is there now.
-func (m *Mirror) except(ctx context.Context, now *upstreams, next *entry) (e exceptions, err error) {
+func (m *Mirror) except(ctx context.Context, now *upstreams, next *upstreamConfig) (e exceptions, err error) {
 	for p := (metadata.Page{N: 1000}); ; {
 		list, err := m.Catalog.Repositories(ctx, p, func(string) bool { return true })
 		if err != nil {
 			return e, err
 		}
 		for _, repo := range list.Items {
-			switch u, covered := now.at(repo), !next.Removed && next.mirrors(repo); {
+			switch u, covered := now.Lookup(repo), !next.Removed && next.Allows(repo); {
 			case covered && u == nil:
 				e.Own = append(e.Own, repo)
-			case !covered && u != nil && u.folder == everything:
+			case !covered && u != nil && u.Folder == everything:
 				e.Left = append(e.Left, repo)
 			}
 		}
@@ -115,7 +115,7 @@ func (m *Mirror) except(ctx context.Context, now *upstreams, next *entry) (e exc
 
 // addEverything puts the upstream for all names in place, or changes it.
 func (m *Mirror) addEverything(ctx context.Context, actor string, now *upstreams, r record) (everywhere bool, err error) {
-	next := &entry{record: r}
+	next := &upstreamConfig{record: r}
 	if next.allow, err = patterns("allow", r.Allow); err == nil {
 		next.deny, err = patterns("deny", r.Deny)
 	}
@@ -127,7 +127,7 @@ func (m *Mirror) addEverything(ctx context.Context, actor string, now *upstreams
 	}
 	var revision uint64
 	if was := now.byFolder[everything]; was != nil {
-		revision = was.revision
+		revision = was.Revision
 	} else {
 		// Until every node refuses pushes to its names, more of them can become the mesh's
 		// own. So it is asked nothing before they have been listed once more.
@@ -142,12 +142,12 @@ func (m *Mirror) addEverything(ctx context.Context, actor string, now *upstreams
 		if r.exceptions, err = m.except(ctx, now, next); err != nil {
 			return false, err
 		}
-		then, err := m.current()
+		then, err := m.loadUpstreams()
 		if err != nil {
 			return false, err
 		}
 		if u := then.byFolder[everything]; u != nil {
-			revision = u.revision
+			revision = u.Revision
 		}
 	}
 	return m.write(ctx, actor, everything, &r, revision)
@@ -161,7 +161,7 @@ func (m *Mirror) removeEverything(ctx context.Context, actor string, now *upstre
 		return done, oci.ErrNotFound.Because("there is no upstream for all names")
 	}
 	left := &record{Upstream: api.Upstream{Host: everything, URL: u.URL, Allow: u.Allow, Deny: u.Deny}, Removed: true}
-	if left.exceptions, err = m.except(ctx, now, &entry{record: *left}); err != nil {
+	if left.exceptions, err = m.except(ctx, now, &upstreamConfig{record: *left}); err != nil {
 		return done, err
 	}
 	if len(left.Left) == 0 {
@@ -169,6 +169,6 @@ func (m *Mirror) removeEverything(ctx context.Context, actor string, now *upstre
 	} else {
 		done.Warnings = append(done.Warnings, "images of "+u.Host+" that are here stay, and are served; delete them, and remove it again, to push to their names, such as "+left.Left[0])
 	}
-	done.Everywhere, err = m.write(ctx, actor, everything, left, u.revision)
+	done.Everywhere, err = m.write(ctx, actor, everything, left, u.Revision)
 	return done, err
 }

@@ -168,7 +168,7 @@ const maxFetchers = 3
 
 // bring has a node fetch a blob from the upstream, and returns once it can be opened
 // in the mesh. Where that node goes, another one goes on.
-func (m *Mirror) bring(ctx context.Context, u *entry, o order) (*job, error) {
+func (m *Mirror) bring(ctx context.Context, u *upstreamConfig, o order) (*job, error) {
 	j := m.bringing.begin(ctx, m, o, func(ctx context.Context, j *job) error {
 		m.failed.forget(o.Digest)
 		var tried []string
@@ -291,12 +291,12 @@ func (m *Mirror) GivesDeltas(ctx context.Context, d digest.Digest) bool {
 }
 
 // originOf returns the upstream of a repository, unless that is left alone now.
-func (m *Mirror) originOf(repo string) (*origin, error) {
-	u, _, err := m.of(repo)
+func (m *Mirror) originOf(repo string) (*upstreamClient, error) {
+	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, err
 	}
-	o, err := m.origin(u)
+	o, err := m.clientFor(u)
 	if err == nil {
 		err = o.resting()
 	}
@@ -342,7 +342,7 @@ func (m *Mirror) openAt(ctx context.Context, j *job, off int64, ask http.Header)
 
 // sizeOf returns the size of the blob of a job, of which the upstream says told, or -1. It
 // must be what the image says: the disk has to have room for all that is announced.
-func (m *Mirror) sizeOf(ctx context.Context, u *entry, j *job, told int64) (int64, error) {
+func (m *Mirror) sizeOf(ctx context.Context, u *upstreamConfig, j *job, told int64) (int64, error) {
 	size := j.Size
 	if size == 0 { // an empty blob, or the order is of an earlier version
 		var err error

@@ -15,7 +15,7 @@ import (
 // holdAnywhere has one node see to it that the owners of a blob hold it, as after a push,
 // and fetch it from the upstream where the mesh lacks it. Where that node goes, another
 // one goes on.
-func (m *Mirror) holdAnywhere(ctx context.Context, u *entry, o order) error {
+func (m *Mirror) holdAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
 	var tried []string
 	for failed := 0; failed < maxFetchers; {
 		id, ok := next(m.fetchers(u, o.Digest), tried)
@@ -40,8 +40,8 @@ func (m *Mirror) holdAnywhere(ctx context.Context, u *entry, o order) error {
 
 // shareOf returns what the syncs from the upstream of a repository share here.
 func (m *Mirror) shareOf(repo string) *share {
-	if u := m.known().at(repo); u != nil {
-		return m.syncs.shareOf(u.folder)
+	if u := m.upstreamSet().Lookup(repo); u != nil {
+		return m.syncs.shareOf(u.Folder)
 	}
 	return newShare() // it was removed just now
 }

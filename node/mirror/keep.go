@@ -21,7 +21,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	if _, ok := m.Resolve("", repo); !ok {
 		return nil
 	}
-	u, name, err := m.of(repo)
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (m *Mirror) Missing(ctx context.Context, repo string, d digest.Digest) (mis
 }
 
 // link makes a blob part of a repository, once its owners have it.
-func (m *Mirror) link(ctx context.Context, u *entry, o order, size int64) error {
+func (m *Mirror) link(ctx context.Context, u *upstreamConfig, o order, size int64) error {
 	if _, err := m.Catalog.BlobHere(o.Repo, o.Digest); err == nil {
 		return nil
 	}
@@ -76,7 +76,7 @@ func (m *Mirror) link(ctx context.Context, u *entry, o order, size int64) error 
 		return nil
 	}
 	placed := m.Catalog.LogTime()
-	if u.asked() && !m.Held(o.Digest) {
+	if u.IsOnline() && !m.Held(o.Digest) {
 		j, err := m.bring(ctx, u, o)
 		if err == nil {
 			select {

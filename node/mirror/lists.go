@@ -33,7 +33,7 @@ const (
 )
 
 // list answers a question for a list as the coordinator.
-func (o *origin) list(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
 	if f, ok := o.lists.get(key); ok {
 		return f, nil
@@ -71,7 +71,7 @@ func (o *origin) list(ctx context.Context, q question) (found, error) {
 }
 
 // untilSilent returns a context that ends once the upstream has not answered for listPatience.
-func (o *origin) untilSilent(ctx context.Context) (_ context.Context, stop func()) {
+func (o *upstreamClient) untilSilent(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -106,14 +106,14 @@ func allPages[T any](page func(metadata.Page) (metadata.List[T], error), key fun
 // Tags implements api.Mirror. Tags that the upstream has no more are among them as
 // long as they are here.
 func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error) {
-	u, _, err := m.of(repo)
+	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, "", err
 	}
 	here, err := allPages(func(p metadata.Page) (metadata.List[string], error) {
 		return m.Catalog.Tags(ctx, repo, p)
 	}, func(tag string) string { return tag })
-	if !u.asked() {
+	if !u.IsOnline() {
 		return here, "", err
 	}
 	f, outer := m.askCoordinator(ctx, u, question{Repo: repo, List: listTags, Listed: len(here) > 0})
@@ -130,7 +130,7 @@ func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error
 
 // Referrers implements api.Mirror. As with tags, those that are here stay in the list.
 func (m *Mirror) Referrers(ctx context.Context, repo string, of digest.Digest) ([]v1.Descriptor, string, error) {
-	u, _, err := m.of(repo)
+	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, "", err
 	}
@@ -140,7 +140,7 @@ func (m *Mirror) Referrers(ctx context.Context, repo string, of digest.Digest) (
 	if errors.Is(err, oci.ErrNameUnknown) {
 		err = nil
 	}
-	if !u.asked() {
+	if !u.IsOnline() {
 		return here, "", err
 	}
 	q := question{Repo: repo, Reference: of.String(), List: listReferrers, Listed: len(here) > 0 || m.holds(repo, of)}

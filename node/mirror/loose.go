@@ -40,7 +40,7 @@ func (l *loose) add(n int) {
 
 // admit reports whether a manifest that is to come will be loose, and returns an error where
 // there are too many of them.
-func (o *origin) admit(ctx context.Context, repo string, d digest.Digest) (isLoose bool, err error) {
+func (o *upstreamClient) admit(ctx context.Context, repo string, d digest.Digest) (isLoose bool, err error) {
 	if by, err := o.m.Catalog.NamedBy(repo, d); err != nil || len(by) > 0 {
 		return false, err
 	}
@@ -57,11 +57,11 @@ func (o *origin) admit(ctx context.Context, repo string, d digest.Digest) (isLoo
 }
 
 // count counts the loose manifests anew: tags move, and retention removes some.
-func (o *origin) count(ctx context.Context) {
-	all, n := o.m.known(), 0
+func (o *upstreamClient) count(ctx context.Context) {
+	all, n := o.m.upstreamSet(), 0
 	err := o.m.Catalog.Images(ctx, func(repo string) bool {
-		u := all.at(repo)
-		return u != nil && u.folder == o.u.folder
+		u := all.Lookup(repo)
+		return u != nil && u.Folder == o.u.Folder
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		if len(tags) == 0 {
 			if by, err := o.m.Catalog.NamedBy(repo, d); err == nil && len(by) == 1 { // itself

@@ -94,7 +94,7 @@ type Mirror struct {
 	Config
 	blobs    Blobs
 	settings settings
-	origins  origins
+	clients  clientPool
 	bringing work // blobs that some node is to fetch for this one
 	fetching work // blobs that this node fetches
 	holding  work // blobs that this node has the mesh hold
@@ -141,7 +141,7 @@ func (m *Mirror) Close() {
 	m.end()
 	m.mu.Unlock()
 	m.running.Wait()
-	m.origins.close()
+	m.clients.close()
 }
 
 // patience is how long an upstream is waited for where there is a copy to serve.
@@ -149,7 +149,7 @@ const patience = 2 * time.Second
 
 // Manifest implements api.Mirror.
 func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
-	u, name, err := m.of(repo)
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return "", "", err
 	}
@@ -157,7 +157,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	switch {
 	case ref.Tag != "":
 		f, err = m.tag(ctx, u, question{Repo: repo, Name: name, Reference: ref.Tag})
-	case !u.asked() || m.holds(repo, ref.Digest): // else it is as the catalogue will say
+	case !u.IsOnline() || m.holds(repo, ref.Digest): // else it is as the catalogue will say
 		err = m.readable(ctx, u, question{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest})
 	default:
 		f, err = m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: ref.String()})
@@ -177,14 +177,14 @@ type answered struct {
 
 // tag returns what a tag names, as the coordinator says. Where nobody can be asked
 // the copy of the mesh is served.
-func (m *Mirror) tag(ctx context.Context, u *entry, q question) (found, error) {
+func (m *Mirror) tag(ctx context.Context, u *upstreamConfig, q question) (found, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := m.tags.get(key)
 	if time.Now().Before(last.until) && m.holds(q.Repo, last.Digest) {
 		return last.found, nil
 	}
 	here, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
-	if !u.asked() || err == nil && m.Immutable(q.Repo, q.Reference) {
+	if !u.IsOnline() || err == nil && m.Immutable(q.Repo, q.Reference) {
 		return found{Digest: here.Digest}, err
 	}
 	if err == nil {
@@ -220,7 +220,7 @@ const grantTime = time.Hour
 // has. Of another blob the upstream is asked, be its bytes here or not: knowing a
 // digest is no way around the rules.
 func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64, error) {
-	u, name, err := m.of(repo)
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return 0, err
 	}
@@ -238,7 +238,7 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 	if size >= 0 && err == nil {
 		return size, m.readable(ctx, u, question{Repo: repo, Name: name, Reference: d.String(), Have: d, Blob: true})
 	}
-	if !u.asked() {
+	if !u.IsOnline() {
 		if err == nil {
 			err = oci.ErrBlobUnknown
 		}
@@ -309,12 +309,12 @@ func (m *Mirror) read(ctx context.Context, repo string, d digest.Digest) (parsed
 // Open implements api.Mirror. Whatever becomes of the upstream, what the mesh has
 // is served.
 func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	u, name, err := m.of(repo)
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, 0, err
 	}
 	brought, fetched := false, false
-	if u.asked() && !m.Held(d) {
+	if u.IsOnline() && !m.Held(d) {
 		if err = oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err == nil {
 			var j *job
 			o := order{Repo: repo, Name: name, Digest: d}
@@ -352,7 +352,7 @@ func (m *Mirror) expected(ctx context.Context, repo string, d digest.Digest) (si
 
 // outward returns what a client is told where there is no copy: that something is
 // not there only where the upstream said so, and else why it could not be asked.
-func outward(u *entry, err error) error {
+func outward(u *upstreamConfig, err error) error {
 	var known *oci.Error
 	switch {
 	case errors.Is(err, oci.ErrBlobUnknown), errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown),
@@ -366,17 +366,17 @@ func outward(u *entry, err error) error {
 
 // Mirrored implements mesh.Outside.
 func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
-	all, err := m.current() // first: Homes holds what a read of the settings would wait for
+	all, err := m.loadUpstreams() // first: Homes holds what a read of the settings would wait for
 	if err != nil {
 		return nil, nil, err
 	}
 	only, again = make([]bool, len(ds)), make([]bool, len(ds))
 	err = m.Catalog.Homes(ds, func(i int, repo, _ string) metadata.Look {
-		u := all.at(repo)
+		u := all.Lookup(repo)
 		if only[i] = u != nil; !only[i] {
 			return metadata.Enough
 		}
-		again[i] = again[i] || u.asked() && u.mirrors(strings.TrimPrefix(repo, u.repo("")))
+		again[i] = again[i] || u.IsOnline() && u.Allows(strings.TrimPrefix(repo, u.LocalName("")))
 		return metadata.Elsewhere
 	})
 	return only, again, err

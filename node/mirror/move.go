@@ -44,7 +44,7 @@ func (m *Mirror) tagged(ctx context.Context, tag reference) (digest.Digest, erro
 
 // move stores a manifest under a tag that named from before the upstream was asked. If the tag
 // has moved since, perhaps to a newer image, it returns errOvertaken.
-func (o *origin) move(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
+func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
 	mu := &o.moves.tags[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tags))]
 	mu.Lock()
 	defer mu.Unlock()
@@ -59,7 +59,7 @@ func (o *origin) move(ctx context.Context, tag reference, from digest.Digest, to
 
 // confirm remembers the upstream's answer about a tag, unless it was asked again since. It
 // returns the digest of the later answer.
-func (o *origin) confirm(tag reference, c confirmation) digest.Digest {
+func (o *upstreamClient) confirm(tag reference, c confirmation) digest.Digest {
 	o.moves.confirming.Lock()
 	defer o.moves.confirming.Unlock()
 	if last, _ := o.confirmed.get(tag); last.at.After(c.at) {
@@ -71,7 +71,7 @@ func (o *origin) confirm(tag reference, c confirmation) digest.Digest {
 
 // advance stores the manifest that a client's tag names now, and moves the tag there unless it
 // has to lag.
-func (o *origin) advance(ctx context.Context, q question, from, to digest.Digest) (fetched, lags bool, err error) {
+func (o *upstreamClient) advance(ctx context.Context, q question, from, to digest.Digest) (fetched, lags bool, err error) {
 	tag := reference{q.Repo, q.Reference}
 	p, err := o.m.keeping(ctx, tag, from)
 	if err != nil {
@@ -95,17 +95,17 @@ func (o *origin) advance(ctx context.Context, q question, from, to digest.Digest
 // keeping returns what must be copied before a tag leaves the image from: the platforms of its
 // syncs, and for a pin those that the mesh has now. It returns nil if the tag may move at once,
 // since it is only cached or has no whole image to lose.
-func (m *Mirror) keeping(ctx context.Context, tag reference, from digest.Digest) (*plan, error) {
+func (m *Mirror) keeping(ctx context.Context, tag reference, from digest.Digest) (*syncPlan, error) {
 	if from == "" {
 		return nil, nil
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return nil, err
 	}
-	p, all := &plan{Sync: api.Sync{Repo: tag.repo, Tags: []string{tag.name}}, pinOnly: true}, false
+	p, all := &syncPlan{Sync: api.Sync{Repo: tag.repo, Tags: []string{tag.name}}, pinOnly: true}, false
 	for _, one := range plans {
-		if one.repos.Match(oci.Components(tag.repo)) && (one.takes(tag.name) || belongs(tag.name)) {
+		if one.repos.Match(oci.Components(tag.repo)) && (one.matchesTag(tag.name) || belongs(tag.name)) {
 			p.pinOnly, all = false, all || len(one.platforms) == 0
 			p.platforms = append(p.platforms, one.platforms...)
 		}
@@ -133,7 +133,7 @@ func (m *Mirror) keeping(ctx context.Context, tag reference, from digest.Digest)
 const catchUpTries = 20
 
 // catchUp copies the new image of a tag that lags in the background, and moves the tag.
-func (o *origin) catchUp(ctx context.Context, q question, to digest.Digest) {
+func (o *upstreamClient) catchUp(ctx context.Context, q question, to digest.Digest) {
 	l := lag{reference{q.Repo, q.Reference}, to}
 	if _, begun := o.moves.catching.LoadOrStore(l, nil); begun {
 		return
@@ -156,15 +156,15 @@ func (o *origin) catchUp(ctx context.Context, q question, to digest.Digest) {
 }
 
 // copyLag is one try of catchUp: a sync of that tag alone, unless it is no longer needed.
-func (o *origin) copyLag(ctx context.Context, l lag, there string) error {
-	share := o.m.syncs.shareOf(o.u.folder)
+func (o *upstreamClient) copyLag(ctx context.Context, l lag, there string) error {
+	share := o.m.syncs.shareOf(o.u.Folder)
 	give, err := take(ctx, share.images)
 	if err != nil {
 		return err
 	}
 	defer give()
 	last, known := o.confirmed.get(l.reference)
-	if u := o.m.known().at(l.repo); u == nil || u.revision != o.u.revision || known && last.digest != l.to {
+	if u := o.m.upstreamSet().Lookup(l.repo); u == nil || u.Revision != o.u.Revision || known && last.digest != l.to {
 		return nil
 	}
 	from, err := o.m.tagged(ctx, l.reference)

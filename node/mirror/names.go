@@ -28,18 +28,18 @@ func folderOf(host string) string {
 // Resolve implements api.Mirror. Clients name the host in the query, at the
 // beginning of the path, or in both places.
 func (m *Mirror) Resolve(host, name string) (repo string, ok bool) {
-	all := m.known()
+	all := m.upstreamSet()
 	first, rest, within := strings.Cut(name, "/")
 	folder := folderOf(first)
 	switch {
 	case host == "" && !within:
-		return name, all.at(name) != nil
+		return name, all.Lookup(name) != nil
 	case host != "" && (!within || folder != folderOf(host)):
 		folder, rest = folderOf(host), name
 	}
 	repo = inFolder(folder, rest)
-	u := all.at(repo)
-	if u != nil && u.folder == everything && folder == folderOf(u.Host) {
+	u := all.Lookup(repo)
+	if u != nil && u.Folder == everything && folder == folderOf(u.Host) {
 		return m.Resolve("", rest) // its own repositories have no host before them, here as there
 	}
 	return repo, u != nil
@@ -48,8 +48,8 @@ func (m *Mirror) Resolve(host, name string) (repo string, ok bool) {
 // Names returns a function that reports whether a repository is mirrored, by the settings
 // as they are now. It reads none, so that it may be called where the metadata is locked.
 func (m *Mirror) Names() func(repo string) bool {
-	all := m.known()
-	return func(repo string) bool { return all.at(repo) != nil }
+	all := m.upstreamSet()
+	return func(repo string) bool { return all.Lookup(repo) != nil }
 }
 
 // inFolder returns what a repository of the registry that folder stands for is called.
@@ -60,35 +60,35 @@ func inFolder(folder, name string) string {
 	return folder + "/" + name
 }
 
-// of returns the upstream of a mirrored repository, and what that calls it.
+// upstreamFor returns the upstream of a mirrored repository, and what that calls it.
 // ErrDenied where its settings leave the repository out.
-func (m *Mirror) of(repo string) (*entry, string, error) {
-	u := m.known().at(repo)
+func (m *Mirror) upstreamFor(repo string) (*upstreamConfig, string, error) {
+	u := m.upstreamSet().Lookup(repo)
 	if u == nil {
 		return nil, "", oci.ErrNameUnknown // it was removed just now
 	}
-	name := strings.TrimPrefix(repo, u.repo(""))
-	if !u.mirrors(name) {
+	name := strings.TrimPrefix(repo, u.LocalName(""))
+	if !u.Allows(name) {
 		return nil, "", oci.ErrDenied.Because("the settings of the upstream %s do not let it mirror %s", u.Host, name)
 	}
 	return u, name, nil
 }
 
-// askedOf is of where another node asks. That may know of an upstream which this replica has yet
+// upstreamForPeer is of where another node asks. That may know of an upstream which this replica has yet
 // to hear of, since its own node has just joined.
-func (m *Mirror) askedOf(ctx context.Context, repo string) (*entry, string, error) {
-	u, name, err := m.of(repo)
+func (m *Mirror) upstreamForPeer(ctx context.Context, repo string) (*upstreamConfig, string, error) {
+	u, name, err := m.upstreamFor(repo)
 	if !errors.Is(err, oci.ErrNameUnknown) {
 		return u, name, err
 	}
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, "", err
 	}
-	return m.of(repo)
+	return m.upstreamFor(repo)
 }
 
-// mirrors reports whether the settings let a repository be mirrored.
-func (u *entry) mirrors(name string) bool {
+// Allows reports whether the settings let a repository be mirrored.
+func (u *upstreamConfig) Allows(name string) bool {
 	parts := oci.Components(name)
 	matches := func(p oci.Pattern) bool { return p.Match(parts) }
 	return (len(u.allow) == 0 || slices.ContainsFunc(u.allow, matches)) && !slices.ContainsFunc(u.deny, matches)
@@ -98,11 +98,11 @@ func (u *entry) mirrors(name string) bool {
 // read there, so a push must not name what its client did not send: a mesh that allows
 // sparse images takes none.
 func (m *Mirror) Pushes(repo string) error {
-	u := m.known().at(repo)
+	u := m.upstreamSet().Lookup(repo)
 	switch {
 	case u == nil:
 		return nil
-	case u.folder == everything:
+	case u.Folder == everything:
 		return oci.ErrDenied.Because("%s is mirrored from %s: push it there, or to a name that the upstream for all names leaves out", repo, u.Host)
 	case u.Offline && !m.Catalog.Cluster().AllowSparse:
 		return nil

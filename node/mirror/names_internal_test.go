@@ -34,10 +34,10 @@ func (b *behind) Sync(context.Context) error {
 func TestAskedWhileBehind(t *testing.T) {
 	m := New(Config{Catalog: &behind{}})
 	defer m.Close()
-	if _, name, err := m.askedOf(t.Context(), "registry.example/app"); name != "app" || err != nil {
+	if _, name, err := m.upstreamForPeer(t.Context(), "registry.example/app"); name != "app" || err != nil {
 		t.Errorf("%q, %v", name, err)
 	}
-	if _, _, err := m.askedOf(t.Context(), "other.example/app"); !errors.Is(err, oci.ErrNameUnknown) {
+	if _, _, err := m.upstreamForPeer(t.Context(), "other.example/app"); !errors.Is(err, oci.ErrNameUnknown) {
 		t.Errorf("of no upstream: %v", err)
 	}
 }

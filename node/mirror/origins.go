@@ -10,37 +10,37 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
-// origins are the upstreams that this node has asked, each as its settings are.
-type origins struct {
+// clientPool are the upstreams that this node has asked, each as its settings are.
+type clientPool struct {
 	mu       sync.Mutex
-	byFolder map[string]*origin
+	byFolder map[string]*upstreamClient
 }
 
-// origin returns what this node knows of u. Where the settings have changed, it
+// clientFor returns what this node knows of u. Where the settings have changed, it
 // begins anew.
-func (m *Mirror) origin(u *entry) (*origin, error) {
-	m.origins.mu.Lock()
-	defer m.origins.mu.Unlock()
-	old := m.origins.byFolder[u.folder]
-	if old != nil && old.u.revision == u.revision {
+func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
+	m.clients.mu.Lock()
+	defer m.clients.mu.Unlock()
+	old := m.clients.byFolder[u.Folder]
+	if old != nil && old.u.Revision == u.Revision {
 		return old, nil
 	}
-	o, err := m.newOrigin(u)
+	o, err := m.newClient(u)
 	if err != nil {
 		return nil, err
 	}
 	if old != nil {
 		old.close()
 	}
-	if m.origins.byFolder == nil {
-		m.origins.byFolder = map[string]*origin{}
+	if m.clients.byFolder == nil {
+		m.clients.byFolder = map[string]*upstreamClient{}
 	}
-	m.origins.byFolder[u.folder] = o
+	m.clients.byFolder[u.Folder] = o
 	return o, nil
 }
 
-func (m *Mirror) newOrigin(u *entry) (o *origin, err error) {
-	o = &origin{m: m, u: u}
+func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
+	o = &upstreamClient{m: m, u: u}
 	o.lists.most = keptLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, CA: []byte(u.CA), Version: m.Version}
 	if u.URL != "" { // which may be another mesh
@@ -52,7 +52,7 @@ func (m *Mirror) newOrigin(u *entry) (o *origin, err error) {
 	}
 	cfg.Tokens, cfg.Username, cfg.Helper = nil, u.Username, u.Helper
 	if len(u.Sealed) > 0 {
-		if cfg.Password, _, err = m.Unseal(sealedFor(u.folder), u.Sealed); err != nil {
+		if cfg.Password, _, err = m.Unseal(sealedFor(u.Folder), u.Sealed); err != nil {
 			return nil, oci.ErrUnavailable.Because("the password for %s cannot be read: add the upstream again", u.Host).Wrap(err)
 		}
 	}
@@ -62,12 +62,12 @@ func (m *Mirror) newOrigin(u *entry) (o *origin, err error) {
 	return o, nil
 }
 
-func (o *origin) close() {
+func (o *upstreamClient) close() {
 	o.registry.Close()
 	o.storage.Close()
 }
 
-func (s *origins) close() {
+func (s *clientPool) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range s.byFolder {
@@ -80,11 +80,11 @@ func (s *origins) close() {
 var errNoToken = errors.New("the coordinator got no token")
 
 // tokens takes the tokens for an upstream from its coordinator.
-type tokens struct{ o *origin }
+type tokens struct{ o *upstreamClient }
 
 // Token implements upstream.Tokens.
 func (t tokens) Token(ctx context.Context, repository, refused string) (upstream.Token, error) {
-	f, err := t.o.m.askCoordinator(ctx, t.o.u, question{Repo: t.o.u.repo(repository), Token: true, Refused: refused})
+	f, err := t.o.m.askCoordinator(ctx, t.o.u, question{Repo: t.o.u.LocalName(repository), Token: true, Refused: refused})
 	if errors.Is(err, oci.ErrDenied) {
 		err = fmt.Errorf("%w: %w", errNoToken, err)
 	}
@@ -96,7 +96,7 @@ func (t tokens) Token(ctx context.Context, repository, refused string) (upstream
 }
 
 // token answers a fetcher.
-func (o *origin) token(ctx context.Context, q question) (f found, err error) {
+func (o *upstreamClient) token(ctx context.Context, q question) (f found, err error) {
 	if f.Granted, err = o.registry.Token(ctx, q.Name, q.Refused); err != nil {
 		o.heard(err)
 	}

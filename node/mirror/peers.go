@@ -55,7 +55,7 @@ func rendezvous(key string, nodes []ring.Node) {
 
 // mayAsk returns the ids of those of nodes that are up and may ask u, as far as this
 // node knows; those that leave come last.
-func (m *Mirror) mayAsk(u *entry, nodes []ring.Node) (ids []string) {
+func (m *Mirror) mayAsk(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 	var leaving []string
 	for _, n := range nodes {
 		_, inside := m.inside.get(n.ID)
@@ -71,15 +71,15 @@ func (m *Mirror) mayAsk(u *entry, nodes []ring.Node) (ids []string) {
 }
 
 // coordinators returns the nodes that may be the coordinator of u, in order.
-func (m *Mirror) coordinators(u *entry) []string {
+func (m *Mirror) coordinators(u *upstreamConfig) []string {
 	nodes := m.Ring().Nodes()
-	rendezvous(u.folder, nodes)
+	rendezvous(u.Folder, nodes)
 	return m.mayAsk(u, nodes)
 }
 
 // fetchers returns the nodes that may fetch d from u, in order: those that own blobs,
 // as the ring ranks them, then the others.
-func (m *Mirror) fetchers(u *entry, d digest.Digest) []string {
+func (m *Mirror) fetchers(u *upstreamConfig, d digest.Digest) []string {
 	r := m.Ring()
 	nodes := r.Rank(d)
 	others := slices.DeleteFunc(r.Nodes(), func(n ring.Node) bool { return slices.Contains(nodes, n) })
@@ -89,11 +89,11 @@ func (m *Mirror) fetchers(u *entry, d digest.Digest) []string {
 
 // candidates returns the nodes that may be the coordinator of u, in order. Those come last
 // that gave no answer of late, or got none from the upstream.
-func (m *Mirror) candidates(u *entry) []string {
+func (m *Mirror) candidates(u *upstreamConfig) []string {
 	ids := m.coordinators(u)
 	var last []string
 	ids = slices.DeleteFunc(ids, func(id string) bool {
-		_, astray := m.astray.get(reference{u.folder, id})
+		_, astray := m.astray.get(reference{u.Folder, id})
 		if astray {
 			last = append(last, id)
 		}
@@ -105,7 +105,7 @@ func (m *Mirror) candidates(u *entry) []string {
 // askCoordinator has the first node answer q that may be the coordinator of u, can be
 // reached, and reaches the upstream. Where there is a copy, the next node is asked only by
 // the next question; so too where a client has waited for Config.Failover.
-func (m *Mirror) askCoordinator(ctx context.Context, u *entry, q question) (found, error) {
+func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q question) (found, error) {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return found{}, err
 	}
@@ -123,7 +123,7 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *entry, q question) (foun
 		switch {
 		case errors.Is(err, errInside):
 		case f.Silent > 0:
-			m.astray.put(reference{u.folder, id}, struct{}{}, max(f.Silent, insideTime))
+			m.astray.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, insideTime))
 			if err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover {
 				return f, err
 			}
@@ -133,7 +133,7 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *entry, q question) (foun
 			return f, err
 		default:
 			if ctx.Err() == nil {
-				m.astray.put(reference{u.folder, id}, struct{}{}, 2*silence)
+				m.astray.put(reference{u.Folder, id}, struct{}{}, 2*silence)
 			}
 			failed++
 			m.Log.Info("the coordinator of an upstream gives no answer", "upstream", u.Host, "node", id, "error", err, "request", oci.RequestID(ctx))
@@ -190,7 +190,7 @@ const (
 
 // answer answers q as the coordinator.
 func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
-	u, name, err := m.askedOf(ctx, q.Repo)
+	u, name, err := m.upstreamForPeer(ctx, q.Repo)
 	if err != nil {
 		return found{}, err
 	}
@@ -199,7 +199,7 @@ func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
 		return found{}, errInside
 	}
 	q.Name = name
-	o, err := m.origin(u)
+	o, err := m.clientFor(u)
 	if err != nil {
 		return found{}, err
 	}
@@ -332,11 +332,11 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 			refuse(w, err)
 			return
 		}
-		u, name, err := m.askedOf(r.Context(), o.Repo)
+		u, name, err := m.upstreamForPeer(r.Context(), o.Repo)
 		switch {
 		case err != nil:
 			refuse(w, err)
-		case !m.Outside || !u.asked():
+		case !m.Outside || !u.IsOnline():
 			w.WriteHeader(http.StatusMisdirectedRequest)
 		default:
 			o.Name = name

@@ -50,11 +50,11 @@ func (m *Mirror) release(ctx context.Context, was oci.Pattern, held func(repo st
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	all, err := m.current()
+	all, err := m.loadUpstreams()
 	if err != nil {
 		return err
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return err
 	}
@@ -68,8 +68,8 @@ func (m *Mirror) release(ctx context.Context, was oci.Pattern, held func(repo st
 	}
 	byRepo := map[string]map[digest.Digest]*kept{}
 	err = m.Catalog.Images(ctx, func(repo string) bool {
-		u, parts := all.at(repo), oci.Components(repo)
-		return u != nil && u.asked() && was.Match(parts) &&
+		u, parts := all.Lookup(repo), oci.Components(repo)
+		return u != nil && u.IsOnline() && was.Match(parts) &&
 			!slices.ContainsFunc(synced, func(p oci.Pattern) bool { return p.Match(parts) })
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		if byRepo[repo] == nil {
@@ -88,7 +88,7 @@ func (m *Mirror) release(ctx context.Context, was oci.Pattern, held func(repo st
 
 // releaseIn does it for one repository, of which these are all images.
 func (m *Mirror) releaseIn(ctx context.Context, repo string, images map[digest.Digest]*kept, held func(repo string, tags []string) (bool, error)) (err error) {
-	u, name, err := m.of(repo)
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil // the settings leave it out by now, so that it could not be had again
 	}
@@ -151,7 +151,7 @@ func stay(images map[digest.Digest]*kept) map[digest.Digest]bool {
 }
 
 // hasAll reports whether the upstream has all of these blobs that have a link here.
-func (m *Mirror) hasAll(ctx context.Context, u *entry, repo, name string, blobs []oci.Descriptor) (bool, error) {
+func (m *Mirror) hasAll(ctx context.Context, u *upstreamConfig, repo, name string, blobs []oci.Descriptor) (bool, error) {
 	for _, b := range blobs {
 		if _, err := m.Catalog.BlobHere(repo, b.Digest); err != nil {
 			continue // nothing is to be released

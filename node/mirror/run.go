@@ -60,9 +60,9 @@ var errStopped = errors.New("stopped")
 // run is one run of a sync, at the coordinator of its upstream.
 type run struct {
 	m     *Mirror
-	plan  *plan
-	u     *entry
-	o     *origin
+	plan  *syncPlan
+	u     *upstreamConfig
+	o     *upstreamClient
 	share *share
 
 	mu      sync.Mutex // guards the fields below
@@ -74,7 +74,7 @@ type run struct {
 	early   bool   // something may go well soon
 }
 
-func newRun(m *Mirror, p *plan, u *entry, o *origin, s *share) *run {
+func newRun(m *Mirror, p *syncPlan, u *upstreamConfig, o *upstreamClient, s *share) *run {
 	return &run{m: m, plan: p, u: u, o: o, share: s, status: api.SyncStatus{Sync: p.Sync, Node: m.ID, Began: time.Now()}}
 }
 
@@ -182,7 +182,7 @@ func (r *run) all(ctx context.Context) error {
 		if ctx.Err() != nil {
 			break
 		}
-		s := &source{here: r.u.repo(name), there: name, copied: map[string]bool{}}
+		s := &source{here: r.u.LocalName(name), there: name, copied: map[string]bool{}}
 		if err := r.repository(ctx, s, &working); err != nil && ctx.Err() == nil {
 			r.failed(s.here, "", err)
 		}
@@ -194,13 +194,13 @@ func (r *run) all(ctx context.Context) error {
 // repositories returns the names of the repositories there that the sync is for. Where
 // the registry does not list them, those count that the mesh has.
 func (r *run) repositories(ctx context.Context) (names []string, err error) {
-	if r.plan.single() {
-		return []string{strings.TrimPrefix(r.plan.Repo, r.u.repo(""))}, nil
+	if r.plan.isSingleRepo() {
+		return []string{strings.TrimPrefix(r.plan.Repo, r.u.LocalName(""))}, nil
 	}
 	wants := func(name string) bool {
-		repo := r.u.repo(name)
-		u := r.m.known().at(repo) // the upstream for all names has some that are others' here
-		return r.plan.repos.Match(oci.Components(repo)) && u != nil && u.folder == r.u.folder && u.mirrors(name)
+		repo := r.u.LocalName(name)
+		u := r.m.upstreamSet().Lookup(repo) // the upstream for all names has some that are others' here
+		return r.plan.repos.Match(oci.Components(repo)) && u != nil && u.Folder == r.u.Folder && u.Allows(name)
 	}
 	err = r.ask(ctx, func(ctx context.Context) error {
 		names = nil
@@ -225,7 +225,7 @@ func (r *run) repositories(ctx context.Context) (names []string, err error) {
 func (r *run) known(ctx context.Context, wants func(name string) bool) (names []string, err error) {
 	for last, more := "", true; more; {
 		page, err := r.m.Catalog.Repositories(ctx, metadata.Page{Last: last, N: keptList}, func(repo string) bool {
-			name, ours := strings.CutPrefix(repo, r.u.repo(""))
+			name, ours := strings.CutPrefix(repo, r.u.LocalName(""))
 			return ours && wants(name)
 		})
 		if err != nil {
@@ -233,7 +233,7 @@ func (r *run) known(ctx context.Context, wants func(name string) bool) (names []
 		}
 		for _, repo := range page.Items {
 			last = repo
-			names = append(names, strings.TrimPrefix(repo, r.u.repo("")))
+			names = append(names, strings.TrimPrefix(repo, r.u.LocalName("")))
 		}
 		more = page.More && len(page.Items) > 0
 	}
@@ -259,7 +259,7 @@ func (r *run) list(ctx context.Context, s *source) (listed []string, err error) 
 // repository begins to copy the tags of a repository.
 func (r *run) repository(ctx context.Context, s *source, working *sync.WaitGroup) error {
 	listed, err := r.list(ctx, s) // registries tend to list the newest tags last, or first: keep to their order
-	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.single() {
+	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.isSingleRepo() {
 		err = nil // some registries list repositories whose last tag has gone
 	}
 	if err != nil {
@@ -267,14 +267,14 @@ func (r *run) repository(ctx context.Context, s *source, working *sync.WaitGroup
 	}
 	wanted := 0
 	for _, tag := range s.tags {
-		if r.plan.takes(tag) {
+		if r.plan.matchesTag(tag) {
 			wanted++
 		}
 	}
 	r.update(func(st *api.SyncStatus) { st.Tags += wanted })
 	var copying sync.WaitGroup
 	for _, tag := range listed {
-		if !r.plan.takes(tag) {
+		if !r.plan.matchesTag(tag) {
 			continue
 		}
 		give, err := take(ctx, r.share.images)
@@ -331,7 +331,7 @@ func (r *run) removed(ctx context.Context, s *source) error {
 			return err
 		}
 		for _, tag := range page.Items {
-			if last = tag; s.has(tag) || !r.plan.takes(tag) && !belongs(tag) {
+			if last = tag; s.has(tag) || !r.plan.matchesTag(tag) && !belongs(tag) {
 				continue
 			}
 			r.update(func(st *api.SyncStatus) { st.Removed++ })

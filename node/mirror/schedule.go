@@ -37,7 +37,7 @@ type syncer struct {
 }
 
 // next is when a sync is due.
-func (p *plan) next() time.Time {
+func (p *syncPlan) next() time.Time {
 	if p.last.Of != p.revision {
 		return time.Time{} // it has not been run as it is
 	}
@@ -47,12 +47,12 @@ func (p *plan) next() time.Time {
 	return p.last.Ended.Add(p.Every)
 }
 
-func (p *plan) due() bool { return !time.Now().Before(p.next()) }
+func (p *syncPlan) due() bool { return !time.Now().Before(p.next()) }
 
 // StartSyncs begins the syncs that are due and whose upstream this node coordinates, and
 // ends those that it should not run any more. It is to be called now and then.
 func (m *Mirror) StartSyncs(ctx context.Context) {
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	runs := m.syncs.all()
 	busy := len(runs) > 0
 	for _, p := range plans {
@@ -65,13 +65,13 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 		err = m.Catalog.Sync(ctx) // another node may have run them just now
 	}
 	if err == nil {
-		plans, err = m.plans()
+		plans, err = m.syncPlans()
 	}
 	if err != nil {
 		m.Log.Info("syncs wait for the metadata", "error", err)
 		return
 	}
-	byKey := map[string]*plan{}
+	byKey := map[string]*syncPlan{}
 	for _, p := range plans {
 		byKey[p.key] = p
 	}
@@ -81,8 +81,8 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 		}
 	}
 	for _, p := range plans {
-		u := m.from(p)
-		if !p.due() || u == nil || !u.asked() {
+		u := m.syncUpstream(p)
+		if !p.due() || u == nil || !u.IsOnline() {
 			continue
 		}
 		if mine, _ := m.coordinates(ctx, u); mine {
@@ -96,12 +96,12 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 var errChanged = errors.New("the sync has changed")
 
 // obsolete says why a run is to end before its time, p being its sync by now.
-func (m *Mirror) obsolete(ctx context.Context, r *run, p *plan) error {
-	u := m.from(r.plan)
+func (m *Mirror) obsolete(ctx context.Context, r *run, p *syncPlan) error {
+	u := m.syncUpstream(r.plan)
 	switch {
 	case p == nil || p.revision != r.plan.revision:
 		return errChanged
-	case u == nil || u.revision != r.u.revision:
+	case u == nil || u.Revision != r.u.Revision:
 		return errors.New("the upstream has changed")
 	}
 	if mine, sure := m.coordinates(ctx, u); sure && !mine {
@@ -112,7 +112,7 @@ func (m *Mirror) obsolete(ctx context.Context, r *run, p *plan) error {
 
 // coordinates reports whether this node is the coordinator of u. It is sure of that
 // unless a node that comes first does not answer.
-func (m *Mirror) coordinates(ctx context.Context, u *entry) (mine, sure bool) {
+func (m *Mirror) coordinates(ctx context.Context, u *upstreamConfig) (mine, sure bool) {
 	if !m.Outside {
 		return false, true
 	}
@@ -129,13 +129,13 @@ func (m *Mirror) coordinates(ctx context.Context, u *entry) (mine, sure bool) {
 
 // begin runs a sync in the background, unless it runs. One that has changed since it
 // began is begun anew.
-func (m *Mirror) begin(ctx context.Context, p *plan, u *entry) error {
-	o, err := m.origin(u)
+func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) error {
+	o, err := m.clientFor(u)
 	if err != nil {
 		return err
 	}
 	s := &m.syncs
-	share := s.shareOf(u.folder)
+	share := s.shareOf(u.Folder)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
@@ -194,7 +194,7 @@ func (m *Mirror) conclude(ctx context.Context, r *run, err error) {
 		m.Log.Info("a sync ends early", "repositories", r.plan.Repo, "why", err)
 		return
 	}
-	o := outcome{Of: r.plan.revision, SyncStatus: r.outcome(err), Early: err != nil || r.isEarly()}
+	o := syncOutcome{Of: r.plan.revision, SyncStatus: r.outcome(err), Early: err != nil || r.isEarly()}
 	m.Log.Info("a sync has ended", "repositories", o.Repo, "state", o.State, "tags", o.TagsDone, "moved", o.Moved, "failed", o.Failed, "why", o.Why)
 	value, err := json.Marshal(o)
 	if err == nil {
@@ -207,12 +207,12 @@ func (m *Mirror) conclude(ctx context.Context, r *run, err error) {
 
 // RunSync implements api.Syncer: the coordinator begins the sync, wherever it is asked for.
 func (m *Mirror) RunSync(ctx context.Context, repo string) error {
-	p, err := m.planned(ctx, repo)
+	p, err := m.findSync(ctx, repo)
 	if err != nil {
 		return err
 	}
-	u := m.from(p)
-	if u == nil || !u.asked() {
+	u := m.syncUpstream(p)
+	if u == nil || !u.IsOnline() {
 		return oci.ErrUnavailable.Because("%s is not asked now: it is offline or removed", p.folder)
 	}
 	for _, id := range m.coordinators(u) {
@@ -268,12 +268,12 @@ func (m *Mirror) runHere(ctx context.Context, key string) error {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return err
 	}
 	for _, p := range plans {
-		if u := m.from(p); p.key == key && u != nil {
+		if u := m.syncUpstream(p); p.key == key && u != nil {
 			return m.begin(ctx, p, u)
 		}
 	}
@@ -294,12 +294,12 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return status, err
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil || len(plans) == 0 {
 		return status, err
 	}
 	running := m.runningAnywhere(ctx)
-	if plans, err = m.plans(); err != nil { // again: a run that ended meanwhile is told of in one of the two
+	if plans, err = m.syncPlans(); err != nil { // again: a run that ended meanwhile is told of in one of the two
 		return status, err
 	}
 	for _, p := range plans {
@@ -318,7 +318,7 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 
 // LastSyncs returns how the last run of each sync ended, as this node knows it.
 func (m *Mirror) LastSyncs() (all []api.SyncStatus) {
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return nil
 	}
@@ -331,8 +331,8 @@ func (m *Mirror) LastSyncs() (all []api.SyncStatus) {
 }
 
 // waits says what keeps a sync from beginning that is due, if anything does.
-func (m *Mirror) waits(p *plan) string {
-	u := m.from(p)
+func (m *Mirror) waits(p *syncPlan) string {
+	u := m.syncUpstream(p)
 	switch {
 	case u == nil || u.Removed:
 		return p.folder + " is no upstream any more"

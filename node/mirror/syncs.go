@@ -31,28 +31,28 @@ const (
 	mostEvery    = 366 * 24 * time.Hour
 )
 
-// plan is a sync made ready to be run.
-type plan struct {
+// syncPlan is a sync made ready to be run.
+type syncPlan struct {
 	api.Sync
 	key       string // what follows the prefix
 	folder    string // the first component of the repositories
 	revision  uint64
 	repos     oci.Pattern
 	platforms []v1.Platform
-	last      outcome
+	last      syncOutcome
 	pinOnly   bool // made by keeping for a tag that no sync is for: signatures are not copied
 }
 
 // cause is what the bytes of a run count as.
-func (p *plan) cause() string {
+func (p *syncPlan) cause() string {
 	if p.pinOnly {
 		return CauseKeep
 	}
 	return CauseSync
 }
 
-// outcome is how the last run of a sync ended, as the mesh keeps it.
-type outcome struct {
+// syncOutcome is how the last run of a sync ended, as the mesh keeps it.
+type syncOutcome struct {
 	Of uint64 `json:"of"` // revision of the sync
 	api.SyncStatus
 	Early bool `json:"early,omitempty"` // it gave up before its end, and is to be repeated soon
@@ -63,8 +63,8 @@ func syncKey(repo string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// plans returns the syncs as this node knows them, by repositories.
-func (m *Mirror) plans() ([]*plan, error) {
+// syncPlans returns the syncs as this node knows them, by repositories.
+func (m *Mirror) syncPlans() ([]*syncPlan, error) {
 	all, err := m.Catalog.Settings(syncPrefix)
 	if err != nil || len(all) == 0 {
 		return nil, err
@@ -73,18 +73,18 @@ func (m *Mirror) plans() ([]*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	last := map[string]outcome{}
+	last := map[string]syncOutcome{}
 	for _, one := range ends {
-		var o outcome
+		var o syncOutcome
 		if json.Unmarshal(one.Value, &o) == nil { // else it is run anew
 			last[strings.TrimPrefix(one.Key, syncedPrefix)] = o
 		}
 	}
-	var plans []*plan
+	var plans []*syncPlan
 	for _, one := range all {
 		var s api.Sync
 		err := json.Unmarshal(one.Value, &s)
-		var p *plan
+		var p *syncPlan
 		if err == nil {
 			p, err = newPlan(s)
 		}
@@ -95,18 +95,18 @@ func (m *Mirror) plans() ([]*plan, error) {
 		p.revision, p.last = one.Revision, last[p.key]
 		plans = append(plans, p)
 	}
-	slices.SortFunc(plans, func(a, b *plan) int { return cmp.Compare(a.Repo, b.Repo) })
+	slices.SortFunc(plans, func(a, b *syncPlan) int { return cmp.Compare(a.Repo, b.Repo) })
 	return plans, nil
 }
 
 // newPlan checks a sync whose repositories Resolve has seen.
-func newPlan(s api.Sync) (*plan, error) {
+func newPlan(s api.Sync) (*syncPlan, error) {
 	bad := func(format string, args ...any) error { return oci.ErrUnsupported.Because(format, args...) }
 	s.Every = cmp.Or(s.Every, usualEvery)
 	if s.Every < leastEvery || s.Every > mostEvery {
 		return nil, bad("a sync runs every %s at most, and once a year at least; clients get new images at once all the same", leastEvery)
 	}
-	p := &plan{Sync: s, key: syncKey(s.Repo)}
+	p := &syncPlan{Sync: s, key: syncKey(s.Repo)}
 	folder, _, _ := strings.Cut(s.Repo, "/")
 	if p.folder = folder; strings.Contains(folder, "*") {
 		return nil, bad("%.80q names no single upstream: begin with its host, such as docker.io", s.Repo)
@@ -136,20 +136,20 @@ func newPlan(s api.Sync) (*plan, error) {
 	return p, nil
 }
 
-// single reports whether the sync has only one repository.
-func (p *plan) single() bool { return !strings.Contains(p.Repo, "*") }
+// isSingleRepo reports whether the sync has only one repository.
+func (p *syncPlan) isSingleRepo() bool { return !strings.Contains(p.Repo, "*") }
 
-// from returns the upstream of a sync, or nil.
-func (m *Mirror) from(p *plan) *entry {
-	all := m.known()
-	if p.single() {
-		return all.at(p.Repo)
+// syncUpstream returns the upstream of a sync, or nil.
+func (m *Mirror) syncUpstream(p *syncPlan) *upstreamConfig {
+	all := m.upstreamSet()
+	if p.isSingleRepo() {
+		return all.Lookup(p.Repo)
 	}
 	return cmp.Or(all.byFolder[p.folder], all.byFolder[everything])
 }
 
-// takes reports whether a tag is copied for its own sake.
-func (p *plan) takes(tag string) bool {
+// matchesTag reports whether a tag is copied for its own sake.
+func (p *syncPlan) matchesTag(tag string) bool {
 	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
 }
 
@@ -158,7 +158,7 @@ func (m *Mirror) Syncs(ctx context.Context) ([]api.Sync, error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	var all []api.Sync
 	for _, p := range plans {
 		all = append(all, p.Sync)
@@ -193,26 +193,26 @@ func (m *Mirror) AddSync(ctx context.Context, actor string, s api.Sync) (done ap
 	if err != nil {
 		return done, err
 	}
-	u := m.from(p)
+	u := m.syncUpstream(p)
 	if u == nil {
 		return done, oci.ErrUnsupported.Because("%.80s is no upstream", p.folder)
 	}
-	if p.single() {
+	if p.isSingleRepo() {
 		if err := oci.CheckName(s.Repo); err != nil {
 			return done, err
 		}
-		if _, _, err := m.of(s.Repo); err != nil {
+		if _, _, err := m.upstreamFor(s.Repo); err != nil {
 			return done, err
 		}
 	}
-	if !u.asked() {
+	if !u.IsOnline() {
 		done.Warnings = append(done.Warnings, u.Host+" is not asked now: the sync begins once it is")
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return done, err
 	}
-	if i := slices.IndexFunc(plans, func(o *plan) bool { return o.key == p.key }); i >= 0 {
+	if i := slices.IndexFunc(plans, func(o *syncPlan) bool { return o.key == p.key }); i >= 0 {
 		p.revision = plans[i].revision
 	} else if len(plans) >= maxSyncs {
 		return done, oci.ErrDenied.Because("there are %d syncs already, which is the most", len(plans))
@@ -238,12 +238,12 @@ func (m *Mirror) changeSync(ctx context.Context, actor string, changes ...metada
 	return everywhere, err
 }
 
-// planned returns a sync by its repositories, in any form that names them.
-func (m *Mirror) planned(ctx context.Context, text string) (*plan, error) {
+// findSync returns a sync by its repositories, in any form that names them.
+func (m *Mirror) findSync(ctx context.Context, text string) (*syncPlan, error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	plans, err := m.plans()
+	plans, err := m.syncPlans()
 	if err != nil {
 		return nil, err
 	}
@@ -258,7 +258,7 @@ func (m *Mirror) planned(ctx context.Context, text string) (*plan, error) {
 
 // RemoveSync implements api.Syncer. What was copied stays, and keeps its copies.
 func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (done api.SyncChange, err error) {
-	p, err := m.planned(ctx, repo)
+	p, err := m.findSync(ctx, repo)
 	if err != nil {
 		return done, err
 	}

@@ -37,21 +37,21 @@ type record struct {
 	exceptions
 }
 
-// entry is a record made ready to be used.
-type entry struct {
+// upstreamConfig is a record made ready to be used.
+type upstreamConfig struct {
 	record
-	folder      string
-	revision    uint64
+	Folder      string
+	Revision    uint64
 	allow, deny []oci.Pattern
 }
 
-// asked reports whether the registry may be asked.
-func (u *entry) asked() bool { return !u.Offline && !u.Removed }
+// IsOnline reports whether the registry may be asked.
+func (u *upstreamConfig) IsOnline() bool { return !u.Offline && !u.Removed }
 
 // upstreams is one reading of the settings; it never changes.
 type upstreams struct {
 	version  uint64
-	byFolder map[string]*entry
+	byFolder map[string]*upstreamConfig
 }
 
 // settings reads the upstreams when they have changed.
@@ -60,8 +60,8 @@ type settings struct {
 	loading sync.Mutex // held while the next is made
 }
 
-// current returns the upstreams as this node knows them now.
-func (m *Mirror) current() (*upstreams, error) {
+// loadUpstreams returns the upstreams as this node knows them now.
+func (m *Mirror) loadUpstreams() (*upstreams, error) {
 	s := &m.settings
 	if last := s.last.Load(); last != nil && last.version == m.Catalog.SettingsVersion() {
 		return last, nil
@@ -76,21 +76,21 @@ func (m *Mirror) current() (*upstreams, error) {
 	if err != nil {
 		return nil, err
 	}
-	next := &upstreams{version: version, byFolder: map[string]*entry{}}
+	next := &upstreams{version: version, byFolder: map[string]*upstreamConfig{}}
 	for _, one := range all {
 		u, err := readEntry(one)
 		if err != nil {
 			m.Log.Error("an upstream that this version cannot read is not mirrored", "key", one.Key, "error", err)
 			continue
 		}
-		next.byFolder[u.folder] = u
+		next.byFolder[u.Folder] = u
 	}
 	s.last.Store(next)
 	return next, nil
 }
 
-func readEntry(one metadata.Setting) (*entry, error) {
-	u := &entry{folder: strings.TrimPrefix(one.Key, settingPrefix), revision: one.Revision}
+func readEntry(one metadata.Setting) (*upstreamConfig, error) {
+	u := &upstreamConfig{Folder: strings.TrimPrefix(one.Key, settingPrefix), Revision: one.Revision}
 	err := json.Unmarshal(one.Value, &u.record)
 	if err == nil {
 		u.allow, err = patterns("allow", u.Allow)
@@ -99,7 +99,7 @@ func readEntry(one metadata.Setting) (*entry, error) {
 		u.deny, err = patterns("deny", u.Deny)
 	}
 	u.CheckAfter = cmp.Or(u.CheckAfter, time.Minute)
-	if u.folder == everything {
+	if u.Folder == everything {
 		u.Host = home(u.URL)
 	}
 	return u, err
@@ -120,10 +120,10 @@ func patterns(what string, list []string) ([]oci.Pattern, error) {
 	return all, nil
 }
 
-// known returns the upstreams as this node knows them now. Where the settings cannot
+// upstreamSet returns the upstreams as this node knows them now. Where the settings cannot
 // be read, the last ones count.
-func (m *Mirror) known() *upstreams {
-	all, err := m.current()
+func (m *Mirror) upstreamSet() *upstreams {
+	all, err := m.loadUpstreams()
 	if err != nil {
 		if all = m.settings.last.Load(); all == nil {
 			return &upstreams{}
@@ -192,13 +192,13 @@ func Check(u api.Upstream) (api.Upstream, error) {
 
 // Settings implements api.UpstreamKeeper.UpstreamSettings.
 func (m *Mirror) Settings() (list []api.Upstream, err error) {
-	all, err := m.current()
+	all, err := m.loadUpstreams()
 	if err != nil {
 		return nil, err
 	}
 	for _, u := range all.byFolder {
 		if !u.Removed {
-			list = append(list, u.shown())
+			list = append(list, u.Spec())
 		}
 	}
 	return list, nil
@@ -212,7 +212,7 @@ func (m *Mirror) Add(ctx context.Context, actor string, u api.Upstream) (done ap
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return done, err
 	}
-	all, err := m.current()
+	all, err := m.loadUpstreams()
 	if err != nil {
 		return done, err
 	}
@@ -229,7 +229,7 @@ func (m *Mirror) Add(ctx context.Context, actor string, u api.Upstream) (done ap
 			return done, oci.ErrConflict.Because("the mesh has repositories of its own under %s/, such as %s", folder, repo)
 		}
 	}
-	if was != nil && !was.asked() && !u.Offline { // one that was removed may have been offline before
+	if was != nil && !was.IsOnline() && !u.Offline { // one that was removed may have been offline before
 		done.Warnings = append(done.Warnings, u.Host+" is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, add it again with --offline")
 	}
 	r := record{Upstream: u}
@@ -248,7 +248,7 @@ func (m *Mirror) Add(ctx context.Context, actor string, u api.Upstream) (done ap
 	}
 	var revision uint64
 	if was != nil {
-		revision = was.revision
+		revision = was.Revision
 	}
 	done.Everywhere, err = m.write(ctx, actor, folder, &r, revision)
 	return done, err
@@ -259,7 +259,7 @@ func sealedFor(folder string) string { return "upstream " + folder }
 
 // within returns a repository under a folder that is not mirrored from another upstream,
 // or "".
-func (m *Mirror) within(ctx context.Context, folder string, other *entry) (string, error) {
+func (m *Mirror) within(ctx context.Context, folder string, other *upstreamConfig) (string, error) {
 	list, err := m.Catalog.Repositories(ctx, metadata.Page{N: 1}, func(repo string) bool {
 		return strings.HasPrefix(repo, folder+"/") && (other == nil || !other.covers(repo))
 	})
@@ -290,7 +290,7 @@ func (m *Mirror) Remove(ctx context.Context, actor, host string) (done api.Upstr
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return done, err
 	}
-	folder, all := folderOf(host), m.known()
+	folder, all := folderOf(host), m.upstreamSet()
 	if folder == everything {
 		return m.removeEverything(ctx, actor, all)
 	}
@@ -307,7 +307,7 @@ func (m *Mirror) Remove(ctx context.Context, actor, host string) (done api.Upstr
 		left = &record{Upstream: api.Upstream{Host: u.Host, Allow: u.Allow, Deny: u.Deny}, Removed: true}
 		done.Warnings = append(done.Warnings, fmt.Sprintf("images of %s that are here stay, and are served; delete them, and remove it again, to use the names under %s/ for others", u.Host, folder))
 	}
-	done.Everywhere, err = m.write(ctx, actor, folder, left, u.revision)
+	done.Everywhere, err = m.write(ctx, actor, folder, left, u.Revision)
 	return done, err
 }
 
@@ -316,7 +316,7 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]api.UpstreamStatus, error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	all, err := m.current()
+	all, err := m.loadUpstreams()
 	if err != nil {
 		return nil, err
 	}

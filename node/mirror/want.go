@@ -20,8 +20,8 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 	if !ok {
 		return nil
 	}
-	u, name, err := m.of(repo)
-	if err != nil || !u.asked() {
+	u, name, err := m.upstreamFor(repo)
+	if err != nil || !u.IsOnline() {
 		return err
 	}
 	q := question{Repo: repo, Name: name, Reference: ref.String(), Cause: CauseKeep}
@@ -67,6 +67,6 @@ func (m *Mirror) Wants(repo string) bool {
 	if !ok {
 		return false
 	}
-	u, _, err := m.of(repo)
-	return err == nil && u.asked()
+	u, _, err := m.upstreamFor(repo)
+	return err == nil && u.IsOnline()
 }
