@@ -18,31 +18,30 @@ const (
 	// commandVersion is the highest Command.version that this code applies.
 	commandVersion = 1
 
-	// maxEntry bounds an entry, and with it every record: twice a manifest
-	// of the largest size, whose names and annotations may be copies of most
-	// of it. A larger one is refused; a proposer sends none.
-	maxEntry = 8 << 20
+	// maxEntrySize limits a log entry, and therefore every record. It is twice the largest manifest,
+	// because the references and annotations in a command may repeat most of the body. Larger
+	// entries are rejected; proposers never send one.
+	maxEntrySize = 8 << 20
 
-	// Receipts are kept for requestAge of log time at least, but never more
-	// than maxReceipts; the oldest go first. Each command drops at most
-	// dropExpired of those that are too old: faster than new ones come, and yet
-	// a leader whose clock is far ahead does not forget all requests at once.
-	requestAge  = int64(15 * time.Minute)
-	maxReceipts = 65_536
-	dropExpired = 2
+	// Receipts deduplicate retried requests. They are kept for at least receiptTTL of log time, up
+	// to maxReceipts; the oldest are dropped first. Each command drops at most maxReceiptsDropped
+	// expired receipts. That outpaces new receipts, yet a leader whose clock is far ahead cannot
+	// expire all of them at once.
+	receiptTTL         = int64(15 * time.Minute)
+	maxReceipts        = 65_536
+	maxReceiptsDropped = 2
 )
 
 // Entry is an entry of Raft's log.
 type Entry struct {
 	Index, Term uint64
-	Data        []byte // a wire.Command
-	Internal    bool   // Raft made it for itself: it holds no command
+	Data        []byte // an encoded wire.Command
+	Internal    bool   // one of Raft's own entries, such as a barrier; Data is not a command
 }
 
-// ApplyBatch applies entries in their order, all in one write together with
-// the record of how far the state has come, and returns what each came to. That
-// depends on the log alone: on no clock, no disk, no order of a map, and not on
-// where batches begin and end.
+// ApplyBatch applies entries in order and returns one result for each. The changes and the progress
+// record are written atomically. Results depend only on the log: not on the clock, the disk, map
+// order or batch boundaries.
 func (s *State) ApplyBatch(entries []Entry) []*Result {
 	results := make([]*Result, len(entries))
 	if err := s.applyBatch(entries, results); err != nil {
@@ -58,66 +57,67 @@ func (s *State) ApplyBatch(entries []Entry) []*Result {
 	return results
 }
 
-// applyBatch fills results. On an error it leaves nil those of entries that
-// were not applied.
+// applyBatch applies entries and fills in results. After an error, the results of entries that were
+// not applied are nil.
 func (s *State) applyBatch(entries []Entry, results []*Result) error {
 	if err := s.Failure(); err != nil {
 		return err
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return err
 	}
 	defer s.mu.RUnlock()
 
-	t := s.begin(db)
-	defer t.b.Close()
-	stop := error(nil)
+	t := s.beginTx(db)
+	defer t.batch.Close()
+	decodeErr := error(nil)
 	for i, e := range entries {
-		cmd, err := t.next(e)
-		if err != nil { // not understood: what came before it stands
-			stop = fmt.Errorf("apply entry %d: %w", e.Index, err)
+		cmd, err := t.decodeEntry(e)
+		if err != nil { // the entries before this one are still committed
+			decodeErr = fmt.Errorf("apply entry %d: %w", e.Index, err)
 			break
 		}
 		if cmd == nil {
 			results[i] = &Result{}
 			continue
 		}
-		o, err := t.apply(e, cmd)
-		if err != nil { // not decided, perhaps half written: nothing of the batch stands
+		outcome, err := t.applyOnce(e, cmd)
+		if err != nil { // the entry may be half written, so discard the whole batch
 			clear(results)
 			return fmt.Errorf("apply entry %d: %w", e.Index, err)
 		}
-		results[i] = o.result()
+		results[i] = outcome.toResult()
 	}
-	if err := s.commit(db, t); err != nil {
+	if err := s.commitTx(db, t); err != nil {
 		clear(results)
 		return err
 	}
-	return stop
+	return decodeErr
 }
 
-// commit writes what t holds and makes it known.
-func (s *State) commit(db *pebble.DB, t *tx) error {
-	if t.at == s.at {
+// commitTx writes t to the database, updates the in-memory state, and notifies waiters and
+// callbacks.
+func (s *State) commitTx(db *pebble.DB, t *tx) error {
+	if t.progress == s.progress {
 		return nil
 	}
-	if err := t.b.Set([]byte{keyProgress}, t.at.encode(), nil); err != nil {
+	if err := t.batch.Set([]byte{keyProgress}, t.progress.encode(), nil); err != nil {
 		return fmt.Errorf("write state: %w", err)
 	}
-	durable := pebble.NoSync
+	writeOpts := pebble.NoSync
 	if t.membersChanged {
-		durable = pebble.Sync
+		writeOpts = pebble.Sync
 	}
-	s.hot.changing(t.b)
-	err := commitBatch(t.b, durable)
-	s.hot.changed()
+	s.tagCache.beginWrite(t.batch)
+	err := commitBatch(t.batch, writeOpts)
+	s.tagCache.endWrite()
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
 	}
-	s.at, s.settingSums, s.changes = t.at, t.settings, t.changes
+	s.progress, s.settingsUsage, s.lastChange = t.progress, t.settingsUsage, t.lastChange
 	if t.settingsChanged {
-		s.settingsVersion.Store(t.at.index)
+		s.settingsVersion.Store(t.progress.index)
 	}
 	if t.membersChanged {
 		r, err := loadRoster(db)
@@ -126,17 +126,17 @@ func (s *State) commit(db *pebble.DB, t *tx) error {
 		}
 		s.roster.Store(r)
 	}
-	s.publish()
-	s.tellNamed(t.named, t.settingsChanged)
+	s.publishProgress()
+	s.notifyManifests(t.storedManifests, t.settingsChanged)
 	if t.membersChanged {
-		s.membersChanged()
+		s.notifyMembersChanged()
 	}
 	return nil
 }
 
-// commitBatch makes an error of pebble's panic where it cannot write its WAL, as
-// on a disk that is full to the last byte. Whether the batch stands is not known
-// then, and pebble is good for nothing more.
+// commitBatch commits b and converts a panic into an error. Pebble panics when it cannot write its
+// WAL, for example on a completely full disk. The batch may or may not be stored then, and the
+// database is unusable.
 func commitBatch(b *pebble.Batch, o *pebble.WriteOptions) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -146,41 +146,41 @@ func commitBatch(b *pebble.Batch, o *pebble.WriteOptions) (err error) {
 	return b.Commit(o)
 }
 
-// tx is a batch of entries being applied: later entries see what earlier ones
-// wrote.
+// tx is a transaction that applies a batch of entries. Later entries see the writes of earlier ones.
 type tx struct {
-	b              *pebble.Batch
-	at             progress
+	batch          *pebble.Batch
+	progress       progress
 	receipts       *receiptQueue
 	cluster        Cluster
-	level          uint32 // that every member has, as of the entry being applied
-	actor          string // who asked for it
-	changes        uint64 // number of the newest in the history
+	level          uint32 // feature level of the mesh as of the current entry
+	actor          string // account that requested the current entry
+	lastChange     uint64 // number of the newest history record
 	membersChanged bool
 
-	settings        settingSums
+	settingsUsage   settingsUsage
 	settingsChanged bool
 
-	named []named // manifests that were stored, or given a tag
+	storedManifests []manifestEvent // manifests stored or tagged in this batch
 }
 
-type named struct{ repo, digest string }
+// manifestEvent identifies a stored or tagged manifest for Config.OnNamed.
+type manifestEvent struct{ repo, digest string }
 
-// begin starts a batch; in raft's goroutine, or without raft.
-func (s *State) begin(db *pebble.DB) *tx {
-	return &tx{b: db.NewIndexedBatch(), at: s.at, receipts: &s.receipts, cluster: s.Cluster(), level: s.Level(), changes: s.changes, settings: s.settingSums}
+// beginTx starts a transaction. Call it from Raft's FSM goroutine, or while Raft is not running.
+func (s *State) beginTx(db *pebble.DB) *tx {
+	return &tx{batch: db.NewIndexedBatch(), progress: s.progress, receipts: &s.receipts, cluster: s.Cluster(), level: s.Level(), lastChange: s.lastChange, settingsUsage: s.settingsUsage}
 }
 
-// next returns the command of the next entry, or nil if there is nothing to
-// apply: Raft made the entry for itself, or sends it again after a restart and
-// the state already holds it. The result of such an entry is not used.
-func (t *tx) next(e Entry) (*wire.Command, error) {
+// decodeEntry returns the command in e. It returns nil if there is nothing to apply: e is internal
+// to Raft, or is replayed after a restart and already applied. The result of such an entry is not
+// used.
+func (t *tx) decodeEntry(e Entry) (*wire.Command, error) {
 	if e.Internal {
 		return nil, nil
 	}
-	if e.Index <= t.at.index {
-		if e.Term > t.at.term || e.Index == t.at.index && e.Term != t.at.term {
-			return nil, Overwritten(e.Term, "it is of term %d, and entry %d of term %d was applied", e.Term, t.at.index, t.at.term)
+	if e.Index <= t.progress.index {
+		if e.Term > t.progress.term || e.Index == t.progress.index && e.Term != t.progress.term {
+			return nil, Overwritten(e.Term, "it is of term %d, and entry %d of term %d was applied", e.Term, t.progress.index, t.progress.term)
 		}
 		return nil, nil
 	}
@@ -197,54 +197,54 @@ func (t *tx) next(e Entry) (*wire.Command, error) {
 	return cmd, nil
 }
 
-// apply applies a command, unless its request was applied before: then the
-// answer is the first one again.
-func (t *tx) apply(e Entry, cmd *wire.Command) (decision, error) {
-	t.at.index, t.at.term = e.Index, e.Term
-	t.at.now = max(t.at.now, cmd.Now) // leaders' clocks differ; log time does not go back
-	t.actor = cmd.Actor[:min(len(cmd.Actor), maxActor)]
+// applyOnce applies cmd and stores a receipt. If the request ID already has a receipt, it returns
+// the stored decision instead.
+func (t *tx) applyOnce(e Entry, cmd *wire.Command) (decision, error) {
+	t.progress.index, t.progress.term = e.Index, e.Term
+	t.progress.now = max(t.progress.now, cmd.Now) // leaders' clocks differ, and log time must not go back
+	t.actor = cmd.Actor[:min(len(cmd.Actor), maxActorLen)]
 	id := cmd.RequestId
 	switch {
-	case len(e.Data) > maxEntry:
-		return decision{verdict: tooLarge}, nil
+	case len(e.Data) > maxEntrySize:
+		return decision{verdict: entryTooLarge}, nil
 	case id == "":
-		if err := t.forget(0); err != nil {
+		if err := t.pruneReceipts(0); err != nil {
 			return decision{}, err
 		}
-		return t.carryOut(cmd)
-	case !validName(id, maxID):
+		return t.execute(cmd)
+	case !isValidName(id, maxIDLen):
 		return decision{verdict: badRequest}, nil
 	}
 	var r receipt
-	seen, err := get(t.b, receiptKey(id), func(v []byte) (err error) {
+	seen, err := get(t.batch, receiptKey(id), func(v []byte) (err error) {
 		r, err = decodeReceipt(v)
 		return err
 	})
 	if seen || err != nil {
 		return r.decision, err
 	}
-	o, err := t.carryOut(cmd)
+	outcome, err := t.execute(cmd)
 	if err != nil {
-		return o, err
+		return outcome, err
 	}
-	if err := t.forget(1); err != nil {
-		return o, err
+	if err := t.pruneReceipts(1); err != nil {
+		return outcome, err
 	}
-	t.receipts.push(request{id: id, at: t.at.now})
-	r = receipt{index: e.Index, at: t.at.now, decision: o}
-	return o, t.b.Set(receiptKey(id), r.encode(), nil)
+	t.receipts.push(queuedReceipt{id: id, at: t.progress.now})
+	r = receipt{index: e.Index, at: t.progress.now, decision: outcome}
+	return outcome, t.batch.Set(receiptKey(id), r.encode(), nil)
 }
 
-// forget drops a few receipts that are too old, and as many more as room for
-// new ones needs. The request at hand has been looked for before.
-func (t *tx) forget(room int) error {
+// pruneReceipts deletes a few expired receipts, and then as many of the oldest as needed to make
+// room for that many new ones. The caller has already looked up the current request.
+func (t *tx) pruneReceipts(room int) error {
 	q := t.receipts
 	for n := 0; q.len() > 0; n++ {
-		expired := n < dropExpired && q.oldest().at < t.at.now-requestAge
+		expired := n < maxReceiptsDropped && q.oldest().at < t.progress.now-receiptTTL
 		if !expired && q.len()+room <= maxReceipts {
 			return nil
 		}
-		if err := t.b.Delete(receiptKey(q.oldest().id), nil); err != nil {
+		if err := t.batch.Delete(receiptKey(q.oldest().id), nil); err != nil {
 			return err
 		}
 		q.pop()
@@ -252,93 +252,94 @@ func (t *tx) forget(room int) error {
 	return nil
 }
 
-// carryOut applies a command's operation, and what follows where it raised the
-// level of the mesh.
-func (t *tx) carryOut(cmd *wire.Command) (decision, error) {
-	o, err := t.decide(cmd)
+// execute applies the operation of cmd. If that changed the members, it also updates the feature
+// level.
+func (t *tx) execute(cmd *wire.Command) (decision, error) {
+	outcome, err := t.dispatch(cmd)
 	if err == nil && t.membersChanged {
-		err = t.relevel()
+		err = t.updateFeatureLevel()
 	}
-	return o, err
+	return outcome, err
 }
 
-// decide applies a command's operation. An error says that the database
-// failed; a refusal is a decision, and has written nothing.
-func (t *tx) decide(cmd *wire.Command) (decision, error) {
+// dispatch calls the rule for the operation of cmd. An error means that the database failed. A
+// rejected command is reported in the decision and has written nothing.
+func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 	switch op := cmd.Op.(type) {
 	case *wire.Command_Link:
-		return t.link(op.Link)
+		return t.applyLink(op.Link)
 	case *wire.Command_Unlink:
-		return t.unlink(op.Unlink)
+		return t.applyUnlink(op.Unlink)
 	case *wire.Command_Manifest:
-		o, err := t.manifest(op.Manifest)
-		if err == nil && o.verdict == done {
-			t.named = append(t.named, named{op.Manifest.Repo, op.Manifest.Digest})
+		outcome, err := t.applyManifest(op.Manifest)
+		if err == nil && outcome.verdict == accepted {
+			t.storedManifests = append(t.storedManifests, manifestEvent{op.Manifest.Repo, op.Manifest.Digest})
 		}
-		return o, err
+		return outcome, err
 	case *wire.Command_Untag:
-		return t.untag(op.Untag)
+		return t.applyUntag(op.Untag)
 	case *wire.Command_Unmanifest:
-		return t.unmanifest(op.Unmanifest)
+		return t.applyUnmanifest(op.Unmanifest)
 	case *wire.Command_Member:
-		return t.member(op.Member)
+		return t.applyMember(op.Member)
 	case *wire.Command_Standing:
-		return t.standing(op.Standing)
+		return t.applyStanding(op.Standing)
 	case *wire.Command_Recover:
-		return t.recover(op.Recover)
+		return t.applyRecover(op.Recover)
 	case *wire.Command_Expire:
-		return t.expire(op.Expire)
+		return t.applyExpire(op.Expire)
 	case *wire.Command_Lost:
-		return t.lost(op.Lost)
+		return t.applyLost(op.Lost)
 	case *wire.Command_Policy:
-		return t.policy(op.Policy)
+		return t.applyPolicy(op.Policy)
 	case *wire.Command_Settings:
-		return t.change(op.Settings)
+		return t.applySettings(op.Settings)
 	case *wire.Command_Amend:
-		return t.amend(op.Amend)
+		return t.applyAmend(op.Amend)
 	}
 	return decision{}, errUnknownOp
 }
 
-// request is a receipt as the queue knows it.
-type request struct {
+// queuedReceipt is the request ID and creation time of a stored receipt.
+type queuedReceipt struct {
 	id string
 	at int64 // log time
 }
 
-// receiptQueue holds the requests that have a receipt, oldest first. It is
-// rebuilt from the receipts at start and costs a few megabytes at the most.
+// receiptQueue lists the stored receipts, oldest first, for pruning. It is rebuilt from the database
+// at startup and takes a few megabytes at most.
 type receiptQueue struct {
-	requests []request // those before head are gone
-	head     int
+	items []queuedReceipt // items before head have been popped
+	head  int
 }
 
-func (q *receiptQueue) len() int        { return len(q.requests) - q.head }
-func (q *receiptQueue) oldest() request { return q.requests[q.head] }
-func (q *receiptQueue) push(r request)  { q.requests = append(q.requests, r) }
+func (q *receiptQueue) len() int              { return len(q.items) - q.head }
+func (q *receiptQueue) oldest() queuedReceipt { return q.items[q.head] }
+func (q *receiptQueue) push(r queuedReceipt)  { q.items = append(q.items, r) }
 
 func (q *receiptQueue) pop() {
-	q.requests[q.head] = request{}
+	q.items[q.head] = queuedReceipt{}
 	q.head++
-	if q.head > len(q.requests)/2 {
-		q.requests, q.head = slices.Delete(q.requests, 0, q.head), 0
+	if q.head > len(q.items)/2 {
+		q.items, q.head = slices.Delete(q.items, 0, q.head), 0
 	}
 }
 
+// loadReceipts builds the queue from the stored receipts, in log order.
 func loadReceipts(r pebble.Reader) (q receiptQueue, err error) {
 	type entry struct {
-		request
+		queuedReceipt
 		index uint64
 	}
 	var all []entry
-	err = scan(r, []byte{keyReceipt}, func(id, v []byte) (bool, error) {
+	err = scanPrefix(r, []byte{keyReceipt}, func(id, v []byte) (bool, error) {
 		r, err := decodeReceipt(v)
-		all = append(all, entry{request{string(id), r.at}, r.index})
+		all = append(all, entry{queuedReceipt{string(id), r.at}, r.index})
 		return true, err
 	})
 	slices.SortFunc(all, func(a, b entry) int { return cmp.Compare(a.index, b.index) })
 	for _, e := range all {
-		q.push(e.request)
+		q.push(e.queuedReceipt)
 	}
 	return q, err
 }

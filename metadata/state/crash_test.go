@@ -131,7 +131,7 @@ func TestPowerCut(t *testing.T) {
 	}
 	image := t.TempDir()
 	copyDir(t, image, r.dir)
-	logs, err := filepath.Glob(filepath.Join(image, r.name, "*.log"))
+	logs, err := filepath.Glob(filepath.Join(image, r.dbName, "*.log"))
 	if err != nil || len(logs) == 0 {
 		t.Fatal("no log", err)
 	}
@@ -144,7 +144,7 @@ func TestPowerCut(t *testing.T) {
 		cut := len(wal) * i / 24
 		dir := t.TempDir()
 		copyDir(t, dir, image)
-		if err := os.WriteFile(filepath.Join(dir, r.name, filepath.Base(slices.Max(logs))), wal[:cut], 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, r.dbName, filepath.Base(slices.Max(logs))), wal[:cut], 0o600); err != nil {
 			t.Fatal(err)
 		}
 		found := openReplica(t, dir)
@@ -164,7 +164,7 @@ func TestPowerCut(t *testing.T) {
 func replicaOn(t *testing.T, dir string, fs vfs.FS) *replica {
 	t.Helper()
 	r := &replica{t: t}
-	r.State = &State{dir: dir, log: slog.New(slog.DiscardHandler), cache: pebble.NewCache(1 << 20), fs: fs, replace: durable.WriteFile,
+	r.State = &State{dir: dir, log: slog.New(slog.DiscardHandler), cache: pebble.NewCache(1 << 20), fs: fs, writeFile: durable.WriteFile,
 		onFatal: func(err error) { r.fatal = append(r.fatal, err) }}
 	if err := r.open(); err != nil {
 		t.Fatal(err)

@@ -1,111 +1,115 @@
-// Package state is the replicated state machine of the metadata: a database that
-// every node has a replica of, and the rules by which the entries of Raft's log
-// change it.
+// Package state is the replicated state machine of the metadata: the database of
+// which every node has a replica, and the rules by which Raft log entries change it.
 //
-//	state.go            State: what it is made of, how far it has come, who waits for it
-//	apply.go            entries applied in batches; each request once
-//	rules.go            links and members; what a rule is
-//	rules_manifest.go   manifests, tags, and what a manifest names
-//	rules_members.go    who owns blobs and who may vote; recovery
-//	rules_expire.go     names that expire; retention of untagged manifests
-//	rules_late.go       names that come too long after their bytes
-//	rules_index.go      indexes that were added with feature level 2
-//	rules_history.go    the history, and marks on tags
-//	rules_lost.go       blobs that no member holds any more
-//	rules_settings.go   settings, their bounds and revisions
-//	rules_amend.go      what manifests from before level 5 name
-//	verdict.go          what a command may come to, and the error for each
-//	levels.go           feature levels, and the one that each command needs
+//	state.go                State: opening, applied position, waiters
+//	apply.go                applies batches of entries and deduplicates retries
+//	rules.go                rules for blob links and members
+//	rules_manifest.go       rules for manifests, their references and tags
+//	rules_members.go        rules for blob ownership, voting and recovery
+//	rules_expire.go         expiry of links, retention of untagged manifests
+//	rules_deadline.go       rejects commands that arrive too long after their upload
+//	rules_index.go          indexes added by feature level 2
+//	rules_history.go        writes the history and tag stamps
+//	rules_lost.go           marks blobs that no member holds
+//	rules_settings.go       settings, with limits and revisions
+//	rules_amend.go          adds references to manifests stored below level 5
+//	verdict.go              result codes of commands, and their errors
+//	levels.go               feature levels, and the level that each command needs
 //
-//	types.go            the types that other packages see; epoch.go one of them
-//	query.go            reads by name and digest, and lists
-//	history.go          the history, and details of tags
-//	newest.go           tags in the order in which they were set
-//	named.go            the manifests that name a digest
-//	outline.go          a manifest with its tags, indexes and children; short digests
-//	wanted.go           which blobs some member must hold
-//	homes.go            the images that a blob belongs to, and the blobs of an image
-//	relatives.go        layers that are earlier versions of another; versions.go what tags say of that
-//	idle.go             names that may expire
-//	incomplete.go       manifests from before level 5, for rules_amend.go
-//	hot.go              manifests that are kept in memory
+//	types.go                exported data types
+//	epoch.go                Epoch, which changes with each disaster recovery
+//	query.go                lookups by tag and digest, and paginated lists
+//	query_history.go        history, tag details and repository summaries
+//	query_newest_tags.go    tags sorted by the time they were set
+//	query_parents.go        manifests that reference a digest
+//	query_outline.go        a manifest with its tags, parents and children; digest prefixes
+//	query_wanted.go         blobs that some member must hold
+//	query_images.go         images that contain a blob, and blobs of an image
+//	query_delta_bases.go    layers that are probably earlier versions of another
+//	query_expiry.go         candidates for expiry
+//	query_amend.go          manifests that rules_amend.go must update
+//	tag_versions.go         guesses the tags of earlier versions
+//	tag_cache.go            in-memory cache of manifests by tag
 //
-//	keys.go             every kind of key, and what a restored backup does with it
-//	record.go           how values are written
-//	db.go               reading the database; walk.go goes through all repositories
-//	folder.go           the files of the database; what it logs
+//	keys.go                 key layout, and how a backup restore treats each kind of key
+//	record.go               encoding of values
+//	db_read.go              point reads and prefix scans
+//	db_walk.go              scans across all repositories
+//	db_files.go             database directories, and pebble's logging
 //
-//	snapstream.go       the state as a stream: snapshots for other nodes, and backups
-//	restore.go          a state replaced by such a stream
-//	rewrite.go          the stream of a backup, made into one for another mesh
-//	checkpoint.go       the state at one moment, read while the node goes on
-//	dryrun.go           what further entries would do
+//	snapshot_stream.go      stream format of snapshots and backups
+//	snapshot_restore.go     replaces the state with a stream
+//	snapshot_checkpoint.go  point-in-time copies that are read while the node runs
+//	backup_rewrite.go       converts a backup into a snapshot for the target mesh
+//	dryrun.go               previews the effect of further entries
+//	resync_errors.go        errors that require fetching the metadata from the leader
 //
-//	unfit.go            errors that are cured by fetching the metadata anew
+// Only this package knows pebble, the layout of keys and records, and the effect of
+// an entry. It uses no network, clock or Raft library: the result of an entry depends
+// only on the log, so all replicas hold the same bytes.
 //
-// Only this package knows pebble, the layout of keys and records, and what an entry
-// does. It knows no network, no clock and no Raft: the result of an entry follows
-// from the log alone, so that all replicas hold the same bytes.
+// # Adding an operation
 //
-// # To add an operation
+// The documentation of package metadata has the full list. In this package:
 //
-// Package metadata's page has the whole list. In this package, in this order:
-//
-//  1. levels.go: a constant for the new level, FeatureLevel raised to it, and a case
-//     in Needs.
-//  2. keys.go and record.go, where there is something new to store: the table in the
-//     comment, the constant, and a line in keyKinds.
-//  3. A rule in a file rules_*.go: it checks the command, reads, decides, and writes
-//     last. Until tx.level has reached the new level, it writes only records that
-//     earlier levels know.
-//  4. apply.go: a case in decide.
-//  5. verdict.go, for a new reason to refuse: add it at the end, since receipts hold
-//     the numbers.
-//  6. query.go: how it is read.
-//  7. Tests: a row in the rules' table, the operation in model_test.go, and for a new
-//     kind of key a record in rewrite_test.go.
+//  1. levels.go: add a constant for the new level, raise FeatureLevel to it, and add
+//     a case to Needs.
+//  2. keys.go and record.go, if the operation stores something new: extend the layout
+//     table, the constants and keyKinds.
+//  3. rules_*.go: add a rule that validates, reads, decides, and writes last. Until
+//     tx.level reaches the new level, it must write only records that earlier levels
+//     know.
+//  4. apply.go: add a case to dispatch.
+//  5. verdict.go: append any new reason for rejection at the end, because receipts
+//     store the numbers.
+//  6. query.go: add the reads.
+//  7. Tests: add a row to the table of rules, the operation to model_test.go, and for
+//     a new kind of key a record to backup_rewrite_test.go.
 //
 // # Durability
 //
-// Raft's log is synced before an entry is acknowledged. The state is not: each write
-// also records how far the state has come, and after a crash the log supplies the
-// rest. Before Raft drops old entries, the state is synced.
+// The Raft log is synced before an entry is acknowledged, but the state is not. Each
+// write also records the applied position, and after a crash the log supplies the
+// missing entries. The state is synced before Raft drops old entries.
 //
 // Restore builds a new database beside the old one and switches by replacing one
-// small file, so that a crash leaves the one or the other.
+// small file, so a crash leaves one of the two intact.
 //
-// # Time
+// # Log time
 //
-// Ages are counted in log time: the latest `now` that a leader has put into a
+// Ages are measured in log time: the latest timestamp that a leader has put into a
 // command. It never goes back, and is the same on all replicas.
 //
-// # Names and bytes
+// # References and blobs
 //
-// A tag stays until it is deleted. A manifest may expire once no tag and no index names
-// it, and a link to a blob once no manifest of its repository names that. A manifest keeps everything that it names, also layers that need not be
-// distributed, once they were pushed. Members below level 5 did not record those; the
+// A tag stays until it is deleted. A manifest may expire once no tag or index
+// references it, and a blob link once no manifest of its repository references it. A
+// manifest retains everything that it references, including non-distributable layers
+// if they were pushed. Members below level 5 did not record these optional blobs; the
 // leader adds them after the upgrade (rules_amend.go).
 //
 // Some member must hold a blob while a repository links it, or while it is the body
-// of a manifest that is too large for its entry. A blob may be deleted only when no
-// link and no manifest in any repository names it. When no member holds a blob any
-// more, it is recorded as lost (rules_lost.go): clients are told that it is unknown,
-// and the next push brings it back.
+// of a manifest too large for a log entry. A blob may be deleted only when no link or
+// manifest in any repository references it. A blob that no member holds is marked as
+// lost (rules_lost.go): clients are told that it is unknown, and the next push
+// restores it.
 //
-// Bytes are stored before they are named, and until then only their age keeps them.
-// So a command that names them says until when, in log time, it may be applied: half
-// of that age after the upload began. Afterwards it is refused, and the node that
-// handles the push stores the bytes again. A mount needs no such time, since what it
-// mounts is named already.
+// A blob is stored before it is linked, and until then only its age protects it from
+// garbage collection. So the command that links it has a deadline in log time (the
+// field NamedBy): half of that age after the upload began. A late command is
+// rejected, and the node that handles the push stores the blob again. A mount needs
+// no deadline, because its blob is already linked.
 //
-// # Levels
+// # Feature levels
 //
-// Each member announces the feature level that it understands. An operation is
-// proposed only when all members have its level. Records that a level adds are
-// written from the entry on that raised the last member (rules_index.go). The level
-// of a mesh never falls: a node below it cannot join. Level 2 brought healing and
-// expiry with their indexes, level 3 settings and immutable tags, level 4 names that
-// are refused when they come too late, level 5 blobs that an image names and that may
-// be absent, and members that never vote, level 6 the history and changes of the number
-// of copies.
+// Each member announces the feature level that it supports. An operation is proposed
+// only when all members have its level. The records that a level adds are written
+// starting with the entry that upgrades the last member (rules_index.go). The level
+// of a mesh never falls, because a node below it cannot join.
+//
+//	2  healing and expiry, with their indexes
+//	3  settings and immutable tags
+//	4  deadlines
+//	5  optional blobs, and members that never vote
+//	6  the history, and changes to the number of copies
 package state

@@ -11,12 +11,12 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// OpenReadOnly opens a state that stays as it is.
+// OpenReadOnly opens an existing state without modifying its files.
 func OpenReadOnly(cfg Config) (*State, error) {
 	s := newState(cfg)
-	name, err := s.current()
+	name, err := s.readCurrent()
 	if err == nil {
-		o := s.options()
+		o := s.pebbleOptions()
 		o.ReadOnly = true
 		s.db, err = pebble.Open(filepath.Join(s.dir, name), o)
 	}
@@ -24,41 +24,42 @@ func OpenReadOnly(cfg Config) (*State, error) {
 		s.cache.Unref()
 		return nil, fmt.Errorf("open state: %w", err)
 	}
-	l, err := load(s.db)
+	l, err := loadMemState(s.db)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read state: %w", err), s.Close())
 	}
-	s.adopt(l)
+	s.setMemState(l)
 	return s, nil
 }
 
-// DryRun shows what a state would be after more entries, and writes nothing of it.
+// DryRun previews the state after further entries, without writing to the database.
 type DryRun struct {
 	t        *tx
 	receipts receiptQueue
 }
 
-// DryRun begins one; raft does not run meanwhile.
+// DryRun starts a dry run. Raft must not be running.
 func (s *State) DryRun() *DryRun {
-	r := &DryRun{t: s.begin(s.db), receipts: receiptQueue{requests: slices.Clone(s.receipts.requests[s.receipts.head:])}}
+	r := &DryRun{t: s.beginTx(s.db), receipts: receiptQueue{items: slices.Clone(s.receipts.items[s.receipts.head:])}}
 	r.t.receipts = &r.receipts
 	return r
 }
 
-// AddSnapshot takes over what the stream of a later state says of the mesh.
+// AddSnapshot loads the progress, cluster and member records from the snapshot stream of a later
+// state.
 func (r *DryRun) AddSnapshot(stream io.Reader) error {
-	if err := r.t.b.DeleteRange([]byte{keyMember}, []byte{keyMember + 1}, nil); err != nil {
+	if err := r.t.batch.DeleteRange([]byte{keyMember}, []byte{keyMember + 1}, nil); err != nil {
 		return err
 	}
-	d, err := newDecoder(stream)
+	d, err := newStreamDecoder(stream)
 	for err == nil {
 		var k, v []byte
-		switch k, v, err = d.next(); {
+		switch k, v, err = d.nextRecord(); {
 		case err != nil:
 		case k[0] == keyProgress:
-			r.t.at, err = decodeProgress(v)
+			r.t.progress, err = decodeProgress(v)
 		case k[0] == keyCluster || k[0] == keyMember:
-			err = r.t.b.Set(k, v, nil)
+			err = r.t.batch.Set(k, v, nil)
 		}
 	}
 	if err != io.EOF {
@@ -69,20 +70,20 @@ func (r *DryRun) AddSnapshot(stream io.Reader) error {
 
 // Apply applies the next entry.
 func (r *DryRun) Apply(e Entry) error {
-	cmd, err := r.t.next(e)
+	cmd, err := r.t.decodeEntry(e)
 	if cmd != nil {
-		_, err = r.t.apply(e, cmd)
+		_, err = r.t.applyOnce(e, cmd)
 	}
 	return err
 }
 
-// Applied returns the index of the last command, and log time as of it.
+// Applied returns the index of the last command and the log time at that command.
 func (r *DryRun) Applied() (index uint64, logTime time.Time) {
-	return r.t.at.index, time.Unix(0, r.t.at.now)
+	return r.t.progress.index, time.Unix(0, r.t.progress.now)
 }
 
-// Roster returns the mesh and its members as they would be.
-func (r *DryRun) Roster() (*Roster, error) { return loadRoster(r.t.b) }
+// Roster returns the cluster record and the members after the entries applied so far.
+func (r *DryRun) Roster() (*Roster, error) { return loadRoster(r.t.batch) }
 
-// Close ends the dry run; the state may then be closed.
-func (r *DryRun) Close() error { return r.t.b.Close() }
+// Close discards the dry run. Call it before closing the State.
+func (r *DryRun) Close() error { return r.t.batch.Close() }

@@ -8,122 +8,127 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// The layout of the state. All of it is replicated: two replicas that have
-// applied the same entries hold the same bytes.
+// Key layout. Every record is replicated: two replicas that have applied the same
+// entries hold the same bytes.
 //
-//	key                                        value                        what it is for
-//	0x01                                       progress                     last command applied, log time
-//	0x02                                       Cluster                      identity and settings of the mesh
-//	0x03 uuid                                  member                       members, and ids that were removed
-//	0x04 request id                            receipt                      what became of a request
-//	0x05 key                                   setting                      values of other packages, such as accounts (level 3)
-//	0x06                                       -                            every manifest has all that it names (level 5)
-//	0x07                                       log time                     since when tags have marks (level 6)
-//	0x08 number                                change                       history: what became of tags and manifests (level 6)
-//	0x09                                       log time                     fence: names that were due by then are refused (level 6)
-//	0x10 repo 00 'g' manifest tag              mark                         tags of a manifest; when each was set, and by whom (level 6, before -)
-//	0x10 repo 00 'l' blob                      link                         blobs of a repository
-//	0x10 repo 00 'm' manifest                  manifest                     manifests of a repository
-//	0x10 repo 00 's' subject manifest          referrer                     referrers of a subject
-//	0x10 repo 00 't' tag                       digest                       tags, in byte order
-//	0x10 repo 00 'u' manifest                  log time                     manifests without a tag, and since when (level 2)
-//	0x20 digest 'l' repo                       -                            repositories that link a blob
-//	0x20 digest 'm' repo 00 manifest           -                            manifests that name these bytes
-//	0x20 digest 'p' repo                       link                         repositories whose manifest of this digest is placed as a blob (level 2)
-//	0x20 digest 'x'                            log time                     no member holds these bytes any more, and since when
+//	key                                  value           purpose
+//	0x01                                 progress        last applied command, log time
+//	0x02                                 Cluster         identity and options of the mesh
+//	0x03 uuid                            memberRecord    members, and tombstones of removed ones
+//	0x04 request id                      receipt         result of a request, for retries
+//	0x05 key                             settingRecord   values of other packages, such as accounts (level 3)
+//	0x06                                 -               all manifest references are recorded (level 5)
+//	0x07                                 log time        start of the history and of tag stamps (level 6)
+//	0x08 number                          changeRecord    history of tags and manifests (level 6)
+//	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
+//	0x10 repo 00 'g' manifest tag        tagStamp        tags of a manifest; the value is empty below level 6
+//	0x10 repo 00 'l' blob                linkRecord      blobs of a repository
+//	0x10 repo 00 'm' manifest            manifestRecord  manifests of a repository
+//	0x10 repo 00 's' subject manifest    referrerRecord  referrers of a subject
+//	0x10 repo 00 't' tag                 rawDigest       tags, in byte order
+//	0x10 repo 00 'u' manifest            log time        untagged manifests, and since when (level 2)
+//	0x20 digest 'l' repo                 -               repositories that link the blob
+//	0x20 digest 'm' repo 00 manifest     -               manifests that reference the digest
+//	0x20 digest 'p' repo                 linkRecord      repositories that store this manifest's body as a blob (level 2)
+//	0x20 digest 'x'                      log time        the blob is lost, and since when
 //
-// A repository's keys are neighbours, so that listing repositories takes one seek for
-// each. It exists as long as it has any key. Everything that needs a
-// digest's bytes is under one prefix, 0x20 digest, the manifest itself
-// included; 'x' stands there only beside an 'l' or a 'p'. Names hold no byte below
-// '-', so 0x00 ends them without changing their order. Digests are an algorithm byte and the raw hash: fixed in length
-// by the first byte, and in the order of their text.
+// The keys of a repository are adjacent, so listing repositories costs one seek
+// each. A repository exists as long as it has a key. All uses of a digest are under
+// the prefix "0x20 digest", and a manifest counts as referencing itself. An 'x' key
+// exists only together with an 'l' or a 'p' key.
+//
+// Names contain no byte below '-', so the terminator 0x00 preserves their order.
+// Digests are stored as rawDigest: the first byte fixes the length, and they sort
+// like their text form.
 const (
-	keyProgress = 0x01
-	keyCluster  = 0x02
-	keyMember   = 0x03
-	keyReceipt  = 0x04
-	keySetting  = 0x05
-	keyComplete = 0x06
-	keyMarked   = 0x07
-	keyChange   = 0x08
-	keyFence    = 0x09
-	keyRepo     = 0x10
-	keyBytes    = 0x20
+	keyProgress     = 0x01
+	keyCluster      = 0x02
+	keyMember       = 0x03
+	keyReceipt      = 0x04
+	keySetting      = 0x05
+	keyComplete     = 0x06
+	keyHistoryStart = 0x07
+	keyChange       = 0x08
+	keyFence        = 0x09
+	keyRepo         = 0x10
+	keyDigest       = 0x20
 
-	kindTagOf    = 'g'
-	kindLink     = 'l'
-	kindManifest = 'm'
-	kindReferrer = 's'
-	kindTag      = 't'
-	kindUntagged = 'u'
-	kindPlaced   = 'p'
-	kindLost     = 'x'
+	kindManifestTag = 'g'
+	kindLink        = 'l'
+	kindManifest    = 'm'
+	kindReferrer    = 's'
+	kindTag         = 't'
+	kindUntagged    = 'u'
+	kindBodyBlob    = 'p'
+	kindLost        = 'x'
 )
 
-// keyKinds says of each first byte of a key whether keys have more, and whose
-// records a mesh has after a backup was restored into it. Streams hold no kind that
-// is missing here.
+// keyKinds describes each kind of key, indexed by its first byte. Snapshot streams with a kind that
+// is missing here are rejected.
 var keyKinds = [256]keyKind{
-	keyProgress: {restored: madeAnew},
-	keyCluster:  {restored: fromMesh},
-	keyMember:   {long: true, restored: fromMesh},
-	keyReceipt:  {long: true, restored: fromNone},
-	keySetting:  {long: true, restored: fromBackupOrMesh},
-	keyComplete: {restored: fromBackup},
-	keyMarked:   {restored: fromBackupOrNow},
-	keyChange:   {long: true, restored: fromBackup},
-	keyFence:    {restored: fromMesh},
-	keyRepo:     {long: true, restored: fromBackup},
-	keyBytes:    {long: true, restored: fromBackup},
+	keyProgress:     {restoreFrom: fromRestore},
+	keyCluster:      {restoreFrom: fromMesh},
+	keyMember:       {hasSuffix: true, restoreFrom: fromMesh},
+	keyReceipt:      {hasSuffix: true, restoreFrom: fromNone},
+	keySetting:      {hasSuffix: true, restoreFrom: fromBackupOrMesh},
+	keyComplete:     {restoreFrom: fromBackup},
+	keyHistoryStart: {restoreFrom: fromBackupOrNow},
+	keyChange:       {hasSuffix: true, restoreFrom: fromBackup},
+	keyFence:        {restoreFrom: fromMesh},
+	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
+	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
 }
 
+// keyKind describes the shape of a key and how a backup restore treats it.
 type keyKind struct {
-	long     bool // more follows the first byte
-	restored origin
+	hasSuffix   bool // the key is longer than its first byte
+	restoreFrom restoreSource
 }
 
-// origin is where the records of a restored state come from: see rewriter.
-type origin byte
+// restoreSource says where records of one kind come from when a backup is restored. See
+// backupRewriter.
+type restoreSource byte
 
 const (
-	unknownKind      origin = iota
-	madeAnew                // by the restore itself
-	fromBackup              // as the backup has them
-	fromMesh                // as the mesh has them that the backup is restored into
-	fromBackupOrMesh        // from the backup where it has any
-	fromBackupOrNow         // from the backup; where it has none, the log time of the restore
-	fromNone                // there are none afterwards
+	unknownKind      restoreSource = iota
+	fromRestore                    // generated by the restore
+	fromBackup                     // copied from the backup
+	fromMesh                       // kept from the target mesh
+	fromBackupOrMesh               // from the backup if it has any, otherwise from the target mesh
+	fromBackupOrNow                // from the backup if it has one, otherwise the log time of the restore
+	fromNone                       // dropped
 )
 
-// knownKey reports whether k, which is not empty, may stand in a state.
-func knownKey(k []byte) bool {
+// isKnownKey reports whether k has a known kind and shape. k must not be empty.
+func isKnownKey(k []byte) bool {
 	kind := keyKinds[k[0]]
-	return kind.restored != unknownKind && kind.long == (len(k) > 1)
+	return kind.restoreFrom != unknownKind && kind.hasSuffix == (len(k) > 1)
 }
 
-// Limits on what becomes part of a key. They are part of the rules of Apply.
+// Length limits, in bytes. They affect the result of applying an entry, so all replicas must agree
+// on them.
 const (
-	maxRepo = 255
-	maxTag  = 128
-	maxID   = 128 // request and member ids
+	maxRepoLen = 255
+	maxTagLen  = 128
+	maxIDLen   = 128 // request and member IDs
 
-	maxActor = 128 // what is kept of an account's name, in values alone
+	maxActorLen = 128 // longer account names are truncated; they appear only in values
 
-	maxKey = 1 + maxRepo + 2 + 2*65 + maxTag // bounds every key above
+	maxKeyLen = 1 + maxRepoLen + 2 + 2*65 + maxTagLen // upper bound for every key in the layout
 )
 
-// sum is a digest as keys and records hold it. The zero value is no digest.
-type sum string
+// rawDigest is the binary form of a digest in keys and records: an algorithm byte followed by the
+// hash. The zero value means no digest.
+type rawDigest string
 
 const (
 	algSHA256 = 1
 	algSHA512 = 2
 )
 
-// appendSum appends the sum of a digest's text. Anything but a canonical
-// sha256 or sha512 digest is refused.
-func appendSum(b []byte, d string) (_ []byte, ok bool) {
+// appendRawDigest appends the binary form of the digest d to b. ok is false unless d is a canonical
+// sha256 or sha512 digest.
+func appendRawDigest(b []byte, d string) (_ []byte, ok bool) {
 	alg, hash, _ := strings.Cut(d, ":")
 	switch {
 	case alg == "sha256" && len(hash) == 64:
@@ -143,6 +148,7 @@ func appendSum(b []byte, d string) (_ []byte, ok bool) {
 	return b, true
 }
 
+// unhex returns the value of a lowercase hex digit, or 0xff for any other byte.
 func unhex(c byte) byte {
 	switch {
 	case '0' <= c && c <= '9':
@@ -153,13 +159,13 @@ func unhex(c byte) byte {
 	return 0xff
 }
 
-func parseSum(d string) (sum, bool) {
-	b, ok := appendSum(make([]byte, 0, 65), d)
-	return sum(b), ok
+func parseDigest(d string) (rawDigest, bool) {
+	b, ok := appendRawDigest(make([]byte, 0, 65), d)
+	return rawDigest(b), ok
 }
 
-// sumLen returns the length of the sum that b starts with, or 0.
-func sumLen(b []byte) int {
+// rawDigestLen returns the length of the rawDigest at the start of b, or 0 if there is none.
+func rawDigestLen(b []byte) int {
 	n := 0
 	if len(b) > 0 {
 		switch b[0] {
@@ -175,10 +181,10 @@ func sumLen(b []byte) int {
 	return n
 }
 
-// sumDigest returns the text of a sum; b must be one whole sum, or the answer
-// is "".
-func sumDigest(b []byte) digest.Digest {
-	if n := sumLen(b); n == 0 || n != len(b) {
+// formatDigest converts a rawDigest to its text form. It returns "" unless b is exactly one
+// rawDigest.
+func formatDigest(b []byte) digest.Digest {
+	if n := rawDigestLen(b); n == 0 || n != len(b) {
 		return ""
 	}
 	text := make([]byte, 7, 7+128)
@@ -189,11 +195,10 @@ func sumDigest(b []byte) digest.Digest {
 	return digest.Digest(hex.AppendEncode(text, b[1:]))
 }
 
-// validName reports whether s may stand in a key. The grammar of names and
-// tags is api/oci's affair and was checked before the entry was proposed; here
-// it matters only that no name can be mistaken for two.
-func validName(s string, most int) bool {
-	if s == "" || len(s) > most {
+// isValidName reports whether s is safe to use in a key. It only rules out ambiguous keys: package
+// api/oci has checked the grammar of names and tags before the entry was proposed.
+func isValidName(s string, maxLen int) bool {
+	if s == "" || len(s) > maxLen {
 		return false
 	}
 	for i := range len(s) {
@@ -204,7 +209,7 @@ func validName(s string, most int) bool {
 	return true
 }
 
-// repoPrefix returns what every key of a repository starts with.
+// repoPrefix returns the common prefix of all keys of a repository.
 func repoPrefix(repo string) []byte {
 	k := make([]byte, 0, len(repo)+2)
 	k = append(k, keyRepo)
@@ -212,7 +217,7 @@ func repoPrefix(repo string) []byte {
 	return append(k, 0)
 }
 
-// repoKey returns the key, or prefix of keys, of one kind in a repository.
+// repoKey returns a key, or a key prefix, of the given kind in a repository.
 func repoKey(repo string, kind byte, rest ...string) []byte {
 	n := len(repo) + 3
 	for _, r := range rest {
@@ -228,38 +233,39 @@ func repoKey(repo string, kind byte, rest ...string) []byte {
 	return k
 }
 
-// repoDigestKey is repoKey for a digest that need not be valid.
+// repoDigestKey returns the repoKey for a digest in text form, and false if the digest is invalid.
 func repoDigestKey(repo string, kind byte, d digest.Digest) ([]byte, bool) {
 	k := make([]byte, 0, len(repo)+3+65)
 	k = append(k, keyRepo)
 	k = append(k, repo...)
 	k = append(k, 0, kind)
-	return appendSum(k, string(d))
+	return appendRawDigest(k, string(d))
 }
 
-// linkedIn is the key, or prefix with repo "", that says which repositories
-// link a blob.
-func linkedIn(d sum, repo string) []byte { return bytesKey(d, kindLink, repo) }
+// linkIndexKey returns the index key which records that repo links blob d. With an empty repo, it is
+// the prefix for all repositories.
+func linkIndexKey(d rawDigest, repo string) []byte { return digestKey(d, kindLink, repo) }
 
-// placedIn is the key, or prefix with repo "", that says which repositories
-// hold a manifest of this digest whose body is a blob.
-func placedIn(d sum, repo string) []byte { return bytesKey(d, kindPlaced, repo) }
+// bodyBlobKey returns the index key which records that the body of manifest d in repo is stored as a
+// blob. With an empty repo, it is the prefix for all repositories.
+func bodyBlobKey(d rawDigest, repo string) []byte { return digestKey(d, kindBodyBlob, repo) }
 
-func lostKey(d sum) []byte { return bytesKey(d, kindLost, "") }
+func lostKey(d rawDigest) []byte { return digestKey(d, kindLost, "") }
 
-func bytesKey(d sum, kind byte, repo string) []byte {
+// digestKey returns a key, or a key prefix, of the given kind in the index by digest.
+func digestKey(d rawDigest, kind byte, repo string) []byte {
 	k := make([]byte, 0, len(d)+len(repo)+2)
-	k = append(k, keyBytes)
+	k = append(k, keyDigest)
 	k = append(k, d...)
 	k = append(k, kind)
 	return append(k, repo...)
 }
 
-// namedBy is the key, or prefix with manifest "", that says which manifests of
-// a repository name some bytes.
-func namedBy(d sum, repo string, manifest sum) []byte {
+// referenceKey returns the index key which records that a manifest in repo references d. With an
+// empty manifest, it is the prefix for all manifests of repo.
+func referenceKey(d rawDigest, repo string, manifest rawDigest) []byte {
 	k := make([]byte, 0, len(d)+len(repo)+len(manifest)+3)
-	k = append(k, keyBytes)
+	k = append(k, keyDigest)
 	k = append(k, d...)
 	k = append(k, kindManifest)
 	k = append(k, repo...)
@@ -271,13 +277,13 @@ func memberKey(id string) []byte   { return append([]byte{keyMember}, id...) }
 func receiptKey(id string) []byte  { return append([]byte{keyReceipt}, id...) }
 func settingKey(key string) []byte { return append([]byte{keySetting}, key...) }
 
-// changeKey is that of a change in the history. Numbers are big-endian, so that
-// the newest change is the last.
+// changeKey returns the key of a history record. The number is big-endian, so the newest record
+// sorts last.
 func changeKey(number uint64) []byte { return binary.BigEndian.AppendUint64([]byte{keyChange}, number) }
 
-// after returns the first key beyond all that start with prefix; nil is the
-// end of all keys.
-func after(prefix []byte) []byte {
+// prefixEnd returns the smallest key greater than all keys that start with prefix, or nil if there
+// is none.
+func prefixEnd(prefix []byte) []byte {
 	end := append([]byte(nil), prefix...)
 	for i := len(end) - 1; i >= 0; i-- {
 		if end[i]++; end[i] != 0 {

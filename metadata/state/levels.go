@@ -2,48 +2,44 @@ package state
 
 import "github.com/flotilla-registry/flotilla/metadata/wire"
 
-// FeatureLevel is the highest set of operations that this version understands:
-// a member announces it, and the log carries only what the lowest of all
-// members allows.
+// FeatureLevel is the highest feature level that this version supports. Each member announces its
+// level, and the log contains only operations of the lowest level among the members.
 const FeatureLevel = 6
 
-// LevelHealing brought the operations by which a mesh heals itself, and the
-// indexes that they need (rules_index.go).
+// LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
 
-// LevelSettings brought settings, and tags that may not move.
+// LevelSettings added settings and immutable tags.
 const LevelSettings = 3
 
-// LevelNamedBy brought commands that are refused when they come too late. Below
-// it Apply ignores the field, as a member that does not know it does, so that
-// it may be proposed at any time.
+// LevelNamedBy added deadlines on commands (rules_deadline.go). Below this level every member
+// ignores the deadline field, so it is always safe to propose.
 const LevelNamedBy = 4
 
-// LevelOptional brought blobs that a manifest names and that may be absent, and
-// members that never vote.
+// LevelOptional added references to optional blobs, and members that never vote.
 const LevelOptional = 5
 
-// LevelHistory brought the history, and marks on tags (rules_history.go). These have no
-// operation of their own: below it Apply stores nothing of either. It also brought
-// changes of the number of copies, and the fence for late names.
+// LevelHistory added the history and tag stamps (rules_history.go). They have no operation of their
+// own; below this level they are not stored. It also added changing the number of copies, and the
+// deadline fence.
 const LevelHistory = 6
 
-// Needs is the feature level that every member must have before cmd may be
-// proposed, since one that does not know an operation stops.
+// Needs returns the feature level that every member must have before cmd is proposed. A member stops
+// when it meets an operation that it does not know.
 func Needs(cmd *wire.Command) uint32 {
 	switch op := cmd.Op.(type) {
 	case *wire.Command_Standing:
-		if op.Standing.NoVote != nil { // one that does not know it would keep another record
+		if op.Standing.NoVote != nil { // an older member would store a different record
 			return LevelOptional
 		}
 		return LevelHealing
 	case *wire.Command_Policy:
-		if op.Policy.Replicas != nil { // one that does not know it would keep all untagged manifests instead
+		if op.Policy.Replicas != nil { // an older member would turn off retention instead
 			return LevelHistory
 		}
 		return LevelHealing
 	case *wire.Command_Expire:
-		if op.Expire.Fence != 0 { // one that does not know it would accept names that the others refuse
+		if op.Expire.Fence != 0 { // an older member would accept commands that the others reject
 			return LevelHistory
 		}
 		return LevelHealing
@@ -54,11 +50,11 @@ func Needs(cmd *wire.Command) uint32 {
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:
-		if len(op.Manifest.ImmutableTags) > 0 { // one that does not know them would move the tag
+		if len(op.Manifest.ImmutableTags) > 0 { // an older member would move the tag
 			return LevelSettings
 		}
 	case *wire.Command_Unmanifest:
-		if op.Unmanifest.Tags != nil { // nor would it look at these
+		if op.Unmanifest.Tags != nil { // an older member would delete without comparing the tags
 			return LevelSettings
 		}
 	}

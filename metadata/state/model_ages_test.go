@@ -51,12 +51,12 @@ func (m *model) settle() {
 				m.untagged[at] = m.now
 			}
 			if _, known := m.placed[at]; !known {
-				m.placed[at] = link{man.Size, m.now}
+				m.placed[at] = linkRecord{man.Size, m.now}
 			}
 		}
 	}
 	maps.DeleteFunc(m.untagged, func(at [2]string, _ int64) bool { return m.manifests[at] == nil || m.tagged(at) })
-	maps.DeleteFunc(m.placed, func(at [2]string, _ link) bool {
+	maps.DeleteFunc(m.placed, func(at [2]string, _ linkRecord) bool {
 		_, inline := m.bodies[at]
 		return m.manifests[at] == nil || inline
 	})
@@ -73,8 +73,8 @@ func (m *model) tagged(at [2]string) bool {
 }
 
 // wants returns the links on d, and on manifests that are d.
-func (m *model) wants(d string) (all []link) {
-	for _, from := range []map[[2]string]link{m.links, m.placed} {
+func (m *model) wants(d string) (all []linkRecord) {
+	for _, from := range []map[[2]string]linkRecord{m.links, m.placed} {
 		for k, l := range from {
 			if k[1] == d {
 				all = append(all, l)
@@ -87,7 +87,7 @@ func (m *model) wants(d string) (all []link) {
 func (m *model) expire(op *wire.Expire) (gone int64) {
 	for _, n := range op.Links {
 		at := [2]string{n.Repo, n.Digest}
-		if l, ok := m.links[at]; ok && l.used < op.LinksBefore && !m.uses(at[0], at[1]) {
+		if l, ok := m.links[at]; ok && l.lastUsed < op.LinksBefore && !m.uses(at[0], at[1]) {
 			delete(m.links, at)
 			gone++
 		}
@@ -121,7 +121,7 @@ func (m *model) lose(op *wire.Lost) *oci.Error {
 	if len(all) == 0 {
 		return oci.ErrBlobUnknown
 	}
-	if slices.ContainsFunc(all, func(l link) bool { return l.used >= op.Since }) {
+	if slices.ContainsFunc(all, func(l linkRecord) bool { return l.lastUsed >= op.Since }) {
 		return oci.ErrDenied
 	}
 	m.lost[op.Digest] = true
@@ -133,7 +133,7 @@ func (m *model) agreeIndexes(t *rapid.T, s *State) {
 	got := map[[2]string]int64{}
 	err := walkRepos(s.db, nil, string(kindUntagged), func(e repoEntry) (bool, error) {
 		since, err := decodeTime(e.value)
-		got[[2]string{e.repo, string(sumDigest([]byte(e.d)))}] = since
+		got[[2]string{e.repo, string(formatDigest([]byte(e.digest)))}] = since
 		return true, err
 	})
 	if err != nil || !maps.Equal(got, m.untagged) {

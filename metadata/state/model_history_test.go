@@ -34,7 +34,7 @@ func (m *model) tell(kind ChangeKind, actor, repo, now, before string, tags ...s
 		return
 	}
 	c := NameChange{
-		Number: uint64(len(m.history) + 1), Kind: kind, Time: logTime(m.now), By: actor, Repository: repo,
+		Number: uint64(len(m.history) + 1), Kind: kind, Time: fromLogTime(m.now), By: actor, Repository: repo,
 		Digest: digest.Digest(now), Before: digest.Digest(before), Tags: tags,
 	}
 	if kind == ManifestDeleted {
@@ -78,7 +78,7 @@ func (m *model) agreeHistory(t *rapid.T, s *State) {
 			if !known {
 				want.at = m.marked
 			}
-			if string(tag.Digest) != m.tags[at] || !tag.Set.Equal(logTime(want.at)) || tag.By != want.by {
+			if string(tag.Digest) != m.tags[at] || !tag.Set.Equal(fromLogTime(want.at)) || tag.By != want.by {
 				t.Fatalf("tag %v: %+v, want %+v", at, tag, want)
 			}
 		}

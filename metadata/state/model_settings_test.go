@@ -44,8 +44,8 @@ func (m *model) agreeSettings(t *rapid.T, s *State) {
 	if err != nil || !slices.EqualFunc(got, want, same) {
 		t.Fatalf("settings %v %v, want %v", got, err, want)
 	}
-	if sums, err := loadSettingSums(s.db); err != nil || sums != s.settingSums {
-		t.Fatalf("settings of %+v, counted as %+v: %v", sums, s.settingSums, err)
+	if sums, err := loadSettingsUsage(s.db); err != nil || sums != s.settingsUsage {
+		t.Fatalf("settings of %+v, counted as %+v: %v", sums, s.settingsUsage, err)
 	}
 }
 

@@ -22,14 +22,14 @@ type model struct {
 	now       int64
 	sparse    bool
 	founded   bool
-	links     map[[2]string]link // repository, blob
+	links     map[[2]string]linkRecord // repository, blob
 	manifests map[[2]string]*wire.Manifest
 	bodies    map[[2]string]string
 	tags      map[[2]string]string
 	members   map[string]*wire.Member
 	policy    int64
-	untagged  map[[2]string]int64 // manifest -> since when
-	placed    map[[2]string]link  // manifests whose body is a blob
+	untagged  map[[2]string]int64      // manifest -> since when
+	placed    map[[2]string]linkRecord // manifests whose body is a blob
 	lost      map[string]bool
 	index     uint64 // of the entry at hand
 	settings  map[string]Setting
@@ -48,9 +48,9 @@ type modelReceipt struct {
 
 func newModel() *model {
 	return &model{
-		links: map[[2]string]link{}, manifests: map[[2]string]*wire.Manifest{}, bodies: map[[2]string]string{},
+		links: map[[2]string]linkRecord{}, manifests: map[[2]string]*wire.Manifest{}, bodies: map[[2]string]string{},
 		tags: map[[2]string]string{}, members: map[string]*wire.Member{}, seen: map[string]modelReceipt{},
-		untagged: map[[2]string]int64{}, placed: map[[2]string]link{}, lost: map[string]bool{}, settings: map[string]Setting{},
+		untagged: map[[2]string]int64{}, placed: map[[2]string]linkRecord{}, lost: map[string]bool{}, settings: map[string]Setting{},
 		marks: map[[2]string]modelMark{},
 	}
 }
@@ -60,7 +60,7 @@ func (m *model) apply(c *wire.Command) (*oci.Error, int64) {
 	if r, ok := m.seen[c.RequestId]; ok {
 		return r.err, r.size
 	}
-	for n := 0; n < 2 && len(m.ids) > 0 && m.seen[m.ids[0]].at < m.now-requestAge; n++ {
+	for n := 0; n < 2 && len(m.ids) > 0 && m.seen[m.ids[0]].at < m.now-receiptTTL; n++ {
 		delete(m.seen, m.ids[0])
 		m.ids = m.ids[1:]
 	}
@@ -142,7 +142,7 @@ func (m *model) link(op *wire.Link) (*oci.Error, int64) {
 	if op.Mount && (len(repos) == 0 || m.lost[op.Digest] || op.From != "" && !slices.Contains(repos, op.From)) {
 		return oci.ErrBlobUnknown, 0
 	}
-	m.links[[2]string{op.Repo, op.Digest}] = link{size, m.now}
+	m.links[[2]string{op.Repo, op.Digest}] = linkRecord{size, m.now}
 	if !op.Mount {
 		delete(m.lost, op.Digest)
 	}
@@ -209,7 +209,7 @@ func (m *model) release(old, now *wire.Manifest, kept int64) {
 			m.untagged[at] = max(since, kept)
 		}
 		if l, ok := m.links[at]; ok && !m.uses(old.Repo, b) {
-			m.links[at] = link{l.size, m.now}
+			m.links[at] = linkRecord{l.size, m.now}
 		}
 	}
 }
@@ -244,7 +244,7 @@ func (m *model) agree(t *rapid.T, s *State) {
 	repos := map[string]bool{}
 	for k, l := range m.links {
 		repos[k[0]] = true
-		stale := time.Duration(m.now-l.used) > LinkAge/2 && !m.uses(k[0], k[1])
+		stale := time.Duration(m.now-l.lastUsed) > LinkAge/2 && !m.uses(k[0], k[1])
 		want := Blob{l.size, stale}
 		if m.lost[k[1]] {
 			want = Blob{}
@@ -264,7 +264,7 @@ func (m *model) agree(t *rapid.T, s *State) {
 		}
 	}
 	for k, d := range m.tags {
-		if got, ok, err := s.tag(k[0], k[1]); !ok || err != nil || string(got) != d {
+		if got, ok, err := s.resolveTag(k[0], k[1]); !ok || err != nil || string(got) != d {
 			t.Fatalf("tag %v: %v %v %v, want %v", k, got, ok, err, d)
 		}
 	}

@@ -15,30 +15,30 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Queries answer from this replica's state, as far as it has come. A name or
-// digest that could not be stored is one that is not there.
+// Queries read the local replica, which may lag behind the leader. An invalid name or digest is
+// treated as not found.
 
 const (
-	// LinkAge is the age at which an unused link may expire. At half of it the
-	// link is hidden from HEAD, so that clients offer the blob again before.
+	// LinkAge is the age at which an unused blob link may expire. At half this age HEAD stops
+	// reporting the blob, so that clients upload it again in time.
 	LinkAge = 24 * time.Hour
 
-	// A page holds pageSize items where the client names no number, and
-	// maxPage at the most.
-	pageSize = 1_000
-	maxPage  = 10_000
-	// pageBytes ends a page too: clients take an index of 4 MiB, and a page
-	// of the largest annotations would be gigabytes.
-	pageBytes = 3 << 20
+	// defaultPageSize applies when the client gives no page size, and maxPageSize caps the size that
+	// it gives.
+	defaultPageSize = 1_000
+	maxPageSize     = 10_000
+	// maxPageBytes also ends a page: clients accept an index of at most 4 MiB, and a full page of
+	// the largest annotations would take gigabytes.
+	maxPageBytes = 3 << 20
 )
 
-// Manifest returns a manifest of a repository, unless its bytes are lost.
+// Manifest returns a manifest by digest. A manifest whose body is lost is reported as not found.
 func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err error) {
 	key, ok := repoDigestKey(repo, kindManifest, d)
 	if !ok {
 		return m, false, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return m, false, err
 	}
@@ -47,7 +47,7 @@ func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err
 	ok, err = get(db, key, func(v []byte) error {
 		r, err := decodeManifest(v)
 		if err == nil && !r.inline {
-			id, _ := parseSum(string(d))
+			id, _ := parseDigest(string(d))
 			lost, err = isLost(db, id)
 		}
 		m = Manifest{Digest: d, MediaType: r.mediaType, Size: r.size}
@@ -65,39 +65,38 @@ func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err
 	return m, ok, nil
 }
 
-// StaleManifest reports whether retention keeps a manifest no longer, as
-// Manifest.Stale says.
+// StaleManifest reports whether a manifest is past its retention. See Manifest.Stale.
 func (s *State) StaleManifest(repo string, d digest.Digest) (bool, error) {
 	keep := s.Cluster().UntaggedAfter
 	if keep == 0 {
 		return false, nil
 	}
-	id, ok := parseSum(string(d))
+	id, ok := parseDigest(string(d))
 	if !ok {
 		return false, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return false, err
 	}
 	defer s.mu.RUnlock()
-	f := fading{r: db, repo: repo, before: s.Now().Add(-keep).UnixNano(), left: maxFading}
-	stale, err := f.fades(id)
+	f := retentionCheck{r: db, repo: repo, cutoff: s.Now().Add(-keep).UnixNano(), budget: maxRetentionChecks}
+	stale, err := f.isStale(id)
 	if err != nil {
 		return false, fmt.Errorf("read age of manifest: %w", err)
 	}
 	return stale, nil
 }
 
-// tag returns the digest of the manifest that a tag names.
-func (s *State) tag(repo, tag string) (d digest.Digest, ok bool, err error) {
-	db, err := s.acquire()
+// resolveTag returns the digest of the manifest that a tag points to.
+func (s *State) resolveTag(repo, tag string) (d digest.Digest, ok bool, err error) {
+	db, err := s.acquireDB()
 	if err != nil {
 		return "", false, err
 	}
 	defer s.mu.RUnlock()
 	ok, err = get(db, repoKey(repo, kindTag, tag), func(v []byte) error {
-		if d = sumDigest(v); d == "" {
+		if d = formatDigest(v); d == "" {
 			return ErrRecord
 		}
 		return nil
@@ -108,23 +107,23 @@ func (s *State) tag(repo, tag string) (d digest.Digest, ok bool, err error) {
 	return d, ok, nil
 }
 
-// Tagged returns the manifest that a tag names. It looks twice where the tag
-// moves, and what it named goes, in between.
+// Tagged returns the manifest that a tag points to. It retries if the tag moves and its old manifest
+// is deleted between the two reads.
 func (s *State) Tagged(repo, tag string) (m Manifest, ok bool, err error) {
-	m, ok, since := s.hot.find(repo, tag)
+	m, ok, generation := s.tagCache.get(repo, tag)
 	if ok {
 		return m, true, nil
 	}
 	var last digest.Digest
 	for {
-		d, ok, err := s.tag(repo, tag)
+		d, ok, err := s.resolveTag(repo, tag)
 		if !ok || err != nil || d == last {
 			return Manifest{}, false, err
 		}
 		m, ok, err := s.Manifest(repo, d)
-		// Of one that is placed as a blob, the loss does not show here.
+		// Cache inline bodies only: losing a body blob does not invalidate the cache.
 		if ok && err == nil && m.Body != nil {
-			s.hot.keep(repo, tag, m, since)
+			s.tagCache.put(repo, tag, m, generation)
 		}
 		if ok || err != nil {
 			return m, ok, err
@@ -133,18 +132,18 @@ func (s *State) Tagged(repo, tag string) (m Manifest, ok bool, err error) {
 	}
 }
 
-// Blob returns a repository's link on a blob, unless that is lost.
+// Blob returns the link from repo to a blob. A lost blob is reported as not found.
 func (s *State) Blob(repo string, d digest.Digest) (b Blob, ok bool, err error) {
-	id, ok := parseSum(string(d))
+	id, ok := parseDigest(string(d))
 	if !ok {
 		return b, false, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return b, false, err
 	}
 	defer s.mu.RUnlock()
-	var l link
+	var l linkRecord
 	ok, err = get(db, repoKey(repo, kindLink, string(id)), func(v []byte) (err error) {
 		l, err = decodeLink(v)
 		return err
@@ -156,9 +155,9 @@ func (s *State) Blob(repo string, d digest.Digest) (b Blob, ok bool, err error) 
 		}
 	}
 	b.Size = l.size
-	if ok && err == nil && s.Now().Sub(time.Unix(0, l.used)) > s.linkAge/2 {
+	if ok && err == nil && s.Now().Sub(time.Unix(0, l.lastUsed)) > s.linkAge/2 {
 		var used bool
-		used, err = hasPrefix(db, namedBy(id, repo, ""))
+		used, err = hasKeyWithPrefix(db, referenceKey(id, repo, ""))
 		b.Stale = !used
 	}
 	if err != nil {
@@ -167,69 +166,69 @@ func (s *State) Blob(repo string, d digest.Digest) (b Blob, ok bool, err error) 
 	return b, ok, nil
 }
 
-// TagsOn lists the tags that name a manifest.
+// TagsOn lists the tags that point to a manifest.
 func (s *State) TagsOn(repo string, d digest.Digest) (tags []string, err error) {
-	id, ok := parseSum(string(d))
+	id, ok := parseDigest(string(d))
 	if !ok {
 		return nil, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, err
 	}
 	defer s.mu.RUnlock()
-	return tagsOf(db, repo, id)
+	return listManifestTags(db, repo, id)
 }
 
 // Linking lists the repositories that link d.
 func (s *State) Linking(d digest.Digest, p Page) (repos []string, err error) {
-	id, ok := parseSum(string(d))
+	id, ok := parseDigest(string(d))
 	if !ok {
 		return nil, nil
 	}
-	repos, _, err = pageOf(s, linkedIn(id, ""), p.Last, limit(p), func(repo, _ []byte) (string, bool, error) {
+	repos, _, err = listPage(s, linkIndexKey(id, ""), p.Last, pageLimit(p), func(repo, _ []byte) (string, bool, error) {
 		return string(repo), true, nil
 	})
 	return repos, err
 }
 
-// RepoKnown reports whether a repository holds anything.
+// RepoKnown reports whether a repository exists, that is, has any link, manifest or tag.
 func (s *State) RepoKnown(repo string) (bool, error) {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return false, err
 	}
 	defer s.mu.RUnlock()
 	prefix := repoPrefix(repo)
-	ok, err := hasPrefix(db, prefix)
+	ok, err := hasKeyWithPrefix(db, prefix)
 	if err != nil {
 		return false, fmt.Errorf("read repository: %w", err)
 	}
 	return ok, nil
 }
 
-// HoldsNames reports whether there is any repository.
+// HoldsNames reports whether any repository exists.
 func (s *State) HoldsNames() (bool, error) {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return false, err
 	}
 	defer s.mu.RUnlock()
-	return hasPrefix(db, []byte{keyRepo})
+	return hasKeyWithPrefix(db, []byte{keyRepo})
 }
 
-// limit returns how many items a page may have.
-func limit(p Page) int {
+// pageLimit returns the page size for p, with the default and the maximum applied.
+func pageLimit(p Page) int {
 	if p.N < 0 {
-		return pageSize
+		return defaultPageSize
 	}
-	return min(p.N, maxPage)
+	return min(p.N, maxPageSize)
 }
 
 // Tags lists the tags of a repository in byte order.
 func (s *State) Tags(repo string, p Page) (items []string, more bool, err error) {
 	prefix := repoKey(repo, kindTag)
-	items, more, err = pageOf(s, prefix, p.Last, limit(p), func(tag, _ []byte) (string, bool, error) {
+	items, more, err = listPage(s, prefix, p.Last, pageLimit(p), func(tag, _ []byte) (string, bool, error) {
 		return string(tag), true, nil
 	})
 	if err != nil {
@@ -238,27 +237,26 @@ func (s *State) Tags(repo string, p Page) (items []string, more bool, err error)
 	return items, more, nil
 }
 
-// Referrers lists the manifests of a repository that refer to subject, by
-// digest; only those of one artifact type unless that is "". Of these there may be
-// one among very many, so it ends with ctx.
+// Referrers lists the manifests of repo that have the given subject, in digest order. A non-empty
+// artifactType filters the list. A filtered scan can be long, so it stops when ctx ends.
 func (s *State) Referrers(ctx context.Context, repo string, subject digest.Digest, artifactType string, p Page) (items []v1.Descriptor, more bool, err error) {
-	id, ok := parseSum(string(subject))
-	last, lastOK := sum(""), true
+	id, ok := parseDigest(string(subject))
+	last, lastOK := rawDigest(""), true
 	if p.Last != "" {
-		last, lastOK = parseSum(p.Last)
+		last, lastOK = parseDigest(p.Last)
 	}
 	if !ok || !lastOK {
 		return nil, false, oci.ErrDigestInvalid
 	}
 	prefix := repoKey(repo, kindReferrer, string(id))
-	items, more, err = pageOf(s, prefix, string(last), limit(p), func(d, v []byte) (v1.Descriptor, bool, error) {
-		f := fields{b: v}
-		if artifactType != "" && string(f.bytes()) != artifactType {
+	items, more, err = listPage(s, prefix, string(last), pageLimit(p), func(d, v []byte) (v1.Descriptor, bool, error) {
+		f := recordReader{b: v}
+		if artifactType != "" && string(f.readBytes()) != artifactType {
 			return v1.Descriptor{}, false, cmp.Or(f.err(), ctx.Err())
 		}
 		r, err := decodeReferrer(v)
 		return v1.Descriptor{
-			MediaType: r.mediaType, Digest: sumDigest(d), Size: r.size,
+			MediaType: r.mediaType, Digest: formatDigest(d), Size: r.size,
 			ArtifactType: r.artifactType, Annotations: r.annotations,
 		}, true, err
 	})
@@ -268,15 +266,15 @@ func (s *State) Referrers(ctx context.Context, repo string, subject digest.Diges
 	return items, more, nil
 }
 
-// pageOf makes a page of at most n items, and about pageBytes of values, out of
-// the keys that start with prefix and whose rest comes after last. Item says what
-// a key gives, or that it gives nothing.
-func pageOf[T any](s *State, prefix []byte, last string, n int, item func(rest, value []byte) (T, bool, error)) (items []T, more bool, err error) {
+// listPage returns one page from the keys that start with prefix and whose suffix sorts after last.
+// The page has at most n items and about maxPageBytes of values. decodeItem converts a record to an
+// item, or returns false to skip it.
+func listPage[T any](s *State, prefix []byte, last string, n int, decodeItem func(rest, value []byte) (T, bool, error)) (items []T, more bool, err error) {
 	items = []T{}
 	if n == 0 {
 		return items, false, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, false, err
 	}
@@ -285,7 +283,7 @@ func pageOf[T any](s *State, prefix []byte, last string, n int, item func(rest, 
 	if last != "" {
 		from = append(append(bytes.Clone(prefix), last...), 0)
 	}
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: after(prefix)})
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: prefixEnd(prefix)})
 	if err != nil {
 		return nil, false, err
 	}
@@ -295,12 +293,12 @@ func pageOf[T any](s *State, prefix []byte, last string, n int, item func(rest, 
 		if v, err = it.ValueAndErr(); err != nil {
 			break
 		}
-		one, wanted, itemErr := item(it.Key()[len(prefix):], v)
+		one, wanted, itemErr := decodeItem(it.Key()[len(prefix):], v)
 		switch {
 		case itemErr != nil:
 			err = itemErr
 		case !wanted:
-		case len(items) == n, size > pageBytes:
+		case len(items) == n, size > maxPageBytes:
 			more = true
 		default:
 			items = append(items, one)
@@ -310,25 +308,25 @@ func pageOf[T any](s *State, prefix []byte, last string, n int, item func(rest, 
 	return items, more, errors.Join(err, it.Close())
 }
 
-// Repositories lists the names of the repositories that pass sees (nil: all), in
-// byte order, by one seek for each that there is, and ends with ctx.
-func (s *State) Repositories(ctx context.Context, p Page, sees func(repo string) bool) (items []string, more bool, err error) {
-	items, n := []string{}, limit(p)
+// Repositories lists the repositories that visible accepts (all if it is nil), in byte order. It
+// costs one seek per repository, and stops when ctx ends.
+func (s *State) Repositories(ctx context.Context, p Page, visible func(repo string) bool) (items []string, more bool, err error) {
+	items, n := []string{}, pageLimit(p)
 	if n == 0 {
 		return items, false, nil
 	}
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, false, err
 	}
 	defer s.mu.RUnlock()
-	it, err := newIter(db, []byte{keyRepo})
+	it, err := newPrefixIter(db, []byte{keyRepo})
 	if err != nil {
 		return nil, false, fmt.Errorf("list repositories: %w", err)
 	}
 	from := []byte{keyRepo}
 	if p.Last != "" {
-		from = after(repoPrefix(p.Last))
+		from = prefixEnd(repoPrefix(p.Last))
 	}
 	for it.SeekGE(from) && !more {
 		repo, _, found := bytes.Cut(it.Key()[1:], []byte{0})
@@ -336,11 +334,11 @@ func (s *State) Repositories(ctx context.Context, p Page, sees func(repo string)
 			err = ErrRecord
 			break
 		}
-		from = after(repoPrefix(string(repo)))
+		from = prefixEnd(repoPrefix(string(repo)))
 		if err = ctx.Err(); err != nil {
 			break
 		}
-		if sees != nil && !sees(string(repo)) {
+		if visible != nil && !visible(string(repo)) {
 			continue
 		}
 		if more = len(items) == n; !more {
@@ -353,13 +351,14 @@ func (s *State) Repositories(ctx context.Context, p Page, sees func(repo string)
 	return items, more, nil
 }
 
+// Settings returns the settings whose keys start with prefix, in key order.
 func (s *State) Settings(prefix string) (all []Setting, err error) {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, err
 	}
 	defer s.mu.RUnlock()
-	err = scan(db, settingKey(prefix), func(rest, v []byte) (bool, error) {
+	err = scanPrefix(db, settingKey(prefix), func(rest, v []byte) (bool, error) {
 		one, err := decodeSetting(v)
 		all = append(all, Setting{Key: prefix + string(rest), Value: one.value, Revision: one.revision})
 		return true, err

@@ -40,7 +40,7 @@ func TestQueries(t *testing.T) {
 		}
 	}
 	for tag, want := range map[string]string{"v1": "m", "v2": "n"} {
-		if d, ok, err := r.tag("a", tag); !ok || err != nil || d != digest.FromString(want) {
+		if d, ok, err := r.resolveTag("a", tag); !ok || err != nil || d != digest.FromString(want) {
 			t.Errorf("tag %s: %v %v %v", tag, d, ok, err)
 		}
 	}
@@ -66,9 +66,9 @@ func TestQueries(t *testing.T) {
 	}
 }
 
-func mustSum(t testing.TB, d string) sum {
+func mustSum(t testing.TB, d string) rawDigest {
 	t.Helper()
-	s, ok := parseSum(d)
+	s, ok := parseDigest(d)
 	if !ok {
 		t.Fatalf("%q is no digest", d)
 	}
@@ -79,8 +79,8 @@ func mustSum(t testing.TB, d string) sum {
 // canonical digests alone.
 func TestDigests(t *testing.T) {
 	for _, d := range []digest.Digest{digest.SHA256.FromString("x"), digest.SHA512.FromString("x")} {
-		if s := mustSum(t, string(d)); sumDigest([]byte(s)) != d || sumLen([]byte(s+"more")) != len(s) {
-			t.Errorf("%s became %s", d, sumDigest([]byte(s)))
+		if s := mustSum(t, string(d)); formatDigest([]byte(s)) != d || rawDigestLen([]byte(s+"more")) != len(s) {
+			t.Errorf("%s became %s", d, formatDigest([]byte(s)))
 		}
 	}
 	if mustSum(t, string(digest.SHA256.FromString("x"))) >= mustSum(t, string(digest.SHA512.FromString("y"))) {
@@ -90,7 +90,7 @@ func TestDigests(t *testing.T) {
 		"", "sha256", "sha256:", sha("x")[:70], sha("x") + "0", "sha384:" + sha("x")[7:],
 		"sha512:" + sha("x")[7:], "sha256:" + string(bytes.ToUpper([]byte(sha("x")[7:]))), "sha256:" + string(make([]byte, 64)),
 	} {
-		if s, ok := parseSum(bad); ok {
+		if s, ok := parseDigest(bad); ok {
 			t.Errorf("%q became %x", bad, s)
 		}
 	}

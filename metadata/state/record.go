@@ -10,11 +10,11 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// Records are the values of the state: fields one after another, numbers as
-// varints, strings with their length. Protobuf would do, but for the promise
-// that every version of every node makes the same bytes of the same value. A
-// field may be added at the end of a record that has no rest.
+// A record is a database value: a sequence of fields, with numbers as varints and strings prefixed
+// by their length. Protobuf is not used because every version must encode a value to the same bytes.
+// A field may be appended to a record, unless its last field extends to the end of the record.
 
+// ErrRecord reports a key or value that cannot be decoded.
 var ErrRecord = errors.New("the state holds a damaged record")
 
 func appendString[T ~string | ~[]byte](b []byte, s T) []byte {
@@ -28,31 +28,31 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
-// fields takes a record apart. After the last field, err says whether all of
-// them were there.
-type fields struct {
-	b   []byte
-	bad bool
+// recordReader decodes the fields of a record in order. Call err after the last field to learn
+// whether all were present.
+type recordReader struct {
+	b         []byte
+	malformed bool
 }
 
-func (f *fields) uint() uint64 {
+func (f *recordReader) readUint() uint64 {
 	v, n := binary.Uvarint(f.b)
 	if n <= 0 {
-		f.bad, f.b = true, nil
+		f.malformed, f.b = true, nil
 		return 0
 	}
 	f.b = f.b[n:]
 	return v
 }
 
-func (f *fields) int() int64 { return int64(f.uint()) }
-func (f *fields) bool() bool { return f.uint() != 0 }
+func (f *recordReader) readInt() int64 { return int64(f.readUint()) }
+func (f *recordReader) readBool() bool { return f.readUint() != 0 }
 
-// bytes returns a part of the record itself.
-func (f *fields) bytes() []byte {
-	n := f.uint()
+// readBytes reads a length-prefixed field. The result aliases the record.
+func (f *recordReader) readBytes() []byte {
+	n := f.readUint()
 	if n > uint64(len(f.b)) {
-		f.bad, f.b = true, nil
+		f.malformed, f.b = true, nil
 		return nil
 	}
 	v := f.b[:n]
@@ -60,33 +60,33 @@ func (f *fields) bytes() []byte {
 	return v
 }
 
-func (f *fields) string() string { return string(f.bytes()) }
+func (f *recordReader) readString() string { return string(f.readBytes()) }
 
-// sums returns the digests that the rest of the record is made of.
-func (f *fields) sums() (all []sum) {
+// readDigests reads the rest of the record as a list of digests.
+func (f *recordReader) readDigests() (all []rawDigest) {
 	for len(f.b) > 0 {
-		n := sumLen(f.b)
+		n := rawDigestLen(f.b)
 		if n == 0 {
-			f.bad, f.b = true, nil
+			f.malformed, f.b = true, nil
 			return nil
 		}
-		all = append(all, sum(f.b[:n]))
+		all = append(all, rawDigest(f.b[:n]))
 		f.b = f.b[n:]
 	}
 	return all
 }
 
-func (f *fields) err() error {
-	if f.bad {
+func (f *recordReader) err() error {
+	if f.malformed {
 		return ErrRecord
 	}
 	return nil
 }
 
-// progress says how far the state has come.
+// progress is the position of the state in the log.
 type progress struct {
-	index, term uint64 // of the last command
-	now         int64  // log time: the latest `now` of any command
+	index, term uint64 // position of the last applied command
+	now         int64  // log time: the greatest Command.Now so far, in Unix nanoseconds
 }
 
 func (p progress) encode() []byte {
@@ -96,8 +96,8 @@ func (p progress) encode() []byte {
 }
 
 func decodeProgress(b []byte) (progress, error) {
-	f := fields{b: b}
-	p := progress{index: f.uint(), term: f.uint(), now: f.int()}
+	f := recordReader{b: b}
+	p := progress{index: f.readUint(), term: f.readUint(), now: f.readInt()}
 	return p, f.err()
 }
 
@@ -106,23 +106,23 @@ func encodeCluster(c Cluster) []byte {
 	b = binary.AppendUvarint(b, uint64(c.Epoch))
 	b = binary.AppendUvarint(b, uint64(c.Replicas))
 	b = appendBool(b, c.AllowSparse)
-	if c.UntaggedAfter == 0 { // the bytes that level 1 makes
+	if c.UntaggedAfter == 0 { // keep the level 1 encoding
 		return b
 	}
 	return binary.AppendUvarint(b, uint64(c.UntaggedAfter))
 }
 
 func decodeCluster(b []byte) (Cluster, error) {
-	f := fields{b: b}
-	c := Cluster{ID: f.string(), Epoch: Epoch(f.uint()), Replicas: int(f.uint()), AllowSparse: f.bool()}
+	f := recordReader{b: b}
+	c := Cluster{ID: f.readString(), Epoch: Epoch(f.readUint()), Replicas: int(f.readUint()), AllowSparse: f.readBool()}
 	if len(f.b) > 0 {
-		c.UntaggedAfter = time.Duration(f.int())
+		c.UntaggedAfter = time.Duration(f.readInt())
 	}
 	return c, f.err()
 }
 
-// memberRecord is a member under its id, or the record that the id was removed
-// and never returns.
+// memberRecord is a stored member, or the tombstone of a removed member, whose ID can never be
+// reused.
 type memberRecord struct {
 	Member
 	removed bool
@@ -136,81 +136,81 @@ func (m memberRecord) encode() []byte {
 	b = binary.AppendUvarint(b, uint64(m.Weight))
 	b = binary.AppendUvarint(b, uint64(m.Level))
 	b = appendString(b, m.Address)
-	if !m.Out && !m.Draining && !m.NoVote { // the bytes that level 1 makes
+	if !m.Out && !m.Draining && !m.NoVote { // keep the level 1 encoding
 		return b
 	}
 	b = appendBool(appendBool(b, m.Out), m.Draining)
-	if !m.NoVote { // the bytes that level 4 makes
+	if !m.NoVote { // keep the level 4 encoding
 		return b
 	}
 	return appendBool(b, m.NoVote)
 }
 
 func decodeMember(id string, b []byte) (memberRecord, error) {
-	f := fields{b: b}
-	m := memberRecord{removed: f.bool(), Member: Member{ID: id, Name: f.string()}}
-	m.Key = slices.Clone(f.bytes())
-	m.Zone = f.string()
-	m.Weight = uint32(f.uint())
-	m.Level = uint32(f.uint())
-	m.Address = f.string()
+	f := recordReader{b: b}
+	m := memberRecord{removed: f.readBool(), Member: Member{ID: id, Name: f.readString()}}
+	m.Key = slices.Clone(f.readBytes())
+	m.Zone = f.readString()
+	m.Weight = uint32(f.readUint())
+	m.Level = uint32(f.readUint())
+	m.Address = f.readString()
 	if len(f.b) > 0 {
-		m.Out, m.Draining = f.bool(), f.bool()
+		m.Out, m.Draining = f.readBool(), f.readBool()
 	}
 	if len(f.b) > 0 {
-		m.NoVote = f.bool()
+		m.NoVote = f.readBool()
 	}
 	return m, f.err()
 }
 
-// link is a blob's place in a repository, or that of a manifest whose body is
-// placed as a blob.
-type link struct {
-	size int64
-	used int64 // log time of the latest push, mount, re-offer or drop of its last manifest
+// linkRecord is the link from a repository to a blob. It is also used for manifest bodies that are
+// stored as blobs.
+type linkRecord struct {
+	size     int64
+	lastUsed int64 // log time of the latest push or mount, or when the last referencing manifest was deleted
 }
 
-func (l link) encode() []byte {
-	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(l.size)), uint64(l.used))
+func (l linkRecord) encode() []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(l.size)), uint64(l.lastUsed))
 }
 
-func decodeLink(b []byte) (link, error) {
-	f := fields{b: b}
-	l := link{size: f.int(), used: f.int()}
+func decodeLink(b []byte) (linkRecord, error) {
+	f := recordReader{b: b}
+	l := linkRecord{size: f.readInt(), lastUsed: f.readInt()}
 	return l, f.err()
 }
 
-// manifestRecord is a manifest under its repository and digest.
+// manifestRecord is a stored manifest, keyed by repository and digest.
 type manifestRecord struct {
 	size      int64
 	mediaType string
-	names     []byte // encoded naming; reads do without
-	inline    bool   // body is here; else it is placed as a blob
-	body      []byte // the rest of the record
+	refs      []byte // encoded manifestRefs; pulls do not need to decode it
+	inline    bool   // the body is in this record rather than in a blob
+	body      []byte // extends to the end of the record
 }
 
 func (m manifestRecord) encode() []byte {
-	b := make([]byte, 0, 32+len(m.mediaType)+len(m.names)+len(m.body))
+	b := make([]byte, 0, 32+len(m.mediaType)+len(m.refs)+len(m.body))
 	b = binary.AppendUvarint(b, uint64(m.size))
 	b = appendString(b, m.mediaType)
-	b = appendString(b, m.names)
+	b = appendString(b, m.refs)
 	b = appendBool(b, m.inline)
 	return append(b, m.body...)
 }
 
-// decodeManifest takes a manifest apart; names and body are parts of b.
+// decodeManifest decodes a manifest record. The refs and body of the result alias b.
 func decodeManifest(b []byte) (manifestRecord, error) {
-	f := fields{b: b}
-	m := manifestRecord{size: f.int()}
-	m.mediaType = mediaType(f.bytes())
-	m.names = f.bytes()
-	m.inline = f.bool()
+	f := recordReader{b: b}
+	m := manifestRecord{size: f.readInt()}
+	m.mediaType = internMediaType(f.readBytes())
+	m.refs = f.readBytes()
+	m.inline = f.readBool()
 	m.body = f.b
 	return m, f.err()
 }
 
-// mediaType is string(b) without an allocation for the usual ones.
-func mediaType(b []byte) string {
+// internMediaType returns string(b), without allocating for the common media types.
+func internMediaType(b []byte) string {
 	switch string(b) {
 	case v1.MediaTypeImageManifest:
 		return v1.MediaTypeImageManifest
@@ -223,35 +223,36 @@ func mediaType(b []byte) string {
 func encodeTime(at int64) []byte { return binary.AppendUvarint(nil, uint64(at)) }
 
 func decodeTime(b []byte) (int64, error) {
-	f := fields{b: b}
-	at := f.int()
+	f := recordReader{b: b}
+	at := f.readInt()
 	return at, f.err()
 }
 
-// mark says when a tag was set, and by which account; "" is none, or not known.
-type mark struct {
+// tagStamp records when a tag was set and by which account. An empty account means anonymous or
+// unknown.
+type tagStamp struct {
 	at int64 // log time
 	by string
 }
 
-func (m mark) encode() []byte { return append(encodeTime(m.at), m.by...) }
+func (m tagStamp) encode() []byte { return append(encodeTime(m.at), m.by...) }
 
-func decodeMark(b []byte) (mark, error) {
-	f := fields{b: b}
-	m := mark{at: f.int()}
+func decodeTagStamp(b []byte) (tagStamp, error) {
+	f := recordReader{b: b}
+	m := tagStamp{at: f.readInt()}
 	m.by = string(f.b)
 	return m, f.err()
 }
 
-// changeRecord is a change in the history.
+// changeRecord is a stored entry of the history.
 type changeRecord struct {
-	mark
-	kind   ChangeKind
-	repo   string
-	now    sum      // what the tag names since; "" where it went, or its manifest
-	before sum      // what it named before, or the manifest that went
-	tagged int      // how many tags went with the manifest
-	tags   []string // the tag, or the first of these
+	tagStamp
+	kind     ChangeKind
+	repo     string
+	current  rawDigest // new target of the tag; "" if the tag or its manifest was deleted
+	previous rawDigest // previous target of the tag, or the deleted manifest
+	tagCount int       // number of tags deleted with the manifest
+	tags     []string  // the changed tag, or the first tags deleted with the manifest
 }
 
 func (c changeRecord) encode() []byte {
@@ -259,9 +260,9 @@ func (c changeRecord) encode() []byte {
 	b = append(b, byte(c.kind))
 	b = appendString(b, c.repo)
 	b = appendString(b, c.by)
-	b = appendString(b, c.now)
-	b = appendString(b, c.before)
-	b = binary.AppendUvarint(b, uint64(c.tagged))
+	b = appendString(b, c.current)
+	b = appendString(b, c.previous)
+	b = binary.AppendUvarint(b, uint64(c.tagCount))
 	for _, tag := range c.tags {
 		b = appendString(b, tag)
 	}
@@ -269,18 +270,18 @@ func (c changeRecord) encode() []byte {
 }
 
 func decodeChange(b []byte) (changeRecord, error) {
-	f := fields{b: b}
-	c := changeRecord{mark: mark{at: f.int()}, kind: ChangeKind(f.uint()), repo: f.string()}
-	c.by = f.string()
-	c.now, c.before = sum(f.bytes()), sum(f.bytes())
-	c.tagged = int(f.int())
+	f := recordReader{b: b}
+	c := changeRecord{tagStamp: tagStamp{at: f.readInt()}, kind: ChangeKind(f.readUint()), repo: f.readString()}
+	c.by = f.readString()
+	c.current, c.previous = rawDigest(f.readBytes()), rawDigest(f.readBytes())
+	c.tagCount = int(f.readInt())
 	for len(f.b) > 0 {
-		c.tags = append(c.tags, f.string())
+		c.tags = append(c.tags, f.readString())
 	}
 	return c, f.err()
 }
 
-// settingRecord is a setting under its key.
+// settingRecord is the stored value and revision of a setting.
 type settingRecord struct {
 	revision uint64 // index of the entry that wrote it
 	value    []byte
@@ -290,21 +291,21 @@ func (s settingRecord) encode() []byte {
 	return appendString(binary.AppendUvarint(nil, s.revision), s.value)
 }
 
-// decodeSetting returns a setting whose value is a copy, and never nil.
+// decodeSetting decodes a setting. The value of the result is a copy and never nil.
 func decodeSetting(b []byte) (settingRecord, error) {
-	f := fields{b: b}
-	s := settingRecord{revision: f.uint()}
-	s.value = append([]byte{}, f.bytes()...)
+	f := recordReader{b: b}
+	s := settingRecord{revision: f.readUint()}
+	s.value = append([]byte{}, f.readBytes()...)
 	return s, f.err()
 }
 
-// naming is what a manifest names.
-type naming struct {
-	subject sum
-	refs    []sum // blobs and children, sorted, each once
+// manifestRefs holds the digests that a manifest references.
+type manifestRefs struct {
+	subject rawDigest
+	refs    []rawDigest // blobs and child manifests, sorted and without duplicates
 }
 
-func (n naming) encode() []byte {
+func (n manifestRefs) encode() []byte {
 	b := appendString(nil, n.subject)
 	for _, r := range n.refs {
 		b = append(b, r...)
@@ -312,23 +313,23 @@ func (n naming) encode() []byte {
 	return b
 }
 
-func decodeNaming(b []byte) (naming, error) {
-	f := fields{b: b}
-	n := naming{subject: sum(f.bytes())}
-	n.refs = f.sums()
+func decodeManifestRefs(b []byte) (manifestRefs, error) {
+	f := recordReader{b: b}
+	n := manifestRefs{subject: rawDigest(f.readBytes())}
+	n.refs = f.readDigests()
 	return n, f.err()
 }
 
-// referrer is the part of a descriptor that its manifest's key does not say.
-type referrer struct {
+// referrerRecord is the descriptor of a referrer, except for the digest, which is in the key.
+type referrerRecord struct {
 	mediaType    string
 	size         int64
 	artifactType string
 	annotations  map[string]string
 }
 
-func (r referrer) encode() []byte {
-	b := appendString(nil, r.artifactType) // first: the filter reads no further
+func (r referrerRecord) encode() []byte {
+	b := appendString(nil, r.artifactType) // comes first so that filters need not decode the rest
 	b = appendString(b, r.mediaType)
 	b = binary.AppendUvarint(b, uint64(r.size))
 	for _, k := range slices.Sorted(maps.Keys(r.annotations)) {
@@ -338,15 +339,15 @@ func (r referrer) encode() []byte {
 	return b
 }
 
-func decodeReferrer(b []byte) (referrer, error) {
-	f := fields{b: b}
-	r := referrer{artifactType: f.string(), mediaType: f.string(), size: f.int()}
-	for len(f.b) > 0 && !f.bad {
+func decodeReferrer(b []byte) (referrerRecord, error) {
+	f := recordReader{b: b}
+	r := referrerRecord{artifactType: f.readString(), mediaType: f.readString(), size: f.readInt()}
+	for len(f.b) > 0 && !f.malformed {
 		if r.annotations == nil {
 			r.annotations = map[string]string{}
 		}
-		k := f.string()
-		r.annotations[k] = f.string()
+		k := f.readString()
+		r.annotations[k] = f.readString()
 	}
 	return r, f.err()
 }

@@ -6,60 +6,59 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// The rules of Apply, one operation each. A rule looks first and writes after
-// it has decided.
+// Each operation has one rule, a method named apply*. A rule validates and reads first, and writes
+// only after it has accepted the command.
 
-// link makes a blob part of a repository, or marks its link used.
-func (t *tx) link(op *wire.Link) (decision, error) {
-	if !validName(op.Repo, maxRepo) || op.Mount && op.From != "" && !validName(op.From, maxRepo) {
+// applyLink links a blob into a repository, or refreshes the last use of an existing link.
+func (t *tx) applyLink(op *wire.Link) (decision, error) {
+	if !isValidName(op.Repo, maxRepoLen) || op.Mount && op.From != "" && !isValidName(op.From, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
-	d, ok := parseSum(op.Digest)
+	d, ok := parseDigest(op.Digest)
 	if !ok {
 		return decision{verdict: badDigest}, nil
 	}
 	if op.Size < 0 {
 		return decision{verdict: badSize}, nil
 	}
-	if late, err := t.late(op.NamedBy); late || err != nil {
-		return decision{verdict: namedLate}, err
+	if late, err := t.missedDeadline(op.NamedBy); late || err != nil {
+		return decision{verdict: deadlineMissed}, err
 	}
 	from := ""
 	if op.Mount {
 		from = op.From
 	}
-	size, known, err := t.linkedSize(d, op.Repo, from)
+	size, known, err := t.knownBlobSize(d, op.Repo, from)
 	if err != nil {
 		return decision{}, err
 	}
 	if op.Mount {
-		// Of a lost blob there is nothing to mount: the client then uploads it.
-		lost, err := isLost(t.b, d)
+		// A lost blob cannot be mounted; the client then uploads it.
+		lost, err := isLost(t.batch, d)
 		if err != nil {
 			return decision{}, err
 		}
 		if !known || lost {
-			return decision{verdict: noBlob}, nil
+			return decision{verdict: blobUnknown}, nil
 		}
 	}
 	if !known {
 		size = op.Size
 	}
-	if err := t.setLink(op.Repo, d, link{size: size, used: t.at.now}); err != nil {
+	if err := t.setLink(op.Repo, d, linkRecord{size: size, lastUsed: t.progress.now}); err != nil {
 		return decision{}, err
 	}
-	if !op.Mount { // its bytes were placed just now
-		if err := t.found(d); err != nil {
+	if !op.Mount { // the blob has just been uploaded
+		if err := t.clearLost(d); err != nil {
 			return decision{}, err
 		}
 	}
-	return decision{size: size}, t.b.Set(linkedIn(d, op.Repo), nil, nil)
+	return decision{size: size}, t.batch.Set(linkIndexKey(d, op.Repo), nil, nil)
 }
 
-// linkedSize returns the size that a link on d must have. A digest has one
-// size, so the first link anywhere decides it for all. With from given, a link
-// there is what counts.
-func (t *tx) linkedSize(d sum, repo, from string) (size int64, known bool, err error) {
+// knownBlobSize returns the size recorded for d by an existing link. A digest has one size, so the
+// first link in any repository fixes it. If from is set, only a link in that repository counts.
+func (t *tx) knownBlobSize(d rawDigest, repo, from string) (size int64, known bool, err error) {
 	if from != "" {
 		repo = from
 	}
@@ -67,8 +66,8 @@ func (t *tx) linkedSize(d sum, repo, from string) (size int64, known bool, err e
 	if known || err != nil || from != "" {
 		return l.size, known, err
 	}
-	prefix := linkedIn(d, "")
-	err = scan(t.b, prefix, func(other, _ []byte) (bool, error) {
+	prefix := linkIndexKey(d, "")
+	err = scanPrefix(t.batch, prefix, func(other, _ []byte) (bool, error) {
 		repo, known = string(other), true
 		return false, nil
 	})
@@ -79,26 +78,26 @@ func (t *tx) linkedSize(d sum, repo, from string) (size int64, known bool, err e
 	return l.size, known, err
 }
 
-func (t *tx) getLink(repo string, d sum) (l link, ok bool, err error) {
-	ok, err = get(t.b, repoKey(repo, kindLink, string(d)), func(v []byte) (err error) {
+func (t *tx) getLink(repo string, d rawDigest) (l linkRecord, ok bool, err error) {
+	ok, err = get(t.batch, repoKey(repo, kindLink, string(d)), func(v []byte) (err error) {
 		l, err = decodeLink(v)
 		return err
 	})
 	return l, ok, err
 }
 
-func (t *tx) setLink(repo string, d sum, l link) error {
-	return t.b.Set(repoKey(repo, kindLink, string(d)), l.encode(), nil)
+func (t *tx) setLink(repo string, d rawDigest, l linkRecord) error {
+	return t.batch.Set(repoKey(repo, kindLink, string(d)), l.encode(), nil)
 }
 
-// unlink drops a blob from a repository, and from it alone, even where
-// manifests there need it: the client asked for that.
-func (t *tx) unlink(op *wire.Unlink) (decision, error) {
-	d, ok := parseSum(op.Digest)
+// applyUnlink removes a blob from one repository. It does so even if manifests there reference the
+// blob, because the client asked for it.
+func (t *tx) applyUnlink(op *wire.Unlink) (decision, error) {
+	d, ok := parseDigest(op.Digest)
 	if !ok {
 		return decision{verdict: badDigest}, nil
 	}
-	if !validName(op.Repo, maxRepo) {
+	if !isValidName(op.Repo, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
 	_, ok, err := t.getLink(op.Repo, d)
@@ -106,41 +105,41 @@ func (t *tx) unlink(op *wire.Unlink) (decision, error) {
 		return decision{}, err
 	}
 	if !ok {
-		return decision{verdict: noBlob}, nil
+		return decision{verdict: blobUnknown}, nil
 	}
-	return decision{}, t.dropLink(op.Repo, d)
+	return decision{}, t.deleteLink(op.Repo, d)
 }
 
-func (t *tx) dropLink(repo string, d sum) error {
-	if err := t.delete(repoKey(repo, kindLink, string(d)), linkedIn(d, repo)); err != nil {
+func (t *tx) deleteLink(repo string, d rawDigest) error {
+	if err := t.deleteKeys(repoKey(repo, kindLink, string(d)), linkIndexKey(d, repo)); err != nil {
 		return err
 	}
-	return t.unwanted(d)
+	return t.clearLostIfUnwanted(d)
 }
 
-func (t *tx) delete(keys ...[]byte) error {
+func (t *tx) deleteKeys(keys ...[]byte) error {
 	for _, k := range keys {
-		if err := t.b.Delete(k, nil); err != nil {
+		if err := t.batch.Delete(k, nil); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// member enters a node, updates it or buries it, and founds the mesh.
-func (t *tx) member(op *wire.Member) (decision, error) {
-	if !validName(op.Id, maxID) || op.Name == "" && !op.Removed || op.Removed && op.Cluster != nil {
+// applyMember adds, updates or removes a member. With op.Cluster set, it also creates the mesh.
+func (t *tx) applyMember(op *wire.Member) (decision, error) {
+	if !isValidName(op.Id, maxIDLen) || op.Name == "" && !op.Removed || op.Removed && op.Cluster != nil {
 		return decision{verdict: badRequest}, nil
 	}
-	// Level 0 means that there are no members: see State.Level.
+	// Level 0 is reserved for a mesh without members. See State.Level.
 	if !op.Removed && (op.Level == 0 || len(op.Key) != ed25519.PublicKeySize) {
 		return decision{verdict: badRequest}, nil
 	}
 	if !op.Removed && op.Level < t.level {
 		return decision{verdict: levelTooLow}, nil
 	}
-	was, v, err := t.checkMember(op)
-	if v != done || err != nil {
+	was, v, err := t.checkMemberConflicts(op)
+	if v != accepted || err != nil {
 		return decision{verdict: v}, err
 	}
 	if c := op.Cluster; c != nil {
@@ -151,17 +150,17 @@ func (t *tx) member(op *wire.Member) (decision, error) {
 			return decision{verdict: badRequest}, nil
 		}
 		t.cluster = Cluster{ID: c.Id, Epoch: Epoch(c.Epoch), Replicas: int(c.Replicas), AllowSparse: c.AllowSparse}
-		if err := t.b.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil); err != nil {
+		if err := t.batch.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil); err != nil {
 			return decision{}, err
 		}
-		if op.Level >= LevelOptional { // no manifest of an earlier level is there
-			if err := t.b.Set([]byte{keyComplete}, nil, nil); err != nil {
+		if op.Level >= LevelOptional { // a new mesh has no manifests from earlier levels
+			if err := t.batch.Set([]byte{keyComplete}, nil, nil); err != nil {
 				return decision{}, err
 			}
 		}
 	}
 	if op.Removed {
-		if v, err := t.mayGo(op.Id); v != done || err != nil {
+		if v, err := t.checkRemovable(op.Id); v != accepted || err != nil {
 			return decision{verdict: v}, err
 		}
 	}
@@ -174,27 +173,26 @@ func (t *tx) member(op *wire.Member) (decision, error) {
 			Out: was.Out, Draining: was.Draining, NoVote: was.NoVote,
 		}
 	}
-	return decision{}, t.b.Set(memberKey(op.Id), m.encode(), nil)
+	return decision{}, t.batch.Set(memberKey(op.Id), m.encode(), nil)
 }
 
-// checkMember compares op with the present members: an id belongs to one key
-// permanently, and a name to one member at a time. It returns what is known of
-// the member so far.
-func (t *tx) checkMember(op *wire.Member) (was Member, v verdict, err error) {
-	err = scan(t.b, []byte{keyMember}, func(id, value []byte) (bool, error) {
+// checkMemberConflicts checks op against the stored members: an ID is bound to one key forever, and
+// a name to one member at a time. It returns the member's current record, if any.
+func (t *tx) checkMemberConflicts(op *wire.Member) (was Member, v verdict, err error) {
+	err = scanPrefix(t.batch, []byte{keyMember}, func(id, value []byte) (bool, error) {
 		m, err := decodeMember(string(id), value)
 		switch {
 		case err != nil || op.Removed:
 		case m.ID == op.Id && m.removed:
 			v = idRemoved
 		case m.ID == op.Id && !m.Key.Equal(ed25519.PublicKey(op.Key)):
-			v = keyDiffers
-		case m.ID != op.Id && m.Name == op.Name: // removed ones have no name
+			v = keyMismatch
+		case m.ID != op.Id && m.Name == op.Name: // tombstones have no name, so they never conflict
 			v = nameTaken
 		case m.ID == op.Id:
 			was = m.Member
 		}
-		return v == done, err
+		return v == accepted, err
 	})
 	return was, v, err
 }

@@ -154,13 +154,13 @@ func TestStaleManifest(t *testing.T) {
 	t.Run("of more old indexes than are looked at", func(t *testing.T) {
 		r := newReplica(t)
 		r.must(command(0, levelled(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}), m)
-		for i := range maxFading + 1 {
+		for i := range maxRetentionChecks + 1 {
 			r.must(command(0, parent("a", fmt.Sprint("index", i), nil, "m")))
 		}
 		r.must(at(49, pushed("other", "x")))
-		f := fading{r: r.db, repo: "a", before: minute(hour), left: maxFading}
-		if got, err := f.fades(mustSum(t, sha("m"))); err != nil || got || f.left != 0 {
-			t.Errorf("fades %v %v, %d were left to look at", got, err, f.left)
+		f := retentionCheck{r: r.db, repo: "a", cutoff: minute(hour), budget: maxRetentionChecks}
+		if got, err := f.isStale(mustSum(t, sha("m"))); err != nil || got || f.budget != 0 {
+			t.Errorf("fades %v %v, %d were left to look at", got, err, f.budget)
 		}
 	})
 }
@@ -299,8 +299,8 @@ func (s *State) indexed(t testing.TB) (keys []string) {
 		keys = append(keys, string(e.key))
 		return true, nil
 	}))
-	must(t, scan(s.db, []byte{keyBytes}, func(k, _ []byte) (bool, error) {
-		if kind := k[sumLen(k)]; kind == kindPlaced || kind == kindLost {
+	must(t, scanPrefix(s.db, []byte{keyDigest}, func(k, _ []byte) (bool, error) {
+		if kind := k[rawDigestLen(k)]; kind == kindBodyBlob || kind == kindLost {
 			keys = append(keys, string(k))
 		}
 		return true, nil

@@ -7,19 +7,19 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// amend adds to what stored manifests name. From then on this keeps blobs as
-// everything that a manifest names does.
-func (t *tx) amend(op *wire.Amend) (decision, error) {
+// applyAmend adds references to stored manifests. They protect blobs from expiry like any other
+// reference.
+func (t *tx) applyAmend(op *wire.Amend) (decision, error) {
 	all := make([]amendment, len(op.Manifests))
 	for i, m := range op.Manifests {
-		if !validName(m.Repo, maxRepo) {
+		if !isValidName(m.Repo, maxRepoLen) {
 			return decision{verdict: badName}, nil
 		}
-		d, ok := parseSum(m.Digest)
-		all[i].name = name{m.Repo, d}
+		d, ok := parseDigest(m.Digest)
+		all[i].repoDigest = repoDigest{m.Repo, d}
 		for j := 0; j < len(m.Blobs) && ok; j++ {
-			var blob sum
-			blob, ok = parseSum(m.Blobs[j])
+			var blob rawDigest
+			blob, ok = parseDigest(m.Blobs[j])
 			all[i].blobs = append(all[i].blobs, blob)
 		}
 		if !ok {
@@ -27,29 +27,31 @@ func (t *tx) amend(op *wire.Amend) (decision, error) {
 		}
 	}
 	for _, a := range all {
-		if err := t.addNames(a); err != nil {
+		if err := t.addReferences(a); err != nil {
 			return decision{}, err
 		}
 	}
 	if op.Complete {
-		return decision{}, t.b.Set([]byte{keyComplete}, nil, nil)
+		return decision{}, t.batch.Set([]byte{keyComplete}, nil, nil)
 	}
 	return decision{}, nil
 }
 
-// amendment is what a manifest names beside what is known of it.
+// amendment lists additional blobs that a stored manifest references.
 type amendment struct {
-	name
-	blobs []sum
+	repoDigest
+	blobs []rawDigest
 }
 
-func (t *tx) addNames(a amendment) error {
-	key := repoKey(a.repo, kindManifest, string(a.d))
+// addReferences merges a's blobs into the manifest record and the reference index. It ignores a
+// manifest that has been deleted.
+func (t *tx) addReferences(a amendment) error {
+	key := repoKey(a.repo, kindManifest, string(a.digest))
 	var m manifestRecord
-	var n naming
-	there, err := get(t.b, key, func(v []byte) (err error) {
+	var n manifestRefs
+	there, err := get(t.batch, key, func(v []byte) (err error) {
 		if m, err = decodeManifest(bytes.Clone(v)); err == nil {
-			n, err = decodeNaming(m.names)
+			n, err = decodeManifestRefs(m.refs)
 		}
 		return err
 	})
@@ -59,12 +61,12 @@ func (t *tx) addNames(a amendment) error {
 	n.refs = append(n.refs, a.blobs...)
 	slices.Sort(n.refs)
 	n.refs = slices.Compact(n.refs)
-	m.names = n.encode()
-	if err := t.b.Set(key, m.encode(), nil); err != nil {
+	m.refs = n.encode()
+	if err := t.batch.Set(key, m.encode(), nil); err != nil {
 		return err
 	}
 	for _, blob := range a.blobs {
-		if err := t.b.Set(namedBy(blob, a.repo, a.d), nil, nil); err != nil {
+		if err := t.batch.Set(referenceKey(blob, a.repo, a.digest), nil, nil); err != nil {
 			return err
 		}
 	}

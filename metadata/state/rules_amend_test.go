@@ -32,7 +32,7 @@ func TestAmendRules(t *testing.T) {
 			r.check(t, row.before, row.op, row.want, 0)
 			names := 0
 			for _, d := range []string{"m", "x", "y"} {
-				named, err := hasPrefix(r.db, namedBy(mustSum(t, sha(d)), "a", mustSum(t, sha("m"))))
+				named, err := hasKeyWithPrefix(r.db, referenceKey(mustSum(t, sha(d)), "a", mustSum(t, sha("m"))))
 				must(t, err)
 				if named {
 					names++

@@ -8,111 +8,113 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// expire drops names that have outlived their use. The proposer found them
-// some time ago and on its own; what was used meanwhile stays.
-func (t *tx) expire(op *wire.Expire) (decision, error) {
-	links, v := parseNames(op.Links)
-	if v != done {
+// applyExpire deletes expired links and untagged manifests. It checks each again, because it may
+// have been used since the proposer selected it.
+func (t *tx) applyExpire(op *wire.Expire) (decision, error) {
+	links, v := parseRepoDigests(op.Links)
+	if v != accepted {
 		return decision{verdict: v}, nil
 	}
-	manifests, v := parseNames(op.Manifests)
-	if v != done {
+	manifests, v := parseRepoDigests(op.Manifests)
+	if v != accepted {
 		return decision{verdict: v}, nil
 	}
-	var gone int64
+	var expired int64
 	for _, l := range links {
-		went, err := t.expireLink(l.repo, l.d, op.LinksBefore)
+		deleted, err := t.expireLink(l.repo, l.digest, op.LinksBefore)
 		if err != nil {
 			return decision{}, err
 		}
-		if went {
-			gone++
+		if deleted {
+			expired++
 		}
 	}
 	for _, m := range manifests {
-		went, err := t.expireManifest(m.repo, m.d, op.UntaggedBefore)
+		deleted, err := t.expireManifest(m.repo, m.digest, op.UntaggedBefore)
 		if err != nil {
 			return decision{}, err
 		}
-		if went {
-			gone++
+		if deleted {
+			expired++
 		}
 	}
-	return decision{size: gone}, t.raiseFence(op.Fence)
+	return decision{size: expired}, t.raiseFence(op.Fence)
 }
 
-type name struct {
-	repo string
-	d    sum
+// repoDigest identifies a link or manifest by repository and digest.
+type repoDigest struct {
+	repo   string
+	digest rawDigest
 }
 
-func parseNames(all []*wire.Name) ([]name, verdict) {
-	names := make([]name, len(all))
+func parseRepoDigests(all []*wire.Name) ([]repoDigest, verdict) {
+	names := make([]repoDigest, len(all))
 	for i, n := range all {
-		d, ok := parseSum(n.Digest)
+		d, ok := parseDigest(n.Digest)
 		if !ok {
 			return nil, badDigest
 		}
-		if !validName(n.Repo, maxRepo) {
+		if !isValidName(n.Repo, maxRepoLen) {
 			return nil, badName
 		}
-		names[i] = name{n.Repo, d}
+		names[i] = repoDigest{n.Repo, d}
 	}
-	return names, done
+	return names, accepted
 }
 
-func (t *tx) expireLink(repo string, d sum, before int64) (bool, error) {
+// expireLink deletes a link if it has expired, and reports whether it did.
+func (t *tx) expireLink(repo string, d rawDigest, before int64) (bool, error) {
 	l, ok, err := t.getLink(repo, d)
 	if !ok || err != nil {
 		return false, err
 	}
-	idle, err := linkIdle(t.b, repo, d, l, before)
+	idle, err := isLinkExpired(t.batch, repo, d, l, before)
 	if !idle || err != nil {
 		return false, err
 	}
-	return true, t.dropLink(repo, d)
+	return true, t.deleteLink(repo, d)
 }
 
-// linkIdle reports whether a link may go: it is unused since before, and no
-// manifest of its repository names it.
-func linkIdle(r pebble.Reader, repo string, d sum, l link, before int64) (bool, error) {
-	if l.used >= before {
+// isLinkExpired reports whether a link was last used before the cutoff and no manifest of its
+// repository references it.
+func isLinkExpired(r pebble.Reader, repo string, d rawDigest, l linkRecord, before int64) (bool, error) {
+	if l.lastUsed >= before {
 		return false, nil
 	}
-	named, err := hasPrefix(r, namedBy(d, repo, ""))
+	named, err := hasKeyWithPrefix(r, referenceKey(d, repo, ""))
 	return !named, err
 }
 
-func (t *tx) expireManifest(repo string, d sum, before int64) (bool, error) {
-	since, ok, err := untaggedSince(t.b, repo, d)
+// expireManifest deletes an untagged manifest if it has expired, and reports whether it did.
+func (t *tx) expireManifest(repo string, d rawDigest, before int64) (bool, error) {
+	since, ok, err := untaggedSince(t.batch, repo, d)
 	if !ok || err != nil {
 		return false, err
 	}
-	m, idle, err := manifestIdle(t.b, repo, d, since, before)
+	m, idle, err := isManifestExpired(t.batch, repo, d, since, before)
 	if !idle || err != nil {
 		return false, err
 	}
-	return true, t.dropManifest(repo, d, m, since)
+	return true, t.deleteManifest(repo, d, m, since)
 }
 
-// manifestIdle reports whether a manifest may go that has had no tag since
-// then: not where before is 0 or earlier, and not while it has a tag, another
-// manifest of its repository names it, or it refers to a subject that is there,
-// as signatures do.
-func manifestIdle(r pebble.Reader, repo string, d sum, since, before int64) (m stored, idle bool, err error) {
+// isManifestExpired reports whether a manifest, untagged since the given log time, may be deleted.
+// It is kept if the cutoff before is not positive or not later than since, if it has a tag or a
+// parent index, or if its subject exists, as for a signature.
+func isManifestExpired(r pebble.Reader, repo string, d rawDigest, since, before int64) (m manifestInfo, idle bool, err error) {
 	if before <= 0 || since >= before {
 		return m, false, nil
 	}
-	// The index says so already; but a tag must never lose its manifest.
-	tagged, err := hasPrefix(r, repoKey(repo, kindTagOf, string(d)))
+	// The untagged index implies this, but check again: a tag must never lose its manifest.
+	tagged, err := hasKeyWithPrefix(r, repoKey(repo, kindManifestTag, string(d)))
 	if tagged || err != nil {
 		return m, false, err
 	}
-	parent, err := namedByOther(r, repo, d)
+	parent, err := hasParent(r, repo, d)
 	if parent || err != nil {
 		return m, false, err
 	}
-	m, ok, err := getStored(r, repo, d)
+	m, ok, err := getManifestInfo(r, repo, d)
 	if !ok || err != nil || m.subject == "" {
 		return m, ok, err
 	}
@@ -120,73 +122,75 @@ func manifestIdle(r pebble.Reader, repo string, d sum, since, before int64) (m s
 	return m, !refers, err
 }
 
-// namedByOther reports whether a manifest of repo, other than d, names d.
-func namedByOther(r pebble.Reader, repo string, d sum) (other bool, err error) {
-	err = scan(r, namedBy(d, repo, ""), func(manifest, _ []byte) (bool, error) {
+// hasParent reports whether another manifest of repo references d.
+func hasParent(r pebble.Reader, repo string, d rawDigest) (other bool, err error) {
+	err = scanPrefix(r, referenceKey(d, repo, ""), func(manifest, _ []byte) (bool, error) {
 		other = string(manifest) != string(d)
 		return !other, nil
 	})
 	return other, err
 }
 
-// fading looks for what keeps a manifest, and what keeps that in turn: what an
-// index without a tag keeps goes together with it.
-type fading struct {
+// retentionCheck decides whether retention still keeps a manifest. It follows parents and subjects
+// recursively, because a manifest kept only by an untagged index expires with that index.
+type retentionCheck struct {
 	r      pebble.Reader
 	repo   string
-	before int64 // what was without a tag since then, or has one, keeps what it names
-	left   int   // how many may still be looked at
+	cutoff int64 // log time; manifests that had a tag at or after it are retained
+	budget int   // number of manifests that may still be visited
 }
 
-// maxFading bounds such a search. Where it ends early the manifest is taken to be
-// kept: a pull must not fail for an image that has a tag.
-const maxFading = 100
+// maxRetentionChecks limits the manifests that a retentionCheck visits. At the limit the manifest
+// counts as retained, because a pull of a tagged image must not fail.
+const maxRetentionChecks = 100
 
-// fades reports whether manifest d, which is there, is kept by its age, by a
-// tag or by another manifest no longer than until before.
-func (f *fading) fades(d sum) (bool, error) {
+// isStale reports whether the existing manifest d has been untagged since before the cutoff, and has
+// no retained parent or subject.
+func (f *retentionCheck) isStale(d rawDigest) (bool, error) {
 	since, untagged, err := untaggedSince(f.r, f.repo, d)
-	if !untagged || since >= f.before || err != nil {
+	if !untagged || since >= f.cutoff || err != nil {
 		return false, err
 	}
-	fades := true
-	err = scan(f.r, namedBy(d, f.repo, ""), func(manifest, _ []byte) (bool, error) {
-		if other := sum(manifest); other != d {
-			kept, err := f.keeps(other)
-			fades = !kept
-			return fades, err
+	stale := true
+	err = scanPrefix(f.r, referenceKey(d, f.repo, ""), func(manifest, _ []byte) (bool, error) {
+		if other := rawDigest(manifest); other != d {
+			kept, err := f.isRetained(other)
+			stale = !kept
+			return stale, err
 		}
 		return true, nil
 	})
-	if err != nil || !fades {
+	if err != nil || !stale {
 		return false, err
 	}
-	m, ok, err := getStored(f.r, f.repo, d)
+	m, ok, err := getManifestInfo(f.r, f.repo, d)
 	if !ok || err != nil || m.subject == "" {
 		return ok, err
 	}
-	kept, err := f.keeps(m.subject)
+	kept, err := f.isRetained(m.subject)
 	return !kept, err
 }
 
-// keeps reports whether manifest d is there and keeps others, or may do so.
-func (f *fading) keeps(d sum) (bool, error) {
-	if f.left == 0 {
+// isRetained reports whether manifest d exists and is not stale. It assumes so once the budget is
+// spent.
+func (f *retentionCheck) isRetained(d rawDigest) (bool, error) {
+	if f.budget == 0 {
 		return true, nil
 	}
-	f.left--
+	f.budget--
 	there, err := get(f.r, repoKey(f.repo, kindManifest, string(d)), nil)
 	if !there || err != nil {
 		return false, err
 	}
-	fades, err := f.fades(d)
-	return !fades, err
+	stale, err := f.isStale(d)
+	return !stale, err
 }
 
-func untaggedKey(repo string, d sum) []byte { return repoKey(repo, kindUntagged, string(d)) }
+func untaggedKey(repo string, d rawDigest) []byte { return repoKey(repo, kindUntagged, string(d)) }
 
-// untaggedSince returns since when a manifest has no tag.
-func untaggedSince(r pebble.Reader, repo string, d sum) (since int64, ok bool, err error) {
+// untaggedSince returns the log time since which a manifest has had no tag. ok is false if it is not
+// in the untagged index.
+func untaggedSince(r pebble.Reader, repo string, d rawDigest) (since int64, ok bool, err error) {
 	ok, err = get(r, untaggedKey(repo, d), func(v []byte) (err error) {
 		since, err = decodeTime(v)
 		return err
@@ -197,9 +201,8 @@ func untaggedSince(r pebble.Reader, repo string, d sum) (since int64, ok bool, e
 // MaxReplicas is the largest number of copies of each blob.
 const MaxReplicas = 15
 
-// policy sets the retention of manifests without a tag, or the number of copies of each
-// blob.
-func (t *tx) policy(op *wire.Policy) (decision, error) {
+// applyPolicy sets either the retention of untagged manifests or the number of copies of each blob.
+func (t *tx) applyPolicy(op *wire.Policy) (decision, error) {
 	if op.UntaggedAfter < 0 || t.cluster.ID == "" {
 		return decision{verdict: badRequest}, nil
 	}
@@ -212,5 +215,5 @@ func (t *tx) policy(op *wire.Policy) (decision, error) {
 		t.cluster.Replicas = int(*op.Replicas)
 	}
 	t.membersChanged = true
-	return decision{}, t.b.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil)
+	return decision{}, t.batch.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil)
 }

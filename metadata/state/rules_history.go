@@ -8,92 +8,92 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// What level 6 stores: marks, which say of each tag when it was set and by whom, and
-// the history, a list of changes. Tags that were set below level 6 have no mark. They
-// count as set when the mesh reached that level, or when the backup was restored that
-// they come from, so that no rule about age takes them for older than they are.
+// Level 6 adds tag stamps, which record when and by whom each tag was set, and the history, a list
+// of changes. Tags set below level 6 have no stamp. They count as set when the mesh reached level 6,
+// or when their backup was restored, so that no age-based rule overestimates their age.
 //
-// The history is for people and for programs that follow it. It leaves out manifests
-// that expire: these have no tag, and nobody asked for it.
+// The history is for people and for programs that follow changes. It omits expired manifests, which
+// have no tag and were not deleted on request.
 
 const (
-	// Of the history, leastChanges are kept whatever their age, and no more than
-	// mostChanges. These take about 6 MB, and 130 MB if every name has the greatest
-	// length. Between these, age decides.
-	leastChanges = 5_000
-	mostChanges  = 50_000
-	changeAge    = int64(30 * 24 * time.Hour)
+	// The newest minHistory records are always kept. Older ones are kept for historyTTL, up to
+	// maxHistory in total. A full history takes about 6 MB, or 130 MB if every name has the maximum
+	// length.
+	minHistory = 5_000
+	maxHistory = 50_000
+	historyTTL = int64(30 * 24 * time.Hour)
 
-	// Every trimEvery changes, up to twice as many of the oldest are dropped. So
-	// there may be trimEvery more than mostChanges.
-	trimEvery = 64
+	// After every historyTrimBatch changes, up to twice that many old records are dropped. The
+	// history may therefore exceed maxHistory by historyTrimBatch.
+	historyTrimBatch = 64
 
-	// maxNamed is how many of the tags are listed that went with a manifest.
-	maxNamed = 16
+	// maxTagsPerChange limits the tags listed in the record of a deleted manifest.
+	maxTagsPerChange = 16
 )
 
-// mark returns the value of a tag that is set now.
-func (t *tx) mark() []byte {
+// newTagStamp returns the encoded stamp for a tag set by the current entry, or nil below level 6.
+func (t *tx) newTagStamp() []byte {
 	if t.level < LevelHistory {
 		return nil
 	}
-	return mark{at: t.at.now, by: t.actor}.encode()
+	return tagStamp{at: t.progress.now, by: t.actor}.encode()
 }
 
-// markAgain is for a tag that names d already: it is as new as the push at hand, and
-// nothing has changed that the history could tell.
-func (t *tx) markAgain(repo, tag string, d sum) error {
+// refreshTagStamp updates the stamp of a tag that already points to d. It adds no history record,
+// because the tag did not move.
+func (t *tx) refreshTagStamp(repo, tag string, d rawDigest) error {
 	if t.level < LevelHistory {
 		return nil
 	}
-	return t.b.Set(repoKey(repo, kindTagOf, string(d), tag), t.mark(), nil)
+	return t.batch.Set(repoKey(repo, kindManifestTag, string(d), tag), t.newTagStamp(), nil)
 }
 
-// record adds a change to the history, which the entry at hand has made.
-func (t *tx) record(c changeRecord) error {
+// recordChange appends a change made by the current entry to the history.
+func (t *tx) recordChange(c changeRecord) error {
 	if t.level < LevelHistory {
 		return nil
 	}
-	c.mark = mark{at: t.at.now, by: t.actor}
-	t.changes++
-	if err := t.b.Set(changeKey(t.changes), c.encode(), nil); err != nil {
+	c.tagStamp = tagStamp{at: t.progress.now, by: t.actor}
+	t.lastChange++
+	if err := t.batch.Set(changeKey(t.lastChange), c.encode(), nil); err != nil {
 		return err
 	}
-	if t.changes%trimEvery != 0 {
+	if t.lastChange%historyTrimBatch != 0 {
 		return nil
 	}
-	return t.trimChanges()
+	return t.trimHistory()
 }
 
-// recordDeleted adds the deletion of a manifest, and comes before it.
-func (t *tx) recordDeleted(repo string, d sum) error {
+// recordManifestDeleted appends the deletion of a manifest to the history. Call it before deleting,
+// while the tags still exist.
+func (t *tx) recordManifestDeleted(repo string, d rawDigest) error {
 	if t.level < LevelHistory {
 		return nil
 	}
-	tags, err := tagsOf(t.b, repo, d)
+	tags, err := listManifestTags(t.batch, repo, d)
 	if err != nil {
 		return err
 	}
-	return t.record(changeRecord{
-		kind: ManifestDeleted, repo: repo, before: d, tagged: len(tags), tags: tags[:min(len(tags), maxNamed)],
+	return t.recordChange(changeRecord{
+		kind: ManifestDeleted, repo: repo, previous: d, tagCount: len(tags), tags: tags[:min(len(tags), maxTagsPerChange)],
 	})
 }
 
-// trimChanges drops the oldest changes that need not be kept. Numbers have no gaps,
-// so each says how many come after it.
-func (t *tx) trimChanges() error {
+// trimHistory deletes the oldest records that exceed the history's limits. Record numbers have no
+// gaps, so a number tells how many records follow it.
+func (t *tx) trimHistory() error {
 	var first, end uint64
-	err := scan(t.b, []byte{keyChange}, func(rest, v []byte) (bool, error) {
-		number, err := changeNumber(rest)
+	err := scanPrefix(t.batch, []byte{keyChange}, func(rest, v []byte) (bool, error) {
+		number, err := parseChangeNumber(rest)
 		if err != nil {
 			return false, err
 		}
 		if first == 0 {
 			first, end = number, number
 		}
-		f := fields{b: v}
-		at, left := f.int(), t.changes-number+1
-		if left <= leastChanges || left <= mostChanges && at >= t.at.now-changeAge || end-first == 2*trimEvery {
+		f := recordReader{b: v}
+		at, left := f.readInt(), t.lastChange-number+1
+		if left <= minHistory || left <= maxHistory && at >= t.progress.now-historyTTL || end-first == 2*historyTrimBatch {
 			return false, f.err()
 		}
 		end = number + 1
@@ -102,24 +102,24 @@ func (t *tx) trimChanges() error {
 	if err != nil || end == first {
 		return err
 	}
-	return t.b.DeleteRange(changeKey(first), changeKey(end), nil)
+	return t.batch.DeleteRange(changeKey(first), changeKey(end), nil)
 }
 
-func changeNumber(rest []byte) (uint64, error) {
+func parseChangeNumber(rest []byte) (uint64, error) {
 	if len(rest) != 8 {
 		return 0, ErrRecord
 	}
 	return binary.BigEndian.Uint64(rest), nil
 }
 
-// loadChanges returns the number of the newest change, 0 without any.
-func loadChanges(r pebble.Reader) (newest uint64, err error) {
-	it, err := newIter(r, []byte{keyChange})
+// loadLastChange returns the number of the newest history record, or 0 if there is none.
+func loadLastChange(r pebble.Reader) (newest uint64, err error) {
+	it, err := newPrefixIter(r, []byte{keyChange})
 	if err != nil {
 		return 0, err
 	}
 	if it.Last() {
-		newest, err = changeNumber(it.Key()[1:])
+		newest, err = parseChangeNumber(it.Key()[1:])
 	}
 	return newest, errors.Join(err, it.Close())
 }

@@ -74,7 +74,7 @@ func TestHistory(t *testing.T) {
 func TestTagDetails(t *testing.T) {
 	r := newReplica(t)
 	r.must(command(0, levelled(LevelHistory-1)), by("ann", command(1, imageOf("a", "m", []string{"old", "v1", "v2"}))), command(2, untagged("a", "v2")))
-	if got := tell(t, r); len(got) > 0 || keysOf(t, r, keyMarked) != "" {
+	if got := tell(t, r); len(got) > 0 || keysOf(t, r, keyHistoryStart) != "" {
 		t.Errorf("below its level there is a history: %q", got)
 	}
 	r.must(command(60, raised(LevelHistory)), by("bob", command(70, imageOf("a", "m", []string{"v1"}))), command(80, imageOf("b", "n", []string{"x", "y"})))
@@ -108,7 +108,7 @@ func TestNewestTags(t *testing.T) {
 	}
 	all, _, err := r.TagDetails("a", Page{N: -1})
 	must(t, err)
-	slices.SortFunc(all, newestFirst)
+	slices.SortFunc(all, compareNewestFirst)
 	for _, one := range all {
 		want = append(want, one.Name)
 	}
@@ -181,37 +181,37 @@ func TestRestoredMarks(t *testing.T) {
 func TestHistoryIsBounded(t *testing.T) {
 	r := newReplica(t)
 	r.must(command(0, levelled(LevelHistory)))
-	tags := make([]string, trimEvery)
+	tags := make([]string, historyTrimBatch)
 	for i := range tags {
 		tags[i] = fmt.Sprint("v", i)
 	}
 	move := func(minutes, times int) {
 		t.Helper()
 		for range times {
-			r.must(command(minutes, imageOf("a", fmt.Sprint("image", r.changes), tags)))
+			r.must(command(minutes, imageOf("a", fmt.Sprint("image", r.lastChange), tags)))
 		}
 	}
 	kept := func(what string, least, most int) {
 		t.Helper()
 		n := 0
-		must(t, scan(r.db, []byte{keyChange}, func(_, _ []byte) (bool, error) { n++; return true, nil }))
+		must(t, scanPrefix(r.db, []byte{keyChange}, func(_, _ []byte) (bool, error) { n++; return true, nil }))
 		if n < least || n > most {
 			t.Errorf("%s: %d changes, want %d to %d", what, n, least, most)
 		}
 	}
 	const days = 24 * 60
-	fillHistory(t, r, 0, leastChanges+1024)
+	fillHistory(t, r, 0, minHistory+1024)
 	move(0, 1)
 	move(29*days, 1)
-	kept("after 29 days", leastChanges+1024+2*trimEvery, leastChanges+1024+2*trimEvery)
+	kept("after 29 days", minHistory+1024+2*historyTrimBatch, minHistory+1024+2*historyTrimBatch)
 	move(31*days, 20)
-	kept("after 31 days", leastChanges, leastChanges+trimEvery)
-	fillHistory(t, r, 31*days, mostChanges-leastChanges+2048)
+	kept("after 31 days", minHistory, minHistory+historyTrimBatch)
+	fillHistory(t, r, 31*days, maxHistory-minHistory+2048)
 	move(31*days, 40)
-	kept("too many on one day", mostChanges, mostChanges+trimEvery)
-	newest := r.changes
-	if r.restart(); r.changes != newest {
-		t.Errorf("after a restart the newest change is %d, not %d", r.changes, newest)
+	kept("too many on one day", maxHistory, maxHistory+historyTrimBatch)
+	newest := r.lastChange
+	if r.restart(); r.lastChange != newest {
+		t.Errorf("after a restart the newest change is %d, not %d", r.lastChange, newest)
 	}
 }
 
@@ -220,8 +220,8 @@ func fillHistory(t testing.TB, r *replica, minutes, n int) {
 	t.Helper()
 	b := r.db.NewBatch()
 	for range n {
-		r.changes++
-		must(t, b.Set(changeKey(r.changes), changeRecord{mark: mark{at: minute(minutes)}, kind: TagSet, repo: "b"}.encode(), nil))
+		r.lastChange++
+		must(t, b.Set(changeKey(r.lastChange), changeRecord{tagStamp: tagStamp{at: minute(minutes)}, kind: TagSet, repo: "b"}.encode(), nil))
 	}
 	must(t, b.Commit(nil))
 }

@@ -4,109 +4,112 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// What level 2 stores beside level 1: since when a manifest has no tag, and
-// which digests are the bodies of manifests. A member of level 1 does not write
-// these, so no member does while there is one: all replicas then still hold the
-// same bytes. The entry that raises the last member makes the indexes complete,
-// and since no lower level can join after that, they stay so.
+// Level 2 adds two indexes: untagged manifests with their age, and manifests whose body is a blob. A
+// level 1 member does not write them, so no member does while one remains; this keeps all replicas
+// byte-identical. The entry that upgrades the last member builds the indexes. They stay complete,
+// because no member of a lower level can join afterwards.
 
-// relevel follows a change of members.
-func (t *tx) relevel() error {
-	r, err := loadRoster(t.b)
+// updateFeatureLevel recomputes the mesh's level after a membership change, and writes the records
+// that a newly reached level requires.
+func (t *tx) updateFeatureLevel() error {
+	r, err := loadRoster(t.batch)
 	if err != nil {
 		return err
 	}
 	was := t.level
-	t.level = r.level()
+	t.level = r.minLevel()
 	if was < LevelHistory && t.level >= LevelHistory {
-		if err := t.b.Set([]byte{keyMarked}, encodeTime(t.at.now), nil); err != nil {
+		if err := t.batch.Set([]byte{keyHistoryStart}, encodeTime(t.progress.now), nil); err != nil {
 			return err
 		}
 	}
 	if was >= LevelHealing || t.level < LevelHealing {
 		return nil
 	}
-	return walkRepos(t.b, nil, string(kindManifest), func(e repoEntry) (bool, error) {
+	return walkRepos(t.batch, nil, string(kindManifest), func(e repoEntry) (bool, error) {
 		m, err := decodeManifest(e.value)
 		if err != nil {
 			return false, err
 		}
 		if !m.inline {
-			if err := t.setPlaced(e.repo, e.d, m.size); err != nil {
+			if err := t.indexBodyBlob(e.repo, e.digest, m.size); err != nil {
 				return false, err
 			}
 		}
-		return true, t.indexUntag(e.repo, e.d)
+		return true, t.indexIfUntagged(e.repo, e.digest)
 	})
 }
 
-// indexPut enters a manifest that was put. Put again without a tag, its age
-// counts anew: a push is under way that will name it.
-func (t *tx) indexPut(op *wire.Manifest, d sum, m manifestRecord, known bool) error {
+// indexManifest updates the level 2 indexes for a pushed manifest. Pushing it again without a tag
+// resets its age, because a running push is about to reference it.
+func (t *tx) indexManifest(op *wire.Manifest, d rawDigest, m manifestRecord, known bool) error {
 	if t.level < LevelHealing {
 		return nil
 	}
 	switch {
 	case !m.inline:
-		if err := t.setPlaced(op.Repo, d, m.size); err != nil {
+		if err := t.indexBodyBlob(op.Repo, d, m.size); err != nil {
 			return err
 		}
-	case known: // perhaps its body was placed before
-		if err := t.dropPlaced(op.Repo, d); err != nil {
+	case known: // an earlier push may have stored the body as a blob
+		if err := t.unindexBodyBlob(op.Repo, d); err != nil {
 			return err
 		}
 	}
 	switch {
 	case len(op.Tags) == 0:
-		return t.indexUntag(op.Repo, d)
+		return t.indexIfUntagged(op.Repo, d)
 	case known:
-		return t.delete(untaggedKey(op.Repo, d))
+		return t.deleteKeys(untaggedKey(op.Repo, d))
 	}
 	return nil
 }
 
-// indexUntag notes that a manifest has no tag from now on, if that is so.
-func (t *tx) indexUntag(repo string, d sum) error {
+// indexIfUntagged adds a manifest to the untagged index at the current log time, unless it has a
+// tag.
+func (t *tx) indexIfUntagged(repo string, d rawDigest) error {
 	if t.level < LevelHealing {
 		return nil
 	}
-	tagged, err := hasPrefix(t.b, repoKey(repo, kindTagOf, string(d)))
+	tagged, err := hasKeyWithPrefix(t.batch, repoKey(repo, kindManifestTag, string(d)))
 	if tagged || err != nil {
 		return err
 	}
-	return t.b.Set(untaggedKey(repo, d), encodeTime(t.at.now), nil)
+	return t.batch.Set(untaggedKey(repo, d), encodeTime(t.progress.now), nil)
 }
 
-// renewUntagged lets the age of a manifest without a tag count from since at
-// the earliest.
-func (t *tx) renewUntagged(repo string, d sum, since int64) error {
-	was, untagged, err := untaggedSince(t.b, repo, d)
+// advanceUntaggedSince moves an untagged manifest's timestamp forward to since. It never moves it
+// back.
+func (t *tx) advanceUntaggedSince(repo string, d rawDigest, since int64) error {
+	was, untagged, err := untaggedSince(t.batch, repo, d)
 	if !untagged || err != nil || was >= since {
 		return err
 	}
-	return t.b.Set(untaggedKey(repo, d), encodeTime(since), nil)
+	return t.batch.Set(untaggedKey(repo, d), encodeTime(since), nil)
 }
 
-// indexDrop takes out a manifest that was dropped.
-func (t *tx) indexDrop(repo string, d sum, old stored) error {
+// unindexManifest removes a deleted manifest from the level 2 indexes.
+func (t *tx) unindexManifest(repo string, d rawDigest, old manifestInfo) error {
 	if t.level < LevelHealing {
 		return nil
 	}
 	if !old.inline {
-		if err := t.dropPlaced(repo, d); err != nil {
+		if err := t.unindexBodyBlob(repo, d); err != nil {
 			return err
 		}
 	}
-	return t.delete(untaggedKey(repo, d))
+	return t.deleteKeys(untaggedKey(repo, d))
 }
 
-func (t *tx) setPlaced(repo string, d sum, size int64) error {
-	return t.b.Set(placedIn(d, repo), link{size: size, used: t.at.now}.encode(), nil)
+// indexBodyBlob records that the body of manifest d is stored as a blob, which some member must
+// hold.
+func (t *tx) indexBodyBlob(repo string, d rawDigest, size int64) error {
+	return t.batch.Set(bodyBlobKey(d, repo), linkRecord{size: size, lastUsed: t.progress.now}.encode(), nil)
 }
 
-func (t *tx) dropPlaced(repo string, d sum) error {
-	if err := t.delete(placedIn(d, repo)); err != nil {
+func (t *tx) unindexBodyBlob(repo string, d rawDigest) error {
+	if err := t.deleteKeys(bodyBlobKey(d, repo)); err != nil {
 		return err
 	}
-	return t.unwanted(d)
+	return t.clearLostIfUnwanted(d)
 }

@@ -6,79 +6,77 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// A digest is lost when no member holds its bytes any more. Its links and
-// manifests stay, but reads ignore them until a client pushes the bytes again,
-// or a member finds them.
+// A blob is lost when no member holds its bytes. Its links and manifests remain, but reads ignore
+// them until a client pushes the blob again or a member finds a copy.
 
-// lost marks a digest, or takes the mark away. The mark is refused if the bytes
-// were stored after the search for them began, and if no link or manifest needs
-// them.
-func (t *tx) lost(op *wire.Lost) (decision, error) {
-	d, ok := parseSum(op.Digest)
+// applyLost marks a blob as lost, or clears the mark. Marking is rejected if the blob was used after
+// the search for it began, or if no link or manifest needs it.
+func (t *tx) applyLost(op *wire.Lost) (decision, error) {
+	d, ok := parseDigest(op.Digest)
 	if !ok {
 		return decision{verdict: badDigest}, nil
 	}
 	if op.Found {
-		return decision{}, t.found(d)
+		return decision{}, t.clearLost(d)
 	}
-	used, wanted, err := t.lastUse(d)
+	used, wanted, err := t.blobLastUsed(d)
 	switch {
 	case err != nil:
 		return decision{}, err
 	case !wanted:
-		return decision{verdict: noBlob}, nil
+		return decision{verdict: blobUnknown}, nil
 	case used >= op.Since:
 		return decision{verdict: usedSince}, nil
 	}
-	already, err := isLost(t.b, d)
+	already, err := isLost(t.batch, d)
 	if already || err != nil {
 		return decision{}, err
 	}
-	return decision{}, t.b.Set(lostKey(d), encodeTime(t.at.now), nil)
+	return decision{}, t.batch.Set(lostKey(d), encodeTime(t.progress.now), nil)
 }
 
-// lastUse returns when a link on d was used last, or a manifest put whose body
-// d is. Wanted says that there is any: some node must hold the bytes.
-func (t *tx) lastUse(d sum) (used int64, wanted bool, err error) {
-	err = scan(t.b, linkedIn(d, ""), func(repo, _ []byte) (bool, error) {
+// blobLastUsed returns the latest log time at which d was linked, or pushed as a manifest body.
+// wanted reports whether any such use exists, in which case some member must hold the blob.
+func (t *tx) blobLastUsed(d rawDigest) (used int64, wanted bool, err error) {
+	err = scanPrefix(t.batch, linkIndexKey(d, ""), func(repo, _ []byte) (bool, error) {
 		l, ok, err := t.getLink(string(repo), d)
-		used, wanted = max(used, l.used), wanted || ok
+		used, wanted = max(used, l.lastUsed), wanted || ok
 		return true, err
 	})
 	if err != nil {
 		return 0, false, err
 	}
-	err = scan(t.b, placedIn(d, ""), func(_, v []byte) (bool, error) {
+	err = scanPrefix(t.batch, bodyBlobKey(d, ""), func(_, v []byte) (bool, error) {
 		l, err := decodeLink(v)
-		used, wanted = max(used, l.used), true
+		used, wanted = max(used, l.lastUsed), true
 		return true, err
 	})
 	return used, wanted, err
 }
 
-func isLost(r pebble.Reader, d sum) (bool, error) { return get(r, lostKey(d), nil) }
+func isLost(r pebble.Reader, d rawDigest) (bool, error) { return get(r, lostKey(d), nil) }
 
-// found takes the mark from a digest whose bytes are there.
-func (t *tx) found(d sum) error {
-	lost, err := isLost(t.b, d)
+// clearLost removes the lost mark from a blob that is available again.
+func (t *tx) clearLost(d rawDigest) error {
+	lost, err := isLost(t.batch, d)
 	if !lost || err != nil {
 		return err
 	}
-	return t.delete(lostKey(d))
+	return t.deleteKeys(lostKey(d))
 }
 
-// unwanted takes the mark from a digest that no link or manifest needs any
-// more, after one was dropped: a mark must not outlive them.
-func (t *tx) unwanted(d sum) error {
-	lost, err := isLost(t.b, d)
+// clearLostIfUnwanted removes the lost mark if no link or manifest body needs d any more. Call it
+// after deleting one, so that the mark does not outlive them.
+func (t *tx) clearLostIfUnwanted(d rawDigest) error {
+	lost, err := isLost(t.batch, d)
 	if !lost || err != nil {
 		return err
 	}
-	for _, prefix := range [][]byte{linkedIn(d, ""), placedIn(d, "")} {
-		wanted, err := hasPrefix(t.b, prefix)
+	for _, prefix := range [][]byte{linkIndexKey(d, ""), bodyBlobKey(d, "")} {
+		wanted, err := hasKeyWithPrefix(t.batch, prefix)
 		if wanted || err != nil {
 			return err
 		}
 	}
-	return t.delete(lostKey(d))
+	return t.deleteKeys(lostKey(d))
 }

@@ -11,23 +11,23 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// manifest stores a manifest, what it names, and its tags.
-func (t *tx) manifest(op *wire.Manifest) (decision, error) {
-	d, n, v := checkManifest(op)
-	if v != done {
+// applyManifest stores a manifest with its references and tags.
+func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
+	d, n, v := parseManifestOp(op)
+	if v != accepted {
 		return decision{verdict: v}, nil
 	}
-	if late, err := t.late(op.NamedBy); late || err != nil {
-		return decision{verdict: namedLate}, err
+	if late, err := t.missedDeadline(op.NamedBy); late || err != nil {
+		return decision{verdict: deadlineMissed}, err
 	}
-	tag, err := t.immutable(op, d)
+	tag, err := t.findImmutableConflict(op, d)
 	if err != nil {
 		return decision{}, err
 	}
 	if tag != "" {
 		return decision{verdict: tagImmutable, tag: tag}, nil
 	}
-	missing, err := t.missing(op)
+	missing, err := t.findMissingBlobs(op)
 	if err != nil {
 		return decision{}, err
 	}
@@ -36,19 +36,19 @@ func (t *tx) manifest(op *wire.Manifest) (decision, error) {
 	}
 	m := manifestRecord{
 		size: op.Size, mediaType: op.MediaType,
-		names: n.encode(), inline: op.Body != nil, body: op.Body,
+		refs: n.encode(), inline: op.Body != nil, body: op.Body,
 	}
-	old, known, err := t.replace(op.Repo, d, &m)
+	old, known, err := t.mergeExistingManifest(op.Repo, d, &m)
 	if err != nil {
 		return decision{}, err
 	}
-	if err := t.name(op, d, n); err != nil {
+	if err := t.indexReferences(op, d, n); err != nil {
 		return decision{}, err
 	}
-	if err := t.unname(op.Repo, d, old, n, t.at.now); err != nil {
+	if err := t.unindexReferences(op.Repo, d, old, n, t.progress.now); err != nil {
 		return decision{}, err
 	}
-	if err := t.b.Set(repoKey(op.Repo, kindManifest, string(d)), m.encode(), nil); err != nil {
+	if err := t.batch.Set(repoKey(op.Repo, kindManifest, string(d)), m.encode(), nil); err != nil {
 		return decision{}, err
 	}
 	for _, tag := range op.Tags {
@@ -56,35 +56,35 @@ func (t *tx) manifest(op *wire.Manifest) (decision, error) {
 			return decision{}, err
 		}
 	}
-	if op.Body == nil { // it was placed just now, even where an earlier body stands
-		if err := t.found(d); err != nil {
+	if op.Body == nil { // the body was just uploaded as a blob, even if an earlier inline body is kept
+		if err := t.clearLost(d); err != nil {
 			return decision{}, err
 		}
 	}
-	return decision{}, t.indexPut(op, d, m, known)
+	return decision{}, t.indexManifest(op, d, m, known)
 }
 
-// checkManifest decides what needs no look at the state.
-func checkManifest(op *wire.Manifest) (d sum, n naming, v verdict) {
-	if !validName(op.Repo, maxRepo) {
+// parseManifestOp validates op without reading the state, and returns its digest and references.
+func parseManifestOp(op *wire.Manifest) (d rawDigest, n manifestRefs, v verdict) {
+	if !isValidName(op.Repo, maxRepoLen) {
 		return d, n, badName
 	}
 	for _, tag := range slices.Concat(op.Tags, op.ImmutableTags) {
-		if !validName(tag, maxTag) {
+		if !isValidName(tag, maxTagLen) {
 			return d, n, badTag
 		}
 	}
 	if op.Size < 0 {
 		return d, n, badSize
 	}
-	d, ok := parseSum(op.Digest)
+	d, ok := parseDigest(op.Digest)
 	if op.Subject != "" && ok {
-		n.subject, ok = parseSum(op.Subject)
+		n.subject, ok = parseDigest(op.Subject)
 	}
 	for _, list := range [][]string{op.Blobs, op.Children} {
 		for i := 0; i < len(list) && ok; i++ {
-			var ref sum
-			ref, ok = parseSum(list[i])
+			var ref rawDigest
+			ref, ok = parseDigest(list[i])
 			n.refs = append(n.refs, ref)
 		}
 	}
@@ -93,12 +93,12 @@ func checkManifest(op *wire.Manifest) (d sum, n naming, v verdict) {
 	}
 	slices.Sort(n.refs)
 	n.refs = slices.Compact(n.refs)
-	return d, n, done
+	return d, n, accepted
 }
 
-// immutable returns the first tag that may not move and names another manifest
-// than d, or "".
-func (t *tx) immutable(op *wire.Manifest, d sum) (string, error) {
+// findImmutableConflict returns the first immutable tag of op that already points to a manifest
+// other than d, or "".
+func (t *tx) findImmutableConflict(op *wire.Manifest, d rawDigest) (string, error) {
 	for _, tag := range op.ImmutableTags {
 		old, has, err := t.getTag(op.Repo, tag)
 		if err != nil {
@@ -111,38 +111,37 @@ func (t *tx) immutable(op *wire.Manifest, d sum) (string, error) {
 	return "", nil
 }
 
-// missing returns the first blobs that the manifest needs and its repository
-// does not link, or that are lost. Children of an index may be absent.
-func (t *tx) missing(op *wire.Manifest) (missing []sum, err error) {
+// findMissingBlobs returns up to maxMissingBlobs blobs of the manifest that are lost or not linked
+// in its repository. The children of an index are not required.
+func (t *tx) findMissingBlobs(op *wire.Manifest) (missing []rawDigest, err error) {
 	if t.cluster.AllowSparse {
 		return nil, nil
 	}
 	for _, b := range op.Blobs {
-		d, _ := parseSum(b)
-		linked, err := get(t.b, repoKey(op.Repo, kindLink, string(d)), nil)
+		d, _ := parseDigest(b)
+		linked, err := get(t.batch, repoKey(op.Repo, kindLink, string(d)), nil)
 		if err != nil {
 			return nil, err
 		}
 		if linked {
-			lost, err := isLost(t.b, d)
+			lost, err := isLost(t.batch, d)
 			if err != nil {
 				return nil, err
 			}
 			linked = !lost
 		}
-		if !linked && len(missing) < maxMissing && !slices.Contains(missing, d) {
+		if !linked && len(missing) < maxMissingBlobs && !slices.Contains(missing, d) {
 			missing = append(missing, d)
 		}
 	}
 	return missing, nil
 }
 
-// replace completes m from the manifest that is stored under its digest, if
-// there is one: the same bytes put again, so that their
-// body stands. It returns what that one named: under another media type the
-// same bytes may name other things.
-func (t *tx) replace(repo string, d sum, m *manifestRecord) (old naming, known bool, err error) {
-	known, err = get(t.b, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
+// mergeExistingManifest handles a repeated push: if d is already stored with an inline body, m keeps
+// that body. It returns the references of the stored manifest, which may differ because the same
+// bytes can be pushed with another media type.
+func (t *tx) mergeExistingManifest(repo string, d rawDigest, m *manifestRecord) (old manifestRefs, known bool, err error) {
+	known, err = get(t.batch, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
 		prev, err := decodeManifest(v)
 		if err != nil {
 			return err
@@ -150,43 +149,43 @@ func (t *tx) replace(repo string, d sum, m *manifestRecord) (old naming, known b
 		if !m.inline && prev.inline {
 			m.inline, m.body = true, slices.Clone(prev.body)
 		}
-		old, err = decodeNaming(prev.names)
+		old, err = decodeManifestRefs(prev.refs)
 		return err
 	})
 	return old, known, err
 }
 
-// name enters what a manifest names: its own bytes, blobs and children, and
-// the subject that it refers to.
-func (t *tx) name(op *wire.Manifest, d sum, n naming) error {
+// indexReferences writes the index entries of manifest d: for its own digest, its blobs and
+// children, and its subject.
+func (t *tx) indexReferences(op *wire.Manifest, d rawDigest, n manifestRefs) error {
 	if n.subject != "" {
-		r := referrer{
+		r := referrerRecord{
 			artifactType: op.ArtifactType, mediaType: op.MediaType,
 			size: op.Size, annotations: op.Annotations,
 		}
 		key := repoKey(op.Repo, kindReferrer, string(n.subject), string(d))
-		if err := t.b.Set(key, r.encode(), nil); err != nil {
+		if err := t.batch.Set(key, r.encode(), nil); err != nil {
 			return err
 		}
 	}
-	if err := t.b.Set(namedBy(d, op.Repo, d), nil, nil); err != nil {
+	if err := t.batch.Set(referenceKey(d, op.Repo, d), nil, nil); err != nil {
 		return err
 	}
 	for _, ref := range n.refs {
-		if err := t.b.Set(namedBy(ref, op.Repo, d), nil, nil); err != nil {
+		if err := t.batch.Set(referenceKey(ref, op.Repo, d), nil, nil); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// unname takes back what the manifest d named by old and does not name by n; one
-// that goes names nothing. What it kept begins to age: the link on a blob that no
-// other manifest of the repository uses, from this entry on, and a child without a
-// tag from kept on, the log time until which d kept it.
-func (t *tx) unname(repo string, d sum, old, n naming, kept int64) error {
+// unindexReferences removes the index entries for references that are in old but not in n; n is
+// empty when manifest d is deleted. The released objects start to age. A blob link that no other
+// manifest of the repository uses ages from the current entry, and an untagged child from
+// retainedUntil, the log time until which d retained it.
+func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, retainedUntil int64) error {
 	if old.subject != "" && old.subject != n.subject {
-		if err := t.delete(repoKey(repo, kindReferrer, string(old.subject), string(d))); err != nil {
+		if err := t.deleteKeys(repoKey(repo, kindReferrer, string(old.subject), string(d))); err != nil {
 			return err
 		}
 	}
@@ -194,10 +193,10 @@ func (t *tx) unname(repo string, d sum, old, n naming, kept int64) error {
 		if _, still := slices.BinarySearch(n.refs, ref); still || ref == d {
 			continue
 		}
-		if err := t.delete(namedBy(ref, repo, d)); err != nil {
+		if err := t.deleteKeys(referenceKey(ref, repo, d)); err != nil {
 			return err
 		}
-		if err := t.renewUntagged(repo, ref, kept); err != nil {
+		if err := t.advanceUntaggedSince(repo, ref, retainedUntil); err != nil {
 			return err
 		}
 		l, linked, err := t.getLink(repo, ref)
@@ -207,14 +206,14 @@ func (t *tx) unname(repo string, d sum, old, n naming, kept int64) error {
 		if !linked {
 			continue
 		}
-		used, err := hasPrefix(t.b, namedBy(ref, repo, ""))
+		used, err := hasKeyWithPrefix(t.batch, referenceKey(ref, repo, ""))
 		if err != nil {
 			return err
 		}
 		if used {
 			continue
 		}
-		l.used = t.at.now
+		l.lastUsed = t.progress.now
 		if err := t.setLink(repo, ref, l); err != nil {
 			return err
 		}
@@ -222,43 +221,43 @@ func (t *tx) unname(repo string, d sum, old, n naming, kept int64) error {
 	return nil
 }
 
-// setTag makes tag name the manifest d.
-func (t *tx) setTag(repo, tag string, d sum) error {
+// setTag points tag at manifest d and records the change.
+func (t *tx) setTag(repo, tag string, d rawDigest) error {
 	old, had, err := t.getTag(repo, tag)
 	if err != nil {
 		return err
 	}
 	if old == d {
-		return t.markAgain(repo, tag, d)
+		return t.refreshTagStamp(repo, tag, d)
 	}
 	if had {
-		if err := t.dropTag(repo, tag, old); err != nil {
+		if err := t.deleteTag(repo, tag, old); err != nil {
 			return err
 		}
 	}
-	if err := t.b.Set(repoKey(repo, kindTag, tag), []byte(d), nil); err != nil {
+	if err := t.batch.Set(repoKey(repo, kindTag, tag), []byte(d), nil); err != nil {
 		return err
 	}
-	if err := t.b.Set(repoKey(repo, kindTagOf, string(d), tag), t.mark(), nil); err != nil {
+	if err := t.batch.Set(repoKey(repo, kindManifestTag, string(d), tag), t.newTagStamp(), nil); err != nil {
 		return err
 	}
-	return t.record(changeRecord{kind: TagSet, repo: repo, now: d, before: old, tags: []string{tag}})
+	return t.recordChange(changeRecord{kind: TagSet, repo: repo, current: d, previous: old, tags: []string{tag}})
 }
 
-func (t *tx) getTag(repo, tag string) (d sum, ok bool, err error) {
-	ok, err = get(t.b, repoKey(repo, kindTag, tag), func(v []byte) error {
-		d = sum(v)
+func (t *tx) getTag(repo, tag string) (d rawDigest, ok bool, err error) {
+	ok, err = get(t.batch, repoKey(repo, kindTag, tag), func(v []byte) error {
+		d = rawDigest(v)
 		return nil
 	})
 	return d, ok, err
 }
 
-// untag drops a tag; the manifest stays.
-func (t *tx) untag(op *wire.Untag) (decision, error) {
-	if !validName(op.Repo, maxRepo) {
+// applyUntag deletes a tag but not its manifest.
+func (t *tx) applyUntag(op *wire.Untag) (decision, error) {
+	if !isValidName(op.Repo, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
-	if !validName(op.Tag, maxTag) {
+	if !isValidName(op.Tag, maxTagLen) {
 		return decision{verdict: badTag}, nil
 	}
 	d, ok, err := t.getTag(op.Repo, op.Tag)
@@ -266,60 +265,60 @@ func (t *tx) untag(op *wire.Untag) (decision, error) {
 		return decision{}, err
 	}
 	if !ok {
-		return decision{verdict: noManifest}, nil
+		return decision{verdict: manifestUnknown}, nil
 	}
-	if err := t.dropTag(op.Repo, op.Tag, d); err != nil {
+	if err := t.deleteTag(op.Repo, op.Tag, d); err != nil {
 		return decision{}, err
 	}
-	return decision{}, t.record(changeRecord{kind: TagRemoved, repo: op.Repo, before: d, tags: []string{op.Tag}})
+	return decision{}, t.recordChange(changeRecord{kind: TagRemoved, repo: op.Repo, previous: d, tags: []string{op.Tag}})
 }
 
-// dropTag takes a tag from the manifest d.
-func (t *tx) dropTag(repo, tag string, d sum) error {
-	if err := t.delete(repoKey(repo, kindTag, tag), repoKey(repo, kindTagOf, string(d), tag)); err != nil {
+// deleteTag removes tag from manifest d, and indexes d as untagged if that was its last tag.
+func (t *tx) deleteTag(repo, tag string, d rawDigest) error {
+	if err := t.deleteKeys(repoKey(repo, kindTag, tag), repoKey(repo, kindManifestTag, string(d), tag)); err != nil {
 		return err
 	}
-	return t.indexUntag(repo, d)
+	return t.indexIfUntagged(repo, d)
 }
 
-// unmanifest drops a manifest from a repository with every tag on it.
-func (t *tx) unmanifest(op *wire.Unmanifest) (decision, error) {
-	if !validName(op.Repo, maxRepo) {
+// applyUnmanifest deletes a manifest and all its tags from a repository.
+func (t *tx) applyUnmanifest(op *wire.Unmanifest) (decision, error) {
+	if !isValidName(op.Repo, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
-	d, ok := parseSum(op.Digest)
+	d, ok := parseDigest(op.Digest)
 	if !ok {
 		return decision{verdict: badDigest}, nil
 	}
-	old, ok, err := getStored(t.b, op.Repo, d)
+	old, ok, err := getManifestInfo(t.batch, op.Repo, d)
 	if err != nil {
 		return decision{}, err
 	}
 	if !ok {
-		return decision{verdict: noManifest}, nil
+		return decision{verdict: manifestUnknown}, nil
 	}
 	if op.Tags != nil {
-		tags, err := tagsOf(t.b, op.Repo, d)
+		tags, err := listManifestTags(t.batch, op.Repo, d)
 		if err != nil || !bytes.Equal(op.Tags, SumTags(tags)) {
-			return decision{verdict: tagsDiffer}, err
+			return decision{verdict: tagsMismatch}, err
 		}
 	}
-	if err := t.recordDeleted(op.Repo, d); err != nil {
+	if err := t.recordManifestDeleted(op.Repo, d); err != nil {
 		return decision{}, err
 	}
-	return decision{}, t.dropManifest(op.Repo, d, old, t.at.now)
+	return decision{}, t.deleteManifest(op.Repo, d, old, t.progress.now)
 }
 
-// tagsOf lists the tags that name a manifest, in byte order.
-func tagsOf(r pebble.Reader, repo string, d sum) (tags []string, err error) {
-	err = scan(r, repoKey(repo, kindTagOf, string(d)), func(tag, _ []byte) (bool, error) {
+// listManifestTags returns the tags that point to manifest d, in byte order.
+func listManifestTags(r pebble.Reader, repo string, d rawDigest) (tags []string, err error) {
+	err = scanPrefix(r, repoKey(repo, kindManifestTag, string(d)), func(tag, _ []byte) (bool, error) {
 		tags = append(tags, string(tag))
 		return true, nil
 	})
 	return tags, err
 }
 
-// SumTags stands for tags in byte order, however many they are.
+// SumTags returns a fixed-size hash of tags, which must be in byte order.
 func SumTags(tags []string) []byte {
 	h := sha256.New()
 	for _, tag := range tags {
@@ -329,40 +328,40 @@ func SumTags(tags []string) []byte {
 	return h.Sum(nil)
 }
 
-// stored is what the rules must know of a manifest.
-type stored struct {
-	naming
+// manifestInfo is the part of a stored manifest that the rules need.
+type manifestInfo struct {
+	manifestRefs
 	inline bool
 }
 
-func getStored(r pebble.Reader, repo string, d sum) (s stored, ok bool, err error) {
+func getManifestInfo(r pebble.Reader, repo string, d rawDigest) (s manifestInfo, ok bool, err error) {
 	ok, err = get(r, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
 		m, err := decodeManifest(v)
 		if err == nil {
 			s.inline = m.inline
-			s.naming, err = decodeNaming(m.names)
+			s.manifestRefs, err = decodeManifestRefs(m.refs)
 		}
 		return err
 	})
 	return s, ok, err
 }
 
-// dropManifest drops a manifest, every tag on it, and what it named; for kept
-// see unname.
-func (t *tx) dropManifest(repo string, d sum, old stored, kept int64) error {
-	tags, err := tagsOf(t.b, repo, d)
+// deleteManifest deletes a manifest with its tags and index entries. For retainedUntil, see
+// unindexReferences.
+func (t *tx) deleteManifest(repo string, d rawDigest, old manifestInfo, retainedUntil int64) error {
+	tags, err := listManifestTags(t.batch, repo, d)
 	if err != nil {
 		return err
 	}
-	gone := [][]byte{repoKey(repo, kindManifest, string(d)), namedBy(d, repo, d)}
+	gone := [][]byte{repoKey(repo, kindManifest, string(d)), referenceKey(d, repo, d)}
 	for _, tag := range tags {
-		gone = append(gone, repoKey(repo, kindTag, tag), repoKey(repo, kindTagOf, string(d), tag))
+		gone = append(gone, repoKey(repo, kindTag, tag), repoKey(repo, kindManifestTag, string(d), tag))
 	}
-	if err := t.delete(gone...); err != nil {
+	if err := t.deleteKeys(gone...); err != nil {
 		return err
 	}
-	if err := t.indexDrop(repo, d, old); err != nil {
+	if err := t.unindexManifest(repo, d, old); err != nil {
 		return err
 	}
-	return t.unname(repo, d, old.naming, naming{}, kept)
+	return t.unindexReferences(repo, d, old.manifestRefs, manifestRefs{}, retainedUntil)
 }

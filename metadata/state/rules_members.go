@@ -6,19 +6,19 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// standing changes whether a member owns blobs, and whether it may vote. The
-// last owner cannot be excluded.
-func (t *tx) standing(op *wire.Standing) (decision, error) {
-	if !validName(op.Id, maxID) {
+// applyStanding updates a member's Out, Draining and NoVote flags. It rejects a change that would
+// leave no member owning blobs.
+func (t *tx) applyStanding(op *wire.Standing) (decision, error) {
+	if !isValidName(op.Id, maxIDLen) {
 		return decision{verdict: badRequest}, nil
 	}
 	var m *Member
-	others := false // own blobs
+	hasOtherOwner := false
 	err := t.eachMember(func(o Member) error {
 		if o.ID == op.Id {
 			m = &o
 		} else if o.Owns() {
-			others = true
+			hasOtherOwner = true
 		}
 		return nil
 	})
@@ -38,41 +38,40 @@ func (t *tx) standing(op *wire.Standing) (decision, error) {
 	if op.NoVote != nil {
 		m.NoVote = *op.NoVote
 	}
-	if owned && !m.Owns() && !others {
+	if owned && !m.Owns() && !hasOtherOwner {
 		return decision{verdict: lastOwner}, nil
 	}
 	t.membersChanged = true
-	return decision{}, t.b.Set(memberKey(op.Id), memberRecord{Member: *m}.encode(), nil)
+	return decision{}, t.batch.Set(memberKey(op.Id), memberRecord{Member: *m}.encode(), nil)
 }
 
-// mayGo refuses to remove the last owner while the only other members that
-// could own blobs are being drained: they would have no node to hand over to,
-// and then leave with all the data. Cancelling the drain of one of them makes
-// the removal possible. If no member drains it is allowed, since the last owner
-// may be dead: excluded members own blobs again when they are back, and those
-// of no weight never did.
-func (t *tx) mayGo(id string) (verdict, error) {
-	owned, others, drains := false, false, false
+// checkRemovable rejects removing the last owner while the only other possible owners are draining.
+// They would have no node to hand their blobs to, and would leave with all the data; cancelling one
+// drain allows the removal. If no member is draining, the removal is allowed, because the last owner
+// may be dead: members that are out own blobs again when they return, and members without weight
+// never did.
+func (t *tx) checkRemovable(id string) (verdict, error) {
+	owned, hasOtherOwner, hasDraining := false, false, false
 	err := t.eachMember(func(m Member) error {
 		switch {
 		case m.ID == id:
 			owned = m.Owns()
 		case m.Owns():
-			others = true
+			hasOtherOwner = true
 		case m.Draining && m.Weight > 0:
-			drains = true
+			hasDraining = true
 		}
 		return nil
 	})
-	if owned && !others && drains {
-		return othersDrain, err
+	if owned && !hasOtherOwner && hasDraining {
+		return othersDraining, err
 	}
-	return done, err
+	return accepted, err
 }
 
-// recover begins a later epoch, which the proposer chose so that no other
-// recovery has the same. Members that are not kept are removed.
-func (t *tx) recover(op *wire.Recover) (decision, error) {
+// applyRecover starts a new epoch and removes all members that are not in op.Keep. The proposer
+// picks an epoch that no other recovery uses.
+func (t *tx) applyRecover(op *wire.Recover) (decision, error) {
 	if t.cluster.ID == "" || Epoch(op.Epoch) <= t.cluster.Epoch {
 		return decision{verdict: notLaterEpoch}, nil
 	}
@@ -89,23 +88,22 @@ func (t *tx) recover(op *wire.Recover) (decision, error) {
 	if err != nil {
 		return decision{}, err
 	}
-	if kept == 0 || kept != len(op.Keep) { // each once, and all of them members
+	if kept == 0 || kept != len(op.Keep) { // op.Keep must list only members, each once
 		return decision{verdict: notMember}, nil
 	}
 	for _, id := range removed {
-		if err := t.b.Set(memberKey(id), memberRecord{removed: true}.encode(), nil); err != nil {
+		if err := t.batch.Set(memberKey(id), memberRecord{removed: true}.encode(), nil); err != nil {
 			return decision{}, err
 		}
 	}
 	t.cluster.Epoch = Epoch(op.Epoch)
 	t.membersChanged = true
-	return decision{}, t.b.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil)
+	return decision{}, t.batch.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil)
 }
 
-// eachMember calls fn with every member, by id, without those that were
-// removed.
+// eachMember calls fn for every member in ID order, skipping removed ones.
 func (t *tx) eachMember(fn func(Member) error) error {
-	return scan(t.b, []byte{keyMember}, func(id, v []byte) (bool, error) {
+	return scanPrefix(t.batch, []byte{keyMember}, func(id, v []byte) (bool, error) {
 		m, err := decodeMember(string(id), v)
 		if err == nil && !m.removed {
 			err = fn(m.Member)

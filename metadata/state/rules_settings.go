@@ -6,39 +6,39 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// Bounds on settings. They are part of the rules of Apply: a later version may
-// change them only behind a feature level.
+// Limits on settings; sizes are in bytes. They affect the result of applying an entry, so changing
+// them requires a new feature level.
 const (
-	maxSettingKey   = 256
-	maxSetting      = 256 << 10
-	maxSettings     = 10_000
-	maxSettingBytes = 16 << 20 // of all keys and values
-	maxChange       = 4 << 20  // of the keys and values in one entry
+	maxSettingKeyLen      = 256
+	maxSettingSize        = 256 << 10
+	maxSettings           = 10_000
+	maxSettingsTotalSize  = 16 << 20 // all keys and values together
+	maxSettingsChangeSize = 4 << 20  // keys and values in one entry
 )
 
-// change writes and removes settings, if each is still the one that its change
-// is meant for.
-func (t *tx) change(op *wire.Settings) (decision, error) {
-	if !validChanges(op.Changes) {
+// applySettings writes and deletes settings atomically, provided that each has the expected
+// revision.
+func (t *tx) applySettings(op *wire.Settings) (decision, error) {
+	if !areValidSettingChanges(op.Changes) {
 		return decision{verdict: badSetting}, nil
 	}
-	sums := t.settings
+	usage := t.settingsUsage
 	for _, c := range op.Changes {
-		old, known, err := getSetting(t.b, c.Key)
+		old, known, err := getSetting(t.batch, c.Key)
 		if err != nil {
 			return decision{}, err
 		}
-		if c.Revision != nil && *c.Revision != old.revision { // 0 where it is absent
-			return decision{verdict: settingDiffers}, nil
+		if c.Revision != nil && *c.Revision != old.revision { // an absent setting has revision 0
+			return decision{verdict: revisionMismatch}, nil
 		}
 		if known {
-			sums.add(c.Key, old.value, -1)
+			usage.add(c.Key, old.value, -1)
 		}
 		if c.Value != nil {
-			sums.add(c.Key, c.Value, 1)
+			usage.add(c.Key, c.Value, 1)
 		}
 	}
-	if sums.count > maxSettings || sums.bytes > maxSettingBytes {
+	if usage.count > maxSettings || usage.bytes > maxSettingsTotalSize {
 		return decision{verdict: settingsFull}, nil
 	}
 	for _, c := range op.Changes {
@@ -46,40 +46,41 @@ func (t *tx) change(op *wire.Settings) (decision, error) {
 			return decision{}, err
 		}
 	}
-	t.settings, t.settingsChanged = sums, true
+	t.settingsUsage, t.settingsChanged = usage, true
 	return decision{}, nil
 }
 
-// validChanges reports whether changes are within bounds, each of another key.
-func validChanges(changes []*wire.Setting) bool {
+// areValidSettingChanges reports whether changes are within the limits and have distinct, valid
+// keys.
+func areValidSettingChanges(changes []*wire.Setting) bool {
 	if len(changes) == 0 || len(changes) > maxSettings {
 		return false
 	}
 	size := 0
 	seen := make(map[string]bool, len(changes))
 	for _, c := range changes {
-		if !validSettingKey(c.Key) || len(c.Value) > maxSetting || seen[c.Key] {
+		if !isValidSettingKey(c.Key) || len(c.Value) > maxSettingSize || seen[c.Key] {
 			return false
 		}
 		seen[c.Key] = true
 		size += len(c.Key) + len(c.Value)
 	}
-	return size <= maxChange
+	return size <= maxSettingsChangeSize
 }
 
-// CheckChanges returns what a command with these changes of settings is refused
-// with for its form alone, or nil.
+// CheckChanges returns the error with which malformed changes would be rejected, or nil. It does not
+// read the state.
 func CheckChanges(changes []*wire.Setting) error {
-	if !validChanges(changes) {
+	if !areValidSettingChanges(changes) {
 		return errBadSettings
 	}
 	return nil
 }
 
-// validSettingKey reports whether key is of printable ASCII characters, without
-// spaces.
-func validSettingKey(key string) bool {
-	if key == "" || len(key) > maxSettingKey {
+// isValidSettingKey reports whether key has a valid length and only printable ASCII characters other
+// than space.
+func isValidSettingKey(key string) bool {
+	if key == "" || len(key) > maxSettingKeyLen {
 		return false
 	}
 	for i := range len(key) {
@@ -92,14 +93,13 @@ func validSettingKey(key string) bool {
 
 func (t *tx) setSetting(c *wire.Setting) error {
 	if c.Value == nil {
-		return t.delete(settingKey(c.Key))
+		return t.deleteKeys(settingKey(c.Key))
 	}
-	s := settingRecord{revision: t.at.index, value: c.Value}
-	return t.b.Set(settingKey(c.Key), s.encode(), nil)
+	s := settingRecord{revision: t.progress.index, value: c.Value}
+	return t.batch.Set(settingKey(c.Key), s.encode(), nil)
 }
 
-// getSetting returns the setting under key; its value is the caller's. The zero
-// value is what is absent.
+// getSetting returns a copy of the setting under key, or the zero value if it does not exist.
 func getSetting(r pebble.Reader, key string) (s settingRecord, ok bool, err error) {
 	ok, err = get(r, settingKey(key), func(v []byte) (err error) {
 		s, err = decodeSetting(v)
@@ -108,16 +108,17 @@ func getSetting(r pebble.Reader, key string) (s settingRecord, ok bool, err erro
 	return s, ok, err
 }
 
-// settingSums says how much of the bounds is taken.
-type settingSums struct{ count, bytes int }
+// settingsUsage is the number and total size of the stored settings, for enforcing the limits.
+type settingsUsage struct{ count, bytes int }
 
-func (s *settingSums) add(key string, value []byte, n int) {
+// add counts a setting in (n is 1) or out (n is -1).
+func (s *settingsUsage) add(key string, value []byte, n int) {
 	s.count += n
 	s.bytes += n * (len(key) + len(value))
 }
 
-func loadSettingSums(r pebble.Reader) (s settingSums, err error) {
-	err = scan(r, []byte{keySetting}, func(key, v []byte) (bool, error) {
+func loadSettingsUsage(r pebble.Reader) (s settingsUsage, err error) {
+	err = scanPrefix(r, []byte{keySetting}, func(key, v []byte) (bool, error) {
 		one, err := decodeSetting(v)
 		s.add(string(key), one.value, 1)
 		return true, err

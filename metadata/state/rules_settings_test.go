@@ -28,8 +28,8 @@ func (s *State) allSettings(t testing.TB) string {
 // from entry 1 on, what it comes to, and what settings there are then.
 func TestSettingRules(t *testing.T) {
 	two := []any{changes(setTo("a", "1")), changes(setTo("b", "2"))}
-	long := strings.Repeat("k", maxSettingKey)
-	big := strings.Repeat("v", maxSetting)
+	long := strings.Repeat("k", maxSettingKeyLen)
+	big := strings.Repeat("v", maxSettingSize)
 	bigs := func(n int) (all []*wire.Setting) {
 		for i := range n {
 			all = append(all, setTo(fmt.Sprintf("%010d", i), big))
@@ -81,8 +81,8 @@ func TestSettingRules(t *testing.T) {
 		{"the largest value", nil, changes(setTo("a", big)), nil, "a=vvvvvvvvv@1"},
 		{"a larger value", nil, changes(setTo("a", big+"v")), oci.ErrDenied, ""},
 		{"a good one beside a bad one", nil, changes(setTo("a", "1"), setTo("", "2")), oci.ErrDenied, ""},
-		{"the largest change", nil, changes(append(bigs(15), setTo("x", big[:maxSetting-151]))...), nil, "-"},
-		{"a larger change", nil, changes(append(bigs(15), setTo("x", big[:maxSetting-150]))...), oci.ErrDenied, ""},
+		{"the largest change", nil, changes(append(bigs(15), setTo("x", big[:maxSettingSize-151]))...), nil, "-"},
+		{"a larger change", nil, changes(append(bigs(15), setTo("x", big[:maxSettingSize-150]))...), oci.ErrDenied, ""},
 		{"as many as there may be", nil, changes(full...), nil, "-"},
 		{"one more", []any{changes(full...)}, changes(setTo("x", "")), oci.ErrDenied, "-"},
 		{"one more in one change", nil, changes(append(full[:maxSettings:maxSettings], setTo("x", ""))...), oci.ErrDenied, ""},
@@ -95,8 +95,8 @@ func TestSettingRules(t *testing.T) {
 			if got := r.allSettings(t); got != row.left && row.left != "-" {
 				t.Errorf("settings %.200q, want %.200q", got, row.left)
 			}
-			if sums, err := loadSettingSums(r.db); err != nil || sums != r.settingSums {
-				t.Errorf("counted %+v, there are %+v (%v)", r.settingSums, sums, err)
+			if sums, err := loadSettingsUsage(r.db); err != nil || sums != r.settingsUsage {
+				t.Errorf("counted %+v, there are %+v (%v)", r.settingsUsage, sums, err)
 			}
 		})
 	}
@@ -106,8 +106,8 @@ func TestSettingRules(t *testing.T) {
 // bound together, and what was removed or made smaller makes room.
 func TestSettingBytes(t *testing.T) {
 	r := newReplica(t)
-	value := strings.Repeat("v", maxSetting-4)
-	const fit = maxSettingBytes / maxSetting
+	value := strings.Repeat("v", maxSettingSize-4)
+	const fit = maxSettingsTotalSize / maxSettingSize
 	for i := range fit {
 		r.must(command(0, changes(setTo(fmt.Sprintf("%04d", i), value))))
 	}
@@ -127,8 +127,8 @@ func TestSettingBytes(t *testing.T) {
 	refused("and one more", true, setTo("x", "y"))
 	refused("one that grows by what another gives", false, unset("x"), setTo("0000", value))
 	refused("beside nothing removed", true, unset("x"), setTo("y", ""))
-	if want := (settingSums{count: fit, bytes: maxSettingBytes}); r.settingSums != want {
-		t.Errorf("%+v, want %+v", r.settingSums, want)
+	if want := (settingsUsage{count: fit, bytes: maxSettingsTotalSize}); r.settingsUsage != want {
+		t.Errorf("%+v, want %+v", r.settingsUsage, want)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestSettingsRestored(t *testing.T) {
 				for _, op := range row.own {
 					own.must(command(0, op))
 				}
-				rw, err := newRewriter(bytes.NewReader(from.stream()), own.db, progress{index: 77, term: 7})
+				rw, err := newBackupRewriter(bytes.NewReader(from.stream()), own.db, progress{index: 77, term: 7})
 				must(t, err)
 				b, err := io.ReadAll(rw)
 				must(t, err)
@@ -243,8 +243,8 @@ func TestSettingsRestored(t *testing.T) {
 	t.Run("damaged", func(t *testing.T) {
 		own := populated(t)
 		own.must(command(0, ours))
-		b := forge(header{cluster: "mesh", epoch: 3, index: 9, term: 2}, "\x01", string(progress{index: 9, term: 2}.encode()), "\x05k", "\x09\x07v")
-		rw, err := newRewriter(bytes.NewReader(b), own.db, progress{index: 77, term: 7})
+		b := forge(streamHeader{cluster: "mesh", epoch: 3, index: 9, term: 2}, "\x01", string(progress{index: 9, term: 2}.encode()), "\x05k", "\x09\x07v")
+		rw, err := newBackupRewriter(bytes.NewReader(b), own.db, progress{index: 77, term: 7})
 		must(t, err)
 		if _, err := io.ReadAll(rw); err == nil {
 			t.Error("a damaged setting was taken in")

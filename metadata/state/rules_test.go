@@ -132,12 +132,12 @@ func (r *replica) check(t *testing.T, before []any, op any, want *oci.Error, siz
 		return
 	}
 	// A refusal leaves nothing behind but its place in the log.
-	r.at.index, r.at.term = r.last-1, 1+(r.last-1)/10
+	r.progress.index, r.progress.term = r.last-1, 1+(r.last-1)/10
 	if r.last == 1 {
-		r.at = progress{}
+		r.progress = progress{}
 		r.db.Delete([]byte{keyProgress}, nil)
 	} else {
-		r.db.Set([]byte{keyProgress}, r.at.encode(), nil)
+		r.db.Set([]byte{keyProgress}, r.progress.encode(), nil)
 	}
 	if r.sum() != was {
 		t.Error("a refused command has changed the state")
@@ -180,7 +180,7 @@ func TestDetail(t *testing.T) {
 		many = append(many, fmt.Sprint("blob", i))
 	}
 	got = r.do(command(0, imageOf("a", "m", nil, many...)))[0]
-	if missing, ok := got.Err.Detail.([]string); !ok || len(missing) != maxMissing {
+	if missing, ok := got.Err.Detail.([]string); !ok || len(missing) != maxMissingBlobs {
 		t.Errorf("detail %v", got.Err.Detail)
 	}
 }
@@ -236,7 +236,7 @@ func TestReceipts(t *testing.T) {
 	if _, ok, _ := again.Blob("repo", digest.FromString("x")); ok {
 		t.Error("the retry was applied after a restart")
 	}
-	sameError(t, "long id", again.do(once(string(make([]byte, maxID+1)), 0, pushed("a", "b")))[0].Err, oci.ErrDenied)
+	sameError(t, "long id", again.do(once(string(make([]byte, maxIDLen+1)), 0, pushed("a", "b")))[0].Err, oci.ErrDenied)
 }
 
 // TestReceiptsBounded: however many requests come in their time, the table has
@@ -253,7 +253,7 @@ func TestReceiptsBounded(t *testing.T) {
 	}
 	many(0, before)
 	for i := range maxReceipts - before - 1 { // applying so many takes a while
-		r.receipts.push(request{id: fmt.Sprint("filler", i), at: epoch})
+		r.receipts.push(queuedReceipt{id: fmt.Sprint("filler", i), at: epoch})
 	}
 	many(before, extra)
 	if r.receipts.len() != maxReceipts || r.receipts.oldest().id != "filler1" {
@@ -263,8 +263,8 @@ func TestReceiptsBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := r.receipts.requests[len(r.receipts.requests)-extra:]; !slices.Equal(again.requests, want) {
-		t.Errorf("a restart finds %v, want %v", again.requests, want)
+	if want := r.receipts.items[len(r.receipts.items)-extra:]; !slices.Equal(again.items, want) {
+		t.Errorf("a restart finds %v, want %v", again.items, want)
 	}
 }
 

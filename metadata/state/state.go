@@ -24,76 +24,74 @@ import (
 )
 
 var (
-	// errUnknownOp ends the node: an entry that it does not understand can be
-	// neither applied nor skipped, or this replica would differ from others.
+	// errUnknownOp is fatal. An unknown entry cannot be applied, and skipping it would make this
+	// replica diverge from the others.
 	errUnknownOp = errors.New("the log holds an operation that this version of flotilla does not know: upgrade this node")
 
 	errStateClosed = errors.New("the metadata is closed")
 )
 
-// State is the replicated state machine: the result of all entries of the log,
-// in a pebble database, from which all reads are answered. ApplyBatch and
-// Restore are called from one goroutine at a time; everything else may be
-// called from any.
+// State is the replicated state machine: a pebble database that holds the result of all log entries
+// and serves all reads. ApplyBatch and Restore must not be called concurrently; all other methods
+// are safe for concurrent use.
 //
-// It is never ahead of what is durable in the log and may be behind it: writes
-// are not synced. After a power cut pebble's WAL yields an exact prefix of
-// them, the progress record in it says which, and Raft sends the rest again.
-// Changes of members are the exception, and are synced: Raft sends the rest
-// only after an election, and nodes talk to members alone, so voters that had
-// all forgotten each other could never elect a leader.
+// The state is never ahead of the durable log, but may be behind it, because writes are not synced.
+// After a power cut, pebble's WAL recovers an exact prefix of the writes, the progress record says
+// where it ends, and Raft replays the rest. Membership changes are synced, however. Raft replays
+// only after an election, and nodes talk only to members, so voters that had all forgotten each
+// other could never elect a leader.
 type State struct {
-	dir     string
-	log     *slog.Logger
-	cache   *pebble.Cache
-	fs      vfs.FS                            // the disk's; a test has one that loses what was not synced
-	replace func(name string, b []byte) error // durable.WriteFile; a test has one that fails
-	onFatal func(error)
-	atStep  func(step string) // tests end the process, so to speak, at a step of Restore
+	dir           string
+	log           *slog.Logger
+	cache         *pebble.Cache
+	fs            vfs.FS                            // tests substitute a file system that loses unsynced writes
+	writeFile     func(name string, b []byte) error // durable.WriteFile; tests substitute one that fails
+	onFatal       func(error)
+	onRestoreStep func(step string) // test hook that simulates a crash during Restore
 
 	onMembers func()
 	onNamed   func(repo string, d digest.Digest)
-	linkAge   time.Duration // for reads alone
+	linkAge   time.Duration // see Config.LinkAge
 
-	// mu guards db alone: held for reading while db is in use, for writing
-	// while it is replaced or closed.
-	mu   sync.RWMutex
-	db   *pebble.DB // nil once closed
-	name string     // of its folder in dir
+	// mu keeps db open: it is read-locked while db is in use, and write-locked while db is replaced
+	// or closed.
+	mu     sync.RWMutex
+	db     *pebble.DB // nil once closed
+	dbName string     // name of db's directory within dir
 
-	// Owned by raft's goroutine.
-	at          progress
-	receipts    receiptQueue
-	settingSums settingSums
-	changes     uint64 // number of the newest in the history; 0 is none
+	// These fields belong to Raft's FSM goroutine.
+	progress      progress
+	receipts      receiptQueue
+	settingsUsage settingsUsage
+	lastChange    uint64 // number of the newest history record; 0 if there is none
 
-	hot hot
+	tagCache tagCache
 
-	// Copies for everyone else.
+	// These fields publish the state to other goroutines.
 	index           atomic.Uint64
-	term            atomic.Uint64 // of the entry at index; set before it
+	term            atomic.Uint64 // term of the entry at index; stored before index
 	logTime         atomic.Int64
-	settingsVersion atomic.Uint64 // of an entry no older than the last that changed settings; set before index
+	settingsVersion atomic.Uint64 // at least the index of the last settings change; stored before index
 	roster          atomic.Pointer[Roster]
-	provisional     atomic.Pointer[Roster] // the members that this node talks to during a renewal
+	provisional     atomic.Pointer[Roster] // overrides roster in Shown during a resync
 
 	waiting struct {
 		sync.Mutex
-		moved chan struct{} // closed when index moves, or never will again; nil while no call waits
-		err   error         // why it never will
+		moved chan struct{} // closed when index advances or err is set; nil while there are no waiters
+		err   error         // set when the state has failed or is closed
 	}
-	failed  sync.Once
-	serving atomic.Bool // damage that is found ends the node; before, Open returns it as an error
+	fatalOnce sync.Once
+	serving   atomic.Bool // set by Serve: corruption is now fatal, rather than an error from Open
 }
 
-// Roster is the part of the state that every request needs.
+// Roster holds the cluster record and the members. Every request needs it, so it is kept in memory.
 type Roster struct {
 	Cluster Cluster
-	Members []Member // by id; without those that were removed
+	Members []Member // sorted by ID, without removed members
 }
 
-// level returns the feature level that every member has, 0 without members.
-func (r *Roster) level() (least uint32) {
+// minLevel returns the lowest feature level among the members, or 0 if there are none.
+func (r *Roster) minLevel() (least uint32) {
 	for i, m := range r.Members {
 		if i == 0 || m.Level < least {
 			least = m.Level
@@ -102,38 +100,36 @@ func (r *Roster) level() (least uint32) {
 	return least
 }
 
-// Result is what an entry came to.
+// Result is the outcome of applying an entry.
 type Result struct {
-	Err  *oci.Error // nil when applied
-	Size int64      // see decision
+	Err  *oci.Error // nil if the command was accepted
+	Size int64      // blob size for a link; number of deleted links and manifests for an expiry
 }
 
-// Config is what a State needs from its owner. OnMembers, OnNamed and LinkAge may
-// be left out.
+// Config configures a State. OnMembers, OnNamed and LinkAge are optional.
 type Config struct {
-	Dir string // made where absent
+	Dir string // created if it does not exist
 	Log *slog.Logger
-	// Fatal is called at most once, when the state has failed: on an entry
-	// that it does not know, or an error of the disk. From then on it applies
-	// nothing.
+	// Fatal is called at most once, when the state fails on an unknown entry or a disk error. No
+	// entries are applied afterwards.
 	Fatal func(error)
-	// OnMembers is called after members or settings have changed, by the goroutine
-	// that applies entries. It must not block.
+	// OnMembers is called after the members or the cluster record have changed. It runs on the
+	// goroutine that applies entries and must not block.
 	OnMembers func()
-	// OnNamed is told each manifest that is stored or given a tag; and "" where
-	// settings, or more than can be told, may have changed. It must not block.
+	// OnNamed is called for each manifest that is stored or tagged. It is called with empty
+	// arguments when settings have changed or a snapshot was restored. It must not block.
 	OnNamed func(repo string, d digest.Digest)
-	LinkAge time.Duration // for reads alone; 0 is the constant LinkAge
+	LinkAge time.Duration // affects only which links reads report as stale; 0 means the constant LinkAge
 }
 
 func newState(cfg Config) *State {
 	return &State{
 		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed,
-		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, replace: durable.WriteFile,
+		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
 	}
 }
 
-// Open opens the state in a folder.
+// Open opens the state in cfg.Dir, creating it if necessary.
 func Open(cfg Config) (*State, error) {
 	s := newState(cfg)
 	err := s.open()
@@ -148,27 +144,27 @@ func (s *State) open() error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
-	name, err := s.current()
+	name, err := s.readCurrent()
 	if err != nil {
 		return err
 	}
 	first := name == ""
 	if first {
-		// What an earlier first start left behind holds nothing: entries are
-		// applied only once the file is there.
-		s.sweep()
+		// Databases left by an interrupted first start are empty, because no entry is applied before
+		// CURRENT exists.
+		s.removeStaleDBs()
 		name = dbName(1)
 	}
-	db, err := pebble.Open(filepath.Join(s.dir, name), s.options())
+	db, err := pebble.Open(filepath.Join(s.dir, name), s.pebbleOptions())
 	if err != nil {
 		return Damaged(err)
 	}
-	l, err := load(db)
+	l, err := loadMemState(db)
 	if err == nil && first {
-		err = s.setCurrent(name)
+		err = s.writeCurrent(name)
 	}
 	if u := (*Unfit)(nil); errors.As(Damaged(err), &u) {
-		if known, err := loadRoster(db); err == nil { // the damage may be elsewhere
+		if known, err := loadRoster(db); err == nil { // the members may still be readable
 			u.Known = known
 		}
 		err = u
@@ -176,38 +172,38 @@ func (s *State) open() error {
 	if err != nil {
 		return errors.Join(err, db.Close())
 	}
-	s.db, s.name = db, name
-	s.adopt(l)
-	s.sweep()
+	s.db, s.dbName = db, name
+	s.setMemState(l)
+	s.removeStaleDBs()
 	return nil
 }
 
-func (s *State) options() *pebble.Options {
+func (s *State) pebbleOptions() *pebble.Options {
 	o := &pebble.Options{
 		Cache:              s.cache,
-		FS:                 s.fs, // not one that watches the disk: raft's log is watched, and notices first
+		FS:                 s.fs, // no disk health checks: the watchdog of the Raft log notices a hung disk first
 		MemTableSize:       2 << 20,
 		MaxOpenFiles:       256,
 		FormatMajorVersion: pebble.FormatValueSeparation,
-		Logger:             pebbleLog{s.log, s.Fatal, loglimit.New(repeatAfter)},
-		EventListener:      s.watched(),
+		Logger:             pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)},
+		EventListener:      s.corruptionListener(),
 	}
 	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
 	return o
 }
 
-// loaded is what is kept in memory of a database.
-type loaded struct {
-	at       progress
-	receipts receiptQueue
-	settings settingSums
-	changes  uint64
-	roster   *Roster
+// memState is the part of the database that State keeps in memory.
+type memState struct {
+	progress   progress
+	receipts   receiptQueue
+	settings   settingsUsage
+	lastChange uint64
+	roster     *Roster
 }
 
-func load(db *pebble.DB) (l loaded, err error) {
+func loadMemState(db *pebble.DB) (l memState, err error) {
 	if _, err = get(db, []byte{keyProgress}, func(v []byte) (err error) {
-		l.at, err = decodeProgress(v)
+		l.progress, err = decodeProgress(v)
 		return err
 	}); err != nil {
 		return l, err
@@ -215,10 +211,10 @@ func load(db *pebble.DB) (l loaded, err error) {
 	if l.roster, err = loadRoster(db); err != nil {
 		return l, err
 	}
-	if l.settings, err = loadSettingSums(db); err != nil {
+	if l.settings, err = loadSettingsUsage(db); err != nil {
 		return l, err
 	}
-	if l.changes, err = loadChanges(db); err != nil {
+	if l.lastChange, err = loadLastChange(db); err != nil {
 		return l, err
 	}
 	l.receipts, err = loadReceipts(db)
@@ -233,7 +229,7 @@ func loadRoster(r pebble.Reader) (*Roster, error) {
 	}); err != nil {
 		return nil, err
 	}
-	err := scan(r, []byte{keyMember}, func(id, v []byte) (bool, error) {
+	err := scanPrefix(r, []byte{keyMember}, func(id, v []byte) (bool, error) {
 		m, err := decodeMember(string(id), v)
 		if err == nil && !m.removed {
 			t.Members = append(t.Members, m.Member)
@@ -243,40 +239,41 @@ func loadRoster(r pebble.Reader) (*Roster, error) {
 	return t, err
 }
 
-// AlwaysAlone reports whether the mesh never had a second member; removed ones count.
+// AlwaysAlone reports whether the mesh has only ever had one member, counting removed members.
 func (s *State) AlwaysAlone() bool {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return false
 	}
 	defer s.mu.RUnlock()
 	ever := 0
-	err = scan(db, []byte{keyMember}, func(_, _ []byte) (bool, error) {
+	err = scanPrefix(db, []byte{keyMember}, func(_, _ []byte) (bool, error) {
 		ever++
 		return ever < 2, nil
 	})
 	return err == nil && ever == 1 && len(s.Shown().Members) == 1
 }
 
-// adopt makes l what the state is; in raft's goroutine, or before it runs.
-func (s *State) adopt(l loaded) {
-	s.at, s.receipts, s.settingSums, s.changes = l.at, l.receipts, l.settings, l.changes
-	s.settingsVersion.Store(l.at.index)
+// setMemState installs and publishes l. Call it from Raft's FSM goroutine, or before Raft starts.
+func (s *State) setMemState(l memState) {
+	s.progress, s.receipts, s.settingsUsage, s.lastChange = l.progress, l.receipts, l.settings, l.lastChange
+	s.settingsVersion.Store(l.progress.index)
 	s.roster.Store(l.roster)
-	s.publish()
+	s.publishProgress()
 }
 
-// publish tells everyone how far the state has come.
-func (s *State) publish() {
-	s.logTime.Store(s.at.now)
-	s.term.Store(s.at.term)
-	s.index.Store(s.at.index)
-	s.wake(nil)
+// publishProgress makes the applied position and log time visible to other goroutines, and wakes
+// waiters.
+func (s *State) publishProgress() {
+	s.logTime.Store(s.progress.now)
+	s.term.Store(s.progress.term)
+	s.index.Store(s.progress.index)
+	s.wakeWaiters(nil)
 }
 
-// wake lets the waiting calls look again; with an error, these and all later
-// calls return it.
-func (s *State) wake(err error) {
+// wakeWaiters wakes all WaitApplied calls. If err is not nil, they and all later calls that would
+// wait return it.
+func (s *State) wakeWaiters(err error) {
 	w := &s.waiting
 	w.Lock()
 	defer w.Unlock()
@@ -289,12 +286,12 @@ func (s *State) wake(err error) {
 	}
 }
 
-// Applied returns the index of the last command that this state holds.
-// Entries that are no commands, such as raft's barriers, do not move it.
+// Applied returns the index of the last applied command. Raft's own entries, such as barriers, do
+// not advance it.
 func (s *State) Applied() uint64 { return s.index.Load() }
 
-// WaitApplied returns once the state holds the command at index, or a later
-// one; else when ctx ends, or the state can go no further.
+// WaitApplied blocks until Applied reaches index. It returns an error if ctx ends, or if the state
+// fails or is closed.
 func (s *State) WaitApplied(ctx context.Context, index uint64) error {
 	w := &s.waiting
 	for s.index.Load() < index {
@@ -308,7 +305,7 @@ func (s *State) WaitApplied(ctx context.Context, index uint64) error {
 		}
 		moved := w.moved
 		w.Unlock()
-		// Checked again, since from now on the writer closes this channel.
+		// Check again: index may have advanced before moved was registered.
 		if s.index.Load() >= index {
 			return nil
 		}
@@ -321,43 +318,43 @@ func (s *State) WaitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// Fatal ends the state's life, the first time.
+// Fatal marks the state as failed and calls Config.Fatal. Only the first call has an effect.
 func (s *State) Fatal(err error) {
-	s.failed.Do(func() {
-		s.wake(err)
+	s.fatalOnce.Do(func() {
+		s.wakeWaiters(err)
 		s.onFatal(err)
 	})
 }
 
-// Failure returns why nothing more can be applied, or nil.
+// Failure returns the error that stops entries from being applied, or nil.
 func (s *State) Failure() error {
 	s.waiting.Lock()
 	defer s.waiting.Unlock()
 	return s.waiting.err
 }
 
-func (s *State) membersChanged() {
+func (s *State) notifyMembersChanged() {
 	if s.onMembers != nil {
 		s.onMembers()
 	}
 }
 
-// tellNamed tells of manifests that were stored, and with others, that more may
-// have changed than is told. It is called from raft's goroutine.
-func (s *State) tellNamed(manifests []named, others bool) {
+// notifyManifests calls Config.OnNamed for each manifest, and once with empty arguments if
+// unknownChanges is set. It runs on Raft's FSM goroutine.
+func (s *State) notifyManifests(manifests []manifestEvent, unknownChanges bool) {
 	if s.onNamed == nil {
 		return
 	}
 	for _, m := range manifests {
 		s.onNamed(m.repo, digest.Digest(m.digest))
 	}
-	if others {
+	if unknownChanges {
 		s.onNamed("", "")
 	}
 }
 
-// Shown returns the members that this node talks to: the agreed ones, and
-// during a renewal those that it knew before.
+// Shown returns the roster that this node uses to accept peers. It equals Agreed, except during a
+// resync, when it is the roster set by ShowMeanwhile.
 func (s *State) Shown() *Roster {
 	if r := s.provisional.Load(); r != nil {
 		return r
@@ -365,42 +362,41 @@ func (s *State) Shown() *Roster {
 	return s.roster.Load()
 }
 
-// Agreed returns the mesh and its members by the log.
+// Agreed returns the roster according to the applied log.
 func (s *State) Agreed() *Roster { return s.roster.Load() }
 
-// Members returns the members by id.
+// Members returns a copy of the members in Shown, sorted by ID.
 func (s *State) Members() []Member { return slices.Clone(s.Shown().Members) }
 
-// Cluster returns the settings, zero before the mesh is founded.
+// Cluster returns the cluster record, or the zero value before the mesh is created.
 func (s *State) Cluster() Cluster { return s.roster.Load().Cluster }
 
-// Level returns the feature level that every member has, 0 without members.
-func (s *State) Level() uint32 { return s.roster.Load().level() }
+// Level returns the lowest feature level among the members, or 0 if there are none.
+func (s *State) Level() uint32 { return s.roster.Load().minLevel() }
 
-// Now returns the time that ages are measured by when reading: log time. While
-// nothing is written it lags behind by little: see Catalog.SyncTime.
+// Now returns the log time, against which reads measure ages. On an idle mesh it lags slightly
+// behind the clock; see Catalog.SyncTime.
 func (s *State) Now() time.Time { return time.Unix(0, s.logTime.Load()) }
 
-// Last returns the last command that this state holds.
+// Last returns the position of the last applied command.
 func (s *State) Last() Position {
 	index := s.index.Load()
 	return Position{Term: s.term.Load(), Index: index}
 }
 
-// SettingsVersion is the settings' version: see Catalog.SettingsVersion.
+// SettingsVersion returns a number that increases when settings change. See Catalog.SettingsVersion.
 func (s *State) SettingsVersion() uint64 { return s.settingsVersion.Load() }
 
-// ShowMeanwhile has this node talk to those of r, and take their mesh for its own,
-// until it is called with nil: while a renewal is under way.
+// ShowMeanwhile makes Shown return r until it is called with nil. A resync uses it to keep talking
+// to the members that the node knew before.
 func (s *State) ShowMeanwhile(r *Roster) { s.provisional.Store(r) }
 
-// Serve says that the state is in use: from now on damage that a reader finds ends
-// the node.
+// Serve marks the state as in use. From then on, corruption found by a read is fatal.
 func (s *State) Serve() { s.serving.Store(true) }
 
-// Sync makes all that has been applied durable.
+// Sync makes all applied entries durable.
 func (s *State) Sync() error {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return err
 	}
@@ -408,8 +404,9 @@ func (s *State) Sync() error {
 	return db.LogData(nil, pebble.Sync)
 }
 
-// acquire returns the database, which stays open until s.mu.RUnlock.
-func (s *State) acquire() (*pebble.DB, error) {
+// acquireDB returns the database with s.mu read-locked. On success, the caller must call
+// s.mu.RUnlock.
+func (s *State) acquireDB() (*pebble.DB, error) {
 	s.mu.RLock()
 	if s.db == nil {
 		s.mu.RUnlock()
@@ -425,7 +422,7 @@ func (s *State) Close() error {
 	if s.db == nil {
 		return nil
 	}
-	s.wake(errStateClosed)
+	s.wakeWaiters(errStateClosed)
 	err := s.db.Close()
 	s.db = nil
 	s.cache.Unref()

@@ -65,7 +65,7 @@ func BenchmarkHistory(b *testing.B) {
 			m.Level = level
 			r.must(command(0, m))
 			if level >= LevelHistory {
-				fillHistory(b, r, 0, mostChanges)
+				fillHistory(b, r, 0, maxHistory)
 			}
 			logs := pushes(b, b.N)
 			b.ReportAllocs()
@@ -248,7 +248,7 @@ func BenchmarkLists(b *testing.B) {
 	})
 	b.Run("history", func(b *testing.B) {
 		for range b.N { // of one repository among all
-			if all, _, err := r.History(b.Context(), 0, 1000, func(repo string, _ []string) bool { return repo == "team7/app77" }); len(all) != mostChanges/repos || err != nil {
+			if all, _, err := r.History(b.Context(), 0, 1000, func(repo string, _ []string) bool { return repo == "team7/app77" }); len(all) != maxHistory/repos || err != nil {
 				b.Fatal(len(all), err)
 			}
 		}

@@ -48,29 +48,29 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		b := r.db.NewIndexedBatch()
 		defer b.Close()
-		queue := receiptQueue{requests: append([]request(nil), r.receipts.requests...)}
-		x := &tx{b: b, at: r.at, receipts: &queue, cluster: r.Cluster(), level: r.Level(), settings: r.settingSums}
+		queue := receiptQueue{items: append([]queuedReceipt(nil), r.receipts.items...)}
+		x := &tx{batch: b, progress: r.progress, receipts: &queue, cluster: r.Cluster(), level: r.Level(), settingsUsage: r.settingsUsage}
 		l := Entry{Index: r.last + 1, Data: data}
-		cmd, err := x.next(l)
+		cmd, err := x.decodeEntry(l)
 		if err != nil {
 			if cmd != nil || !errors.Is(err, errUnknownOp) || b.Count() > 0 {
 				t.Fatal(cmd, err, b.Count())
 			}
 			return
 		}
-		d, err := x.apply(l, cmd)
+		d, err := x.applyOnce(l, cmd)
 		if err != nil {
 			t.Fatal(err)
 		}
 		// Old receipts may go, and one may come.
-		if d.verdict != done && int(b.Count()) > r.receipts.len()-queue.len()+2 {
+		if d.verdict != accepted && int(b.Count()) > r.receipts.len()-queue.len()+2 {
 			t.Fatalf("refused with %d, and yet %d keys were written", d.verdict, b.Count())
 		}
-		if (d.result().Err == nil) != (d.verdict == done) {
+		if (d.toResult().Err == nil) != (d.verdict == accepted) {
 			t.Fatal(d)
 		}
-		if sums, err := loadSettingSums(b); err != nil || sums != x.settings {
-			t.Fatalf("settings of %+v, counted as %+v: %v", sums, x.settings, err)
+		if sums, err := loadSettingsUsage(b); err != nil || sums != x.settingsUsage {
+			t.Fatalf("settings of %+v, counted as %+v: %v", sums, x.settingsUsage, err)
 		}
 	})
 }
@@ -81,24 +81,24 @@ func FuzzStream(f *testing.F) {
 	good := aged(f).stream()
 	f.Add(good)
 	f.Add(good[:len(good)/2])
-	f.Add(forge(header{"mesh", 4, 9, 2}, "\x01", "", "\x02", "", "\x03x", "y"))
-	f.Add(append(preamble(header{}), 0))
+	f.Add(forge(streamHeader{"mesh", 4, 9, 2}, "\x01", "", "\x02", "", "\x03x", "y"))
+	f.Add(append(encodePreamble(streamHeader{}), 0))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		d, err := newDecoder(bytes.NewReader(b))
+		d, err := newStreamDecoder(bytes.NewReader(b))
 		if err != nil {
 			return
 		}
 		var records []string
 		last := ""
 		for {
-			k, v, err := d.next()
+			k, v, err := d.nextRecord()
 			if err != nil {
-				if err == io.EOF && !bytes.Equal(forge(d.header, records...), b) {
+				if err == io.EOF && !bytes.Equal(forge(d.streamHeader, records...), b) {
 					t.Fatal("the same records make another stream")
 				}
 				return
 			}
-			if string(k) <= last || len(k) > maxKey {
+			if string(k) <= last || len(k) > maxKeyLen {
 				t.Fatalf("key %x after %x", k, last)
 			}
 			last = string(k)
@@ -111,7 +111,7 @@ func FuzzStream(f *testing.F) {
 // panic, and one that is whole is written again as what it says.
 func FuzzRecord(f *testing.F) {
 	r := aged(f)
-	err := scan(r.db, nil, func(_, v []byte) (bool, error) {
+	err := scanPrefix(r.db, nil, func(_, v []byte) (bool, error) {
 		f.Add(bytes.Clone(v))
 		return true, nil
 	})
@@ -120,16 +120,16 @@ func FuzzRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		again(t, b, decodeProgress, progress.encode)
-		again(t, b, decodeLink, link.encode)
+		again(t, b, decodeLink, linkRecord.encode)
 		again(t, b, decodeSetting, settingRecord.encode)
 		again(t, b, decodeReceipt, receipt.encode)
-		again(t, b, decodeReferrer, referrer.encode)
+		again(t, b, decodeReferrer, referrerRecord.encode)
 		again(t, b, decodeCluster, encodeCluster)
 		again(t, b, func(b []byte) (memberRecord, error) { return decodeMember("", b) }, memberRecord.encode)
 		again(t, b, decodeManifest, manifestRecord.encode)
-		again(t, b, decodeNaming, naming.encode)
-		again(t, b, decodeHeader, header.encode)
-		if d := sumDigest(b); d != "" && string(mustSum(t, string(d))) != string(b) {
+		again(t, b, decodeManifestRefs, manifestRefs.encode)
+		again(t, b, decodeHeader, streamHeader.encode)
+		if d := formatDigest(b); d != "" && string(mustSum(t, string(d))) != string(b) {
 			t.Fatal(d)
 		}
 	})

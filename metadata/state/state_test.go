@@ -84,7 +84,7 @@ func (r *replica) must(cmds ...*wire.Command) {
 // hash returns the SHA-256 of the whole state: equal on every replica that has
 // applied the same entries.
 func (s *State) hash() ([]byte, error) {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +93,7 @@ func (s *State) hash() ([]byte, error) {
 	defer at.Close()
 	h := sha256.New()
 	var frame []byte
-	err = scan(at, nil, func(k, v []byte) (bool, error) {
+	err = scanPrefix(at, nil, func(k, v []byte) (bool, error) {
 		frame = appendString(appendString(frame[:0], k), v)
 		h.Write(frame)
 		return true, nil
@@ -119,13 +119,13 @@ func (r *replica) wipe() {
 	if err := r.db.DeleteRange([]byte{0}, []byte{0xff}, nil); err != nil {
 		r.t.Fatal(err)
 	}
-	r.hot.changing(nil)
-	r.hot.changed()
-	l, err := load(r.db)
+	r.tagCache.beginWrite(nil)
+	r.tagCache.endWrite()
+	l, err := loadMemState(r.db)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.adopt(l)
+	r.setMemState(l)
 	r.last = 0
 }
 
@@ -141,7 +141,7 @@ func (r *replica) restart() {
 // stream returns the state as it goes over the wire.
 func (r *replica) stream() []byte {
 	r.t.Helper()
-	e, err := newEncoder(r.db)
+	e, err := newStreamEncoder(r.db)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -421,7 +421,7 @@ func TestWaitApplied(t *testing.T) {
 	if err := <-got; !errors.Is(err, errStateClosed) {
 		t.Error(err)
 	}
-	if _, _, err := r.tag("a", "b"); !errors.Is(err, errStateClosed) {
+	if _, _, err := r.resolveTag("a", "b"); !errors.Is(err, errStateClosed) {
 		t.Error(err)
 	}
 }

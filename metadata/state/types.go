@@ -7,44 +7,43 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Cluster is the identity of the mesh, the settings that it was created with,
-// and the retention.
+// Cluster holds the identity of the mesh and its mesh-wide storage options.
 type Cluster struct {
 	ID          string // UUID
 	Epoch       Epoch  // changed by disaster recovery, so that an old majority cannot return
 	Replicas    int    // copies of each blob
 	AllowSparse bool   // images may be pushed before their blobs
 
-	UntaggedAfter time.Duration // retention: a manifest without a tag may expire after this; 0 keeps it
+	UntaggedAfter time.Duration // retention of untagged manifests; 0 keeps them forever
 }
 
-// Member is a node as the log knows it.
+// Member is a node as recorded in the log.
 type Member struct {
 	ID      string            // UUID
 	Name    string            // unique in the mesh
-	Key     ed25519.PublicKey // pins the UUID to its holder
+	Key     ed25519.PublicKey // binds the ID to the node that holds the private key
 	Zone    string
-	Weight  uint32 // share of the blobs it owns, in GiB; 0 owns none
-	Level   uint32 // highest feature level that it understands
-	Address string // host:port of its peer port when it last announced itself: a hint
+	Weight  uint32 // share of blob ownership, in GiB; with 0 the member owns no blobs
+	Level   uint32 // highest feature level that the member supports
+	Address string // last announced host:port of the peer port; only a hint
 
-	// Why it owns no blobs, whatever its weight. A member's own announcement
-	// does not change them.
-	Out      bool // it was down for long, and is not back yet
-	Draining bool // it is to leave: an operator drains it
+	// Out and Draining stop the member from owning blobs, regardless of Weight. The member's own
+	// announcements do not change them.
+	Out      bool // the member has been down for a long time and is not back yet
+	Draining bool // an operator is taking the member out of service
 
-	NoVote bool // it is to have no vote while another member can have one
+	NoVote bool // the member does not vote unless no other member can
 }
 
-// Owns reports whether blobs are placed on m.
+// Owns reports whether m is eligible to own blobs.
 func (m Member) Owns() bool { return m.Weight > 0 && !m.Out && !m.Draining }
 
-// Manifest is a stored manifest. Body is nil if the bytes are stored as a blob
-// under Digest; it is shared and must not be changed. Stale, of one read by
-// digest, says that retention keeps it no longer. It is then unknown to
-// clients, so that they push it again before they push what names it, and it
-// expires half of the link age later: a client that was told that it is there
-// has that long to name it.
+// Manifest is a stored manifest. Body is nil if the bytes are stored as a blob under Digest. It is
+// shared and must not be modified.
+//
+// Stale is set by reads by digest when the manifest is past its retention. Clients are then told
+// that it is unknown, so they push it again before anything that references it. It expires half a
+// link age later, which gives a client that saw it just before that long to reference it.
 type Manifest struct {
 	Freshness
 	Digest    digest.Digest
@@ -54,78 +53,77 @@ type Manifest struct {
 	Stale     bool
 }
 
-// Blob is a link of a repository on a blob. Stale says that the link has not
-// been used for half of the age at which it may expire: HEAD answers 404, so
-// that clients push the blob again, while GET still serves it.
+// Blob is a link from a repository to a blob. Stale means that the link has been unused for half of
+// its expiry age. HEAD then answers 404, so that clients push the blob again, while GET still serves
+// it.
 type Blob struct {
 	Size  int64
 	Stale bool
 }
 
-// RepositorySummary is a repository with what can be said of its tags at once.
+// RepositorySummary is a repository with its tag count and newest tag.
 type RepositorySummary struct {
 	Name   string
 	Tags   int
-	Newest TagDetails // the tag that was set last; zero without tags
+	Newest TagDetails // most recently set tag; zero if there are no tags
 }
 
-// TagDetails is a tag with what is known of it. A tag that is older than the
-// history counts as set when that began.
+// TagDetails describes a tag. A tag that predates the history counts as set when the history began.
 type TagDetails struct {
 	Name   string
 	Digest digest.Digest
-	Set    time.Time // log time of the latest push that named it
-	By     string    // the account that pushed; "" without one
+	Set    time.Time // log time of the latest push of the tag
+	By     string    // account that pushed it; "" if anonymous
 }
 
-// ChangeKind is what became of a tag or manifest.
+// ChangeKind is the type of a change in the history.
 type ChangeKind byte
 
-// The kinds are stored: append only.
+// The values of ChangeKind are stored, so only append to this list.
 const (
-	TagSet          ChangeKind = 1 + iota // it names another manifest than before, or is new
-	TagRemoved                            // by itself
-	ManifestDeleted                       // with all tags on it
+	TagSet          ChangeKind = 1 + iota // a tag was created or moved
+	TagRemoved                            // a tag was deleted, and its manifest kept
+	ManifestDeleted                       // a manifest was deleted with all its tags
 )
 
 // NameChange is an entry of the history.
 type NameChange struct {
-	Number     uint64 // rises by one with each change
+	Number     uint64 // increases by one with each change
 	Kind       ChangeKind
 	Time       time.Time // log time
-	By         string    // the account that asked for it; "" without one
+	By         string    // account that made the change; "" if anonymous
 	Repository string
-	Digest     digest.Digest // what the tag names since; "" where it or its manifest went
-	Before     digest.Digest // what it named before, "" for nothing; or the manifest that went
-	Tags       []string      // the tag; of those that went with a manifest, the first
-	Tagged     int           // how many went with a manifest
+	Digest     digest.Digest // new target of the tag; "" if the tag or its manifest was deleted
+	Before     digest.Digest // previous target of the tag ("" if it is new), or the deleted manifest
+	Tags       []string      // the changed tag, or the first tags deleted with the manifest
+	Tagged     int           // number of tags deleted with the manifest
 }
 
-// Page asks for at most N items after Last, in byte order; N < 0 asks for a
-// page of the usual size.
+// Page selects at most N items after Last, in byte order. A negative N selects the default page
+// size.
 type Page struct {
 	Last string
 	N    int
 }
 
-// Freshness tells how far an answer may lag behind the mesh. The zero value is
-// a linearizable (or immutable) answer.
+// Freshness tells how far a read may lag behind the leader. The zero value means that the read is
+// linearizable, or its result immutable.
 type Freshness struct {
 	Degraded bool
-	Age      time.Duration // upper bound, where Degraded; 0 if unknown
+	Age      time.Duration // upper bound on the lag if Degraded; 0 if unknown
 }
 
-// Setting is a value under a key of 1 to 256 printable ASCII characters without
-// spaces.
+// Setting is a replicated key-value pair. The key has 1 to 256 printable ASCII characters other than
+// space.
 type Setting struct {
 	Key      string
 	Value    []byte // at most 256 KiB
-	Revision uint64 // index of the log's entry that wrote it; never 0
+	Revision uint64 // index of the log entry that wrote the value; never 0
 }
 
-// Want is a digest whose bytes some member must hold.
+// Want is a blob that some member must hold.
 type Want struct {
 	Digest digest.Digest
 	Size   int64
-	Lost   bool // recorded as lost: no member holds it
+	Lost   bool // the blob is marked as lost: no member holds it
 }

@@ -6,24 +6,24 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// verdict is what an entry came to. It is stored in receipts, which are the
-// same on every replica, while texts change with versions: so it is a number,
-// and becomes an error only in the answer.
+// verdict is the result code of a command. Receipts must be identical on all replicas, while error
+// messages change between versions. So receipts store this number, and toResult converts it to an
+// error.
 type verdict byte
 
 const (
-	done verdict = iota // stored in receipts: append only
+	accepted verdict = iota // the values are stored in receipts, so only append to this list
 	badName
 	badTag
 	badDigest
 	badSize
 	badRequest
-	tooLarge
-	noBlob
-	noManifest
+	entryTooLarge
+	blobUnknown
+	manifestUnknown
 	blobsMissing
 	nameTaken
-	keyDiffers
+	keyMismatch
 	idRemoved
 	alreadyFounded
 	notMember
@@ -31,36 +31,36 @@ const (
 	notLaterEpoch
 	levelTooLow
 	usedSince
-	othersDrain
+	othersDraining
 	badSetting
-	settingDiffers
+	revisionMismatch
 	settingsFull
 	tagImmutable
-	tagsDiffer
-	namedLate
+	tagsMismatch
+	deadlineMissed
 )
 
-// decision is a verdict with what the client is told beside it.
+// decision is a verdict with the details that the client receives.
 type decision struct {
 	verdict verdict
-	size    int64  // of the blob, where a link was made; of the names that went, where some expired
-	missing []sum  // the first few, where blobs are missing
-	tag     string // where it is immutable
+	size    int64       // see Result.Size
+	missing []rawDigest // for blobsMissing: the first missing blobs
+	tag     string      // for tagImmutable: the tag
 }
 
-// The answers that are also given without asking the log.
+// These errors are also returned by checks that run before a command is proposed.
 var (
 	ErrNotMember   = oci.ErrDenied.Because("no member has this id")
-	errBadSettings = oci.ErrDenied.Because("malformed settings: a key is 1 to %d printable characters, a value at most %d bytes, all of one change %d", maxSettingKey, maxSetting, maxChange)
+	errBadSettings = oci.ErrDenied.Because("malformed settings: a key is 1 to %d printable characters, a value at most %d bytes, all of one change %d", maxSettingKeyLen, maxSettingSize, maxSettingsChangeSize)
 )
 
-// maxMissing bounds the list of missing blobs in an answer and its receipt.
-const maxMissing = 32
+// maxMissingBlobs limits the list of missing blobs in a result and its receipt.
+const maxMissingBlobs = 32
 
-func (d decision) result() *Result {
+func (d decision) toResult() *Result {
 	r := &Result{Size: d.size}
 	switch d.verdict {
-	case done:
+	case accepted:
 	case badName:
 		r.Err = oci.ErrNameInvalid
 	case badTag:
@@ -71,21 +71,21 @@ func (d decision) result() *Result {
 		r.Err = oci.ErrSizeInvalid
 	case badRequest:
 		r.Err = oci.ErrDenied.Because("malformed request")
-	case tooLarge:
+	case entryTooLarge:
 		r.Err = oci.ErrManifestTooLarge
-	case noBlob:
+	case blobUnknown:
 		r.Err = oci.ErrBlobUnknown
-	case noManifest:
+	case manifestUnknown:
 		r.Err = oci.ErrManifestUnknown
 	case blobsMissing:
 		missing := make([]string, len(d.missing))
 		for i, m := range d.missing {
-			missing[i] = string(sumDigest([]byte(m)))
+			missing[i] = string(formatDigest([]byte(m)))
 		}
 		r.Err = oci.ErrManifestBlobUnknown.WithDetail(missing)
 	case nameTaken:
 		r.Err = oci.ErrDenied.Because("name taken: another member has this name")
-	case keyDiffers:
+	case keyMismatch:
 		r.Err = oci.ErrDenied.Because("this member's id belongs to another key")
 	case idRemoved:
 		r.Err = oci.ErrDenied.Because("this member was removed; its id cannot return")
@@ -101,25 +101,25 @@ func (d decision) result() *Result {
 		r.Err = oci.ErrDenied.Because("every member runs a later version of flotilla: upgrade this node")
 	case usedSince:
 		r.Err = oci.ErrDenied.Because("the blob has been used since")
-	case othersDrain:
+	case othersDraining:
 		r.Err = oci.ErrDenied.Because("no other member owns blobs, and some are draining: cancel the drain of one of them first")
 	case badSetting:
 		r.Err = errBadSettings
-	case settingDiffers, tagsDiffer:
+	case revisionMismatch, tagsMismatch:
 		r.Err = oci.ErrConflict
 	case settingsFull:
-		r.Err = oci.ErrDenied.Because("a mesh keeps %d settings at most, of %d bytes together", maxSettings, maxSettingBytes)
+		r.Err = oci.ErrDenied.Because("a mesh keeps %d settings at most, of %d bytes together", maxSettings, maxSettingsTotalSize)
 	case tagImmutable:
 		r.Err = oci.ErrDenied.Because("tag %s is immutable", d.tag)
-	case namedLate:
+	case deadlineMissed:
 		r.Err = oci.ErrOverdue
-	default: // a newer node's, in a snapshot
+	default: // a verdict of a newer version, received in a snapshot
 		r.Err = oci.ErrDenied.Because("refused")
 	}
 	return r
 }
 
-// receipt remembers the decision of a request, so that a retry gets it again.
+// receipt stores the decision for a request ID, so that a retry gets the same result.
 type receipt struct {
 	index uint64
 	at    int64 // log time
@@ -141,14 +141,14 @@ func (r receipt) encode() []byte {
 }
 
 func decodeReceipt(b []byte) (receipt, error) {
-	f := fields{b: b}
-	r := receipt{index: f.uint(), at: f.int()}
-	r.verdict = verdict(f.uint())
-	r.size = f.int()
+	f := recordReader{b: b}
+	r := receipt{index: f.readUint(), at: f.readInt()}
+	r.verdict = verdict(f.readUint())
+	r.size = f.readInt()
 	if r.verdict == tagImmutable {
 		r.tag = string(f.b)
 		return r, f.err()
 	}
-	r.missing = f.sums()
+	r.missing = f.readDigests()
 	return r, f.err()
 }

@@ -12,12 +12,11 @@ import (
 	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
-// MakeCheckpoint copies the database to dir by hard links, in milliseconds whatever
-// its size. The copy holds the command at index and perhaps later ones. All that
-// it holds is durable in the database too from then on, so that raft may drop it
-// from its log.
+// MakeCheckpoint copies the database to dir with hard links, which takes milliseconds at any size.
+// The copy contains the command at index, and possibly later ones. Everything in the copy is also
+// made durable in the database, so Raft may drop it from its log.
 func (s *State) MakeCheckpoint(dir string, index uint64) error {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return err
 	}
@@ -28,17 +27,17 @@ func (s *State) MakeCheckpoint(dir string, index uint64) error {
 	return db.Checkpoint(dir, pebble.WithFlushedWAL())
 }
 
-// Checkpoint is the state at one moment, opened for reading only.
+// Checkpoint is a read-only, point-in-time copy of the state.
 type Checkpoint struct {
 	db   *pebble.DB
-	Size int64 // of its stream
+	Size int64 // length of its snapshot stream, in bytes
 }
 
-// OpenCheckpoint opens what makeCheckpoint has made in dir.
+// OpenCheckpoint opens the checkpoint that MakeCheckpoint created in dir.
 func (s *State) OpenCheckpoint(dir string) (*Checkpoint, error) {
 	db, err := pebble.Open(dir, &pebble.Options{
 		FS: vfs.Default, ReadOnly: true, CacheSize: 1 << 20, MaxOpenFiles: 256,
-		Logger: pebbleLog{s.log, s.Fatal, loglimit.New(repeatAfter)}, EventListener: s.watched(),
+		Logger: pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}, EventListener: s.corruptionListener(),
 	})
 	if err != nil {
 		return nil, err
@@ -50,19 +49,19 @@ func (s *State) OpenCheckpoint(dir string) (*Checkpoint, error) {
 	return &Checkpoint{db: db, Size: size}, nil
 }
 
-// Stream returns the stream of c, which is closed before c is.
-func (c *Checkpoint) Stream() (io.ReadCloser, error) { return newEncoder(c.db) }
+// Stream returns c as a snapshot stream. Close the stream before closing c.
+func (c *Checkpoint) Stream() (io.ReadCloser, error) { return newStreamEncoder(c.db) }
 
 // Applied returns the index of the last command in c.
 func (c *Checkpoint) Applied() (uint64, error) {
-	h, err := readHeader(c.db)
+	h, err := streamHeaderOf(c.db)
 	return h.index, err
 }
 
-// Wanted is State.Wanted at the moment of c.
+// Wanted is like State.Wanted, but reads from the checkpoint.
 func (c *Checkpoint) Wanted(after digest.Digest, n int) ([]Want, error) {
-	return wantedIn(c.db, after, min(n, maxPage))
+	return listWanted(c.db, after, min(n, maxPageSize))
 }
 
-// Close closes the files; they stay.
+// Close closes the checkpoint without deleting its files.
 func (c *Checkpoint) Close() error { return c.db.Close() }

@@ -21,7 +21,7 @@ func TestRewrite(t *testing.T) {
 	first := joined("9", "z", "q")
 	first.Cluster = &wire.Cluster{Id: "other", Epoch: 2, Replicas: 5, AllowSparse: true}
 	own.must(command(0, first), command(0, joined("8", "y", "p")), command(0, &wire.Member{Id: "8", Removed: true}))
-	r, err := newRewriter(bytes.NewReader(old.stream()), own.db, progress{index: 77, term: 7})
+	r, err := newBackupRewriter(bytes.NewReader(old.stream()), own.db, progress{index: 77, term: 7})
 	must(t, err)
 	b, err := io.ReadAll(r)
 	must(t, err)
@@ -29,8 +29,8 @@ func TestRewrite(t *testing.T) {
 		t.Fatal("nothing")
 	}
 	must(t, own.restore(b))
-	if own.at != (progress{index: 77, term: 7, now: old.at.now}) || own.receipts.len() != 0 {
-		t.Errorf("it stands at %+v with %d receipts", own.at, own.receipts.len())
+	if own.progress != (progress{index: 77, term: 7, now: old.progress.now}) || own.receipts.len() != 0 {
+		t.Errorf("it stands at %+v with %d receipts", own.progress, own.receipts.len())
 	}
 	if c := own.Cluster(); c.ID != "other" || c.Epoch != 2 || c.Replicas != 5 || membersOf(own) != "9 epoch 2" {
 		t.Errorf("it is %+v with %s", c, membersOf(own))
@@ -39,7 +39,7 @@ func TestRewrite(t *testing.T) {
 	if got := own.do(command(0, joined("8", "y", "p")))[0]; got.Err == nil {
 		t.Error("a member that was removed from the mesh returned")
 	}
-	for _, kind := range []byte{keyRepo, keyBytes} {
+	for _, kind := range []byte{keyRepo, keyDigest} {
 		if got, want := keysOf(t, own, kind), keysOf(t, old, kind); got != want || got == "" {
 			t.Errorf("kind %#x: %q, want %q", kind, got, want)
 		}
@@ -48,7 +48,7 @@ func TestRewrite(t *testing.T) {
 
 func keysOf(t *testing.T, r *replica, kind byte) string {
 	var b strings.Builder
-	must(t, scan(r.db, []byte{kind}, func(k, v []byte) (bool, error) {
+	must(t, scanPrefix(r.db, []byte{kind}, func(k, v []byte) (bool, error) {
 		fmt.Fprintf(&b, "%q=%q ", k, v)
 		return true, nil
 	}))
@@ -95,8 +95,8 @@ func TestEveryKindIsRestored(t *testing.T) {
 			t.Errorf("kind %#x: this test makes no record of it", kind)
 		}
 		right := false
-		switch keyKinds[kind].restored {
-		case madeAnew:
+		switch keyKinds[kind].restoreFrom {
+		case fromRestore:
 			right = got != "" && got != backup && got != ownWas
 		case fromBackup, fromBackupOrNow:
 			right = got == backup

@@ -11,8 +11,8 @@ import (
 
 // forge makes a stream of records, key after value, that is sound in all but
 // what it says.
-func forge(h header, records ...string) []byte {
-	b := preamble(h)
+func forge(h streamHeader, records ...string) []byte {
+	b := encodePreamble(h)
 	for _, s := range records {
 		b = appendString(b, s)
 	}
@@ -23,7 +23,7 @@ func forge(h header, records ...string) []byte {
 
 // recount makes a forged stream count n records.
 func recount(b []byte, n uint64) []byte {
-	b = binary.BigEndian.AppendUint64(b[:len(b)-streamTail], n)
+	b = binary.BigEndian.AppendUint64(b[:len(b)-streamTrailerSize], n)
 	sum := sha256.Sum256(b)
 	return append(b, sum[:]...)
 }
@@ -34,8 +34,8 @@ func TestStream(t *testing.T) {
 	if size, err := streamSize(r.db); err != nil || size != int64(len(b)) {
 		t.Errorf("size %d %v, want %d", size, err, len(b))
 	}
-	d, err := newDecoder(bytes.NewReader(b))
-	if err != nil || d.header != (header{"mesh", 3, 5, 1}) {
+	d, err := newStreamDecoder(bytes.NewReader(b))
+	if err != nil || d.streamHeader != (streamHeader{"mesh", 3, 5, 1}) {
 		t.Fatalf("header %+v %v", d, err)
 	}
 	other := newReplica(t)
@@ -64,11 +64,11 @@ func TestStream(t *testing.T) {
 func TestDamagedStream(t *testing.T) {
 	b := populated(t).stream()
 	whole := func(b []byte) error {
-		d, err := newDecoder(bytes.NewReader(b))
+		d, err := newStreamDecoder(bytes.NewReader(b))
 		if err != nil {
 			return err
 		}
-		return d.drain()
+		return d.verifyRest()
 	}
 	if err := whole(b); err != nil {
 		t.Fatal(err)
@@ -90,10 +90,10 @@ func TestDamagedStream(t *testing.T) {
 func TestRefusedStream(t *testing.T) {
 	r := populated(t)
 	good, want := r.stream(), r.sum()
-	at := header{"mesh", 3, 9, 2}
+	at := streamHeader{"mesh", 3, 9, 2}
 	cluster := string(encodeCluster(Cluster{ID: "mesh", Epoch: 3, Replicas: 3}))
 	progressed := string(progress{9, 2, epoch}.encode())
-	long := string(bytes.Repeat([]byte{keyMember}, maxKey+1))
+	long := string(bytes.Repeat([]byte{keyMember}, maxKeyLen+1))
 	for _, row := range []struct {
 		name   string
 		stream []byte
@@ -103,11 +103,11 @@ func TestRefusedStream(t *testing.T) {
 		{"cut short", good[:len(good)-1], ErrStream},
 		{"more than a stream", append(bytes.Clone(good), 0), ErrStream},
 		{"another format", append([]byte("flotilla\x02"), good[9:]...), ErrStream},
-		{"another mesh", forge(header{cluster: "other", epoch: 9, index: 9, term: 2}), errForeign},
-		{"no mesh", forge(header{index: 9, term: 2}), errForeign},
-		{"before recovery", forge(header{"mesh", 2, 9, 2}), errForeign},
-		{"after a recovery that this one took no part in", forge(header{"mesh", 1<<32 | 7, 9, 2}), errForeign},
-		{"another header", forge(header{"mesh", 3, 8, 2}, "\x01", progressed, "\x02", cluster), ErrStream},
+		{"another mesh", forge(streamHeader{cluster: "other", epoch: 9, index: 9, term: 2}), errForeignSnapshot},
+		{"no mesh", forge(streamHeader{index: 9, term: 2}), errForeignSnapshot},
+		{"before recovery", forge(streamHeader{"mesh", 2, 9, 2}), errForeignSnapshot},
+		{"after a recovery that this one took no part in", forge(streamHeader{"mesh", 1<<32 | 7, 9, 2}), errForeignSnapshot},
+		{"another header", forge(streamHeader{"mesh", 3, 8, 2}, "\x01", progressed, "\x02", cluster), ErrStream},
 		{"no records", forge(at), ErrStream},
 		{"out of order", forge(at, "\x02", cluster, "\x01", progressed), ErrStream},
 		{"twice", forge(at, "\x01", progressed, "\x01", progressed, "\x02", cluster), ErrStream},
@@ -117,8 +117,8 @@ func TestRefusedStream(t *testing.T) {
 		{"damaged progress", forge(at, "\x01", "\xff", "\x02", cluster), ErrRecord},
 		{"damaged member", forge(at, "\x01", progressed, "\x02", cluster, "\x03x", "\x00\x09"), ErrRecord},
 		{"damaged receipt", forge(at, "\x01", progressed, "\x02", cluster, "\x04x", "\x00"), ErrRecord},
-		{"endless length", append(preamble(at), bytes.Repeat([]byte{0xff}, 64)...), ErrStream},
-		{"long value", append(preamble(at), append([]byte("\x01\x01"), binary.AppendUvarint(nil, maxValue+1)...)...), ErrStream},
+		{"endless length", append(encodePreamble(at), bytes.Repeat([]byte{0xff}, 64)...), ErrStream},
+		{"long value", append(encodePreamble(at), append([]byte("\x01\x01"), binary.AppendUvarint(nil, maxValueSize+1)...)...), ErrStream},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			if err := r.restore(row.stream); !errors.Is(err, row.want) {

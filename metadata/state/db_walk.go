@@ -8,21 +8,21 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// repoEntry is a key of a repository whose rest is a digest, with its value.
-// Key and value are its holder's only until the next one.
+// repoEntry is a repository record whose key ends in a digest. key and value are valid only until
+// the iteration advances.
 type repoEntry struct {
-	key   []byte
-	repo  string
-	kind  byte
-	d     sum
-	value []byte
+	key    []byte
+	repo   string
+	kind   byte
+	digest rawDigest
+	value  []byte
 }
 
-// walkRepos calls fn with the entries of some kinds, which are given in their
-// order and whose keys end with a digest, of all repositories, from the key
-// from on, until fn returns false. What lies between is passed over by seeks.
+// walkRepos calls fn for the records of the given kinds in all repositories, starting at the key
+// from, until fn returns false. kinds must be sorted, and their keys must end in a digest. Other
+// kinds are skipped with seeks.
 func walkRepos(r pebble.Reader, from []byte, kinds string, fn func(repoEntry) (bool, error)) error {
-	it, err := newIter(r, []byte{keyRepo})
+	it, err := newPrefixIter(r, []byte{keyRepo})
 	if err != nil {
 		return err
 	}
@@ -38,12 +38,12 @@ func walkRepos(r pebble.Reader, from []byte, kinds string, fn func(repoEntry) (b
 			e.repo = string(repo)
 		}
 		if e.kind = rest[0]; strings.IndexByte(kinds, e.kind) < 0 {
-			ok = it.SeekGE(nextKind(e.repo, e.kind, kinds))
+			ok = it.SeekGE(nextKindKey(e.repo, e.kind, kinds))
 			continue
 		}
-		e.d = sum(rest[1:])
+		e.digest = rawDigest(rest[1:])
 		e.value, err = it.ValueAndErr()
-		if err == nil && (len(e.d) == 0 || sumLen(rest[1:]) != len(e.d)) {
+		if err == nil && (len(e.digest) == 0 || rawDigestLen(rest[1:]) != len(e.digest)) {
 			err = ErrRecord
 		}
 		more := false
@@ -58,12 +58,13 @@ func walkRepos(r pebble.Reader, from []byte, kinds string, fn func(repoEntry) (b
 	return errors.Join(err, it.Close())
 }
 
-// nextKind is where the first of kinds after kind begins, in repo or the next.
-func nextKind(repo string, kind byte, kinds string) []byte {
+// nextKindKey returns the key to seek to after kind: the next of kinds in repo, or else the next
+// repository.
+func nextKindKey(repo string, kind byte, kinds string) []byte {
 	for _, k := range []byte(kinds) {
 		if k > kind {
 			return repoKey(repo, k)
 		}
 	}
-	return after(repoPrefix(repo))
+	return prefixEnd(repoPrefix(repo))
 }

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// numbers returns where the numbers of a tag begin and end.
-func numbers(tag string) (all [][2]int) {
+// numberSpans returns the start and end offsets of each run of digits in tag.
+func numberSpans(tag string) (all [][2]int) {
 	for i := 0; i < len(tag); {
 		end := i
 		for end < len(tag) && tag[end] >= '0' && tag[end] <= '9' {
@@ -20,14 +20,15 @@ func numbers(tag string) (all [][2]int) {
 	return all
 }
 
-// version is a tag that may be there, and how tags begin that would do as well.
-type version struct{ tag, series string }
+// versionGuess is a tag that may exist. If it does not, any tag with the prefix series will do;
+// series may be empty.
+type versionGuess struct{ tag, series string }
 
-// versionsBefore returns what would be earlier versions than a tag, the last one first: for
-// 1.10.0 it is 1.9.0, or another 1.9, and so on.
-func versionsBefore(tag string) (lower []version) {
-	const most = 3 // numbers that count, and versions for each
-	all := numbers(beforeCommit(tag))
+// guessEarlierVersions returns likely tags of versions before tag, most recent first. For 1.10.0 it
+// starts with 1.9.0 in the series "1.9.".
+func guessEarlierVersions(tag string) (lower []versionGuess) {
+	const most = 3 // vary the last 3 numbers, by up to 3 each
+	all := numberSpans(trimCommitHash(tag))
 	for i := len(all) - 1; i >= 0 && i >= len(all)-most; i-- {
 		from, to := all[i][0], all[i][1]
 		n, err := strconv.Atoi(tag[from:to])
@@ -36,10 +37,10 @@ func versionsBefore(tag string) (lower []version) {
 		}
 		for k := 1; k <= most && k <= n; k++ {
 			text := strconv.Itoa(n - k)
-			if tag[from] == '0' { // 2026.01 comes before 2026.02
+			if tag[from] == '0' { // keep the zero padding, as in 2026.01
 				text = strings.Repeat("0", max(to-from-len(text), 0)) + text
 			}
-			v := version{tag: tag[:from] + text + tag[to:]}
+			v := versionGuess{tag: tag[:from] + text + tag[to:]}
 			if to < len(tag) {
 				v.series = tag[:from] + text + tag[to:to+1]
 			}
@@ -49,9 +50,9 @@ func versionsBefore(tag string) (lower []version) {
 	return lower
 }
 
-// beforeCommit returns the part of a tag before a commit hash, whose digits are no version.
-func beforeCommit(tag string) string {
-	const shortest = 7 // as git abbreviates them
+// trimCommitHash cuts tag at its first commit hash, whose digits are not a version.
+func trimCommitHash(tag string) string {
+	const shortest = 7 // length of git's abbreviated hashes
 	for word := range strings.FieldsFuncSeq(tag, func(r rune) bool { return !strings.ContainsRune("0123456789abcdef", r) }) {
 		if len(word) >= shortest && strings.ContainsAny(word, "abcdef") {
 			return tag[:strings.Index(tag, word)]

@@ -153,14 +153,14 @@ func TestHomesLetGo(t *testing.T) {
 func TestHomesBound(t *testing.T) {
 	r := newReplica(t)
 	r.must(command(0, levelled(2)), command(0, pushed("a", "base")))
-	for i := range maxHome + 1 {
+	for i := range maxHomeManifests + 1 {
 		r.must(command(0, imageOf("a", fmt.Sprint("m", i), nil, "base")))
 	}
 	last := ""
 	see := func(_ int, _, tag string) Look { last = tag; return Further }
 	must(t, r.Homes([]digest.Digest{digest.FromString("base")}, see))
 	if last != AnyTag {
-		t.Errorf("of %d images the last tag is %q", maxHome+1, last)
+		t.Errorf("of %d images the last tag is %q", maxHomeManifests+1, last)
 	}
 	loop := referring(parent("b", "loop", []string{"v1"}, "child"), "child", "x")
 	r.must(command(0, pushed("b", "layer")), command(0, imageOf("b", "child", nil, "layer")), command(0, loop))
@@ -232,20 +232,20 @@ func TestImages(t *testing.T) {
 		t.Errorf("%d manifests", n)
 	}
 	// More than a page.
-	for i := range pageSize + 1 {
+	for i := range defaultPageSize + 1 {
 		r.must(command(0, imageOf("many", fmt.Sprint(i), nil)))
 	}
 	n = 0
 	must(t, r.Images(t.Context(), only("many"), count))
-	if n != pageSize+1 {
+	if n != defaultPageSize+1 {
 		t.Errorf("%d manifests", n)
 	}
-	for i := range pageSize + 1 {
+	for i := range defaultPageSize + 1 {
 		r.must(command(0, imageOf(fmt.Sprint("repo", i), "m", nil)))
 	}
 	n = 0
 	must(t, r.Images(t.Context(), func(repo string) bool { return strings.HasPrefix(repo, "repo") }, count))
-	if n != pageSize+1 {
+	if n != defaultPageSize+1 {
 		t.Errorf("%d manifests of as many repositories", n)
 	}
 }

@@ -10,31 +10,30 @@ import (
 	"time"
 )
 
-// NewestTags lists the tags of a repository that match accepts, the last set first, and
-// of those that were set at one time, the last by name. It lists at most n that come
-// after one of them; the zero value is before all. It looks at every tag, and says how
-// many pass.
+// NewestTags lists the tags of repo that match accepts, most recently set first; ties are in
+// descending order of name. It returns at most n tags that sort behind after, whose zero value
+// selects the first page. It scans every tag, and total counts all matches.
 func (s *State) NewestTags(ctx context.Context, repo string, after TagDetails, n int, match func(tag string) bool) (items []TagDetails, total int, err error) {
-	n = limit(Page{N: n})
-	db, err := s.acquire()
+	n = pageLimit(Page{N: n})
+	db, err := s.acquireDB()
 	if err != nil {
 		return nil, 0, err
 	}
 	defer s.mu.RUnlock()
-	since, err := marked(db)
+	since, err := readHistoryStart(db)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list newest tags: %w", err)
 	}
-	prefix := repoKey(repo, kindTagOf)
-	it, err := newIter(db, prefix)
+	prefix := repoKey(repo, kindManifestTag)
+	it, err := newPrefixIter(db, prefix)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list newest tags: %w", err)
 	}
-	// items grows to twice of what is asked for before it is sorted and cut. Then no
-	// tag that is older than its last can be on the page.
+	// items is sorted and truncated whenever it exceeds 2n. From then on, tags older than its last
+	// element cannot be on the page and are skipped.
 	var oldest time.Time
-	cut := func() {
-		slices.SortFunc(items, newestFirst)
+	sortAndTruncate := func() {
+		slices.SortFunc(items, compareNewestFirst)
 		if len(items) >= n {
 			items = items[:n]
 			if n > 0 {
@@ -48,7 +47,7 @@ func (s *State) NewestTags(ctx context.Context, repo string, after TagDetails, n
 			break
 		}
 		rest := it.Key()[len(prefix):]
-		size := sumLen(rest)
+		size := rawDigestLen(rest)
 		if size == 0 {
 			err = ErrRecord
 			break
@@ -65,40 +64,40 @@ func (s *State) NewestTags(ctx context.Context, repo string, after TagDetails, n
 		if len(value) > 0 {
 			at, err = decodeTime(value)
 		}
-		one := TagDetails{Name: tag, Set: logTime(at)}
-		if err != nil || one.Set.Before(oldest) || after.Name != "" && newestFirst(after, one) >= 0 {
+		one := TagDetails{Name: tag, Set: fromLogTime(at)}
+		if err != nil || one.Set.Before(oldest) || after.Name != "" && compareNewestFirst(after, one) >= 0 {
 			continue
 		}
-		if one, err = details(tag, bytes.Clone(rest[:size]), value, since); err != nil {
+		if one, err = decodeTagDetails(tag, bytes.Clone(rest[:size]), value, since); err != nil {
 			break
 		}
 		if items = append(items, one); len(items) >= 2*n+1 {
-			cut()
+			sortAndTruncate()
 		}
 	}
 	if err := errors.Join(err, it.Close()); err != nil {
 		return nil, 0, fmt.Errorf("list newest tags: %w", err)
 	}
-	cut()
+	sortAndTruncate()
 	return items, total, nil
 }
 
-// TagNamed returns the details of one tag, or the zero value where there is none.
+// TagNamed returns the details of a tag, or the zero value if it does not exist.
 func (s *State) TagNamed(repo, tag string) (t TagDetails, err error) {
-	db, err := s.acquire()
+	db, err := s.acquireDB()
 	if err != nil {
 		return t, err
 	}
 	defer s.mu.RUnlock()
-	at := db.NewSnapshot() // the tag and its mark must be of one moment
-	defer at.Close()
-	since, err := marked(at)
+	snap := db.NewSnapshot() // read the tag and its stamp consistently
+	defer snap.Close()
+	since, err := readHistoryStart(snap)
 	if err != nil {
 		return t, fmt.Errorf("read tag: %w", err)
 	}
-	_, err = get(at, repoKey(repo, kindTag, tag), func(d []byte) error {
-		_, err := get(at, repoKey(repo, kindTagOf, string(d), tag), func(v []byte) (err error) {
-			t, err = details(tag, d, v, since)
+	_, err = get(snap, repoKey(repo, kindTag, tag), func(d []byte) error {
+		_, err := get(snap, repoKey(repo, kindManifestTag, string(d), tag), func(v []byte) (err error) {
+			t, err = decodeTagDetails(tag, d, v, since)
 			return err
 		})
 		return err
@@ -109,6 +108,6 @@ func (s *State) TagNamed(repo, tag string) (t TagDetails, err error) {
 	return t, nil
 }
 
-func newestFirst(a, b TagDetails) int {
+func compareNewestFirst(a, b TagDetails) int {
 	return cmp.Or(b.Set.Compare(a.Set), cmp.Compare(b.Name, a.Name))
 }

@@ -193,10 +193,10 @@ func TestRelativesReadsLittle(t *testing.T) {
 		{"base", ""},
 	} {
 		reads := &countedReads{Reader: r.db}
-		k := newKinship(reads, digest.FromString(tt.layer), 16)
-		id, _ := parseSum(string(k.layer))
-		must(t, k.search(id, ""))
-		found := k.likeliest(16)
+		k := newBaseSearch(reads, digest.FromString(tt.layer), 16)
+		id, _ := parseDigest(string(k.layer))
+		must(t, k.run(id, ""))
+		found := k.bestCandidates(16)
 		if tt.want != "" && !slices.Contains(found, digest.FromString(tt.want)) {
 			t.Errorf("%s: %s is not among %d layers", tt.layer, tt.want, len(found))
 		}
@@ -241,7 +241,7 @@ func TestVersionsBefore(t *testing.T) {
 		"99999999999999999999999": "",
 	} {
 		var got []string
-		for _, v := range versionsBefore(tag) {
+		for _, v := range guessEarlierVersions(tag) {
 			got = append(got, v.tag)
 		}
 		if strings.Join(got, " ") != want {

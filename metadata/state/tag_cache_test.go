@@ -57,18 +57,18 @@ func TestHotBounded(t *testing.T) {
 			if m, ok, err := r.Tagged(fmt.Sprint("repo", i%3), fmt.Sprint("v", i)); !ok || err != nil || len(m.Body) != size {
 				t.Fatalf("%d: %v %v", i, ok, err)
 			}
-			if r.hot.size > hotBytes+size+hotEntry {
-				t.Fatalf("%d bytes are held", r.hot.size)
+			if r.tagCache.size > tagCacheBytes+size+tagCacheOverhead {
+				t.Fatalf("%d bytes are held", r.tagCache.size)
 			}
 		}
 	}
-	if _, held, _ := r.hot.find("repo2", "v59"); !held {
+	if _, held, _ := r.tagCache.get("repo2", "v59"); !held {
 		t.Error("what was read last is not held")
 	}
 	for i := range 3 {
 		r.must(command(0, imageOf(fmt.Sprint("repo", i), "new", nil)))
 	}
-	if len(r.hot.repos) != 0 || r.hot.size != 0 {
-		t.Errorf("%d repositories and %d bytes are held after all were written to", len(r.hot.repos), r.hot.size)
+	if len(r.tagCache.repos) != 0 || r.tagCache.size != 0 {
+		t.Errorf("%d repositories and %d bytes are held after all were written to", len(r.tagCache.repos), r.tagCache.size)
 	}
 }

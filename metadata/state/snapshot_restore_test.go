@@ -43,7 +43,7 @@ func TestRestoreCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	images := map[string]string{} // step to copy of the folder
-	r.atStep = func(step string) {
+	r.onRestoreStep = func(step string) {
 		images[step] = t.TempDir()
 		copyDir(t, images[step], r.dir)
 	}
@@ -76,11 +76,11 @@ func TestRestoreNoRoom(t *testing.T) {
 	b.must(command(0, pushed("a", "new")))
 	r := populated(t)
 	before := r.sum()
-	r.replace = func(string, []byte) error { return syscall.ENOSPC }
+	r.writeFile = func(string, []byte) error { return syscall.ENOSPC }
 	if err := r.restore(b.stream()); !errors.Is(err, syscall.ENOSPC) || len(r.fatal) > 0 || r.sum() != before {
 		t.Errorf("got %v, told %v", err, r.fatal)
 	}
-	r.replace = durable.WriteFile
+	r.writeFile = durable.WriteFile
 	if err := r.restore(b.stream()); err != nil || r.sum() != b.sum() {
 		t.Errorf("the next attempt: %v", err)
 	}
@@ -103,7 +103,7 @@ func copyDir(t testing.TB, to, from string) {
 func TestReadsDuringRestore(t *testing.T) {
 	r, b := populated(t), populated(t)
 	stop := meanwhile(t, 2, func(int) bool {
-		d, ok, err := r.tag("a/b", "v1")
+		d, ok, err := r.resolveTag("a/b", "v1")
 		if !ok || err != nil || d != digest.FromString("m") {
 			t.Errorf("tag: %v %v %v", d, ok, err)
 			return false
@@ -132,7 +132,7 @@ func TestRestoreOlder(t *testing.T) {
 	later := []Entry{entry(t, 6, command(0, pushed("a", "x"))), entry(t, 7, command(0, unlinked("a", "x")))}
 	r.ApplyBatch(later)
 	want := r.sum()
-	r.atStep = func(step string) { t.Errorf("the state was %s", step) }
+	r.onRestoreStep = func(step string) { t.Errorf("the state was %s", step) }
 	if err := r.restore(older); err != nil || r.sum() != want || r.Applied() != 7 {
 		t.Errorf("an older one: applied %d, %v", r.Applied(), err)
 	}

@@ -1,0 +1,163 @@
+package state
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// backupRewriter converts a backup into the snapshot stream that the target mesh restores. keyKinds
+// says which records come from the backup and which from the mesh, which keeps its identity and
+// members.
+//
+// If the backup has no settings, the mesh keeps its own: restoring images must not erase the
+// accounts and the access policy.
+type backupRewriter struct {
+	streamWriter
+	backup      *streamDecoder // nil once fully read
+	index       uint64         // log index of the new state, used as the revision of restored settings
+	meshRecords []keyValue     // records of the target mesh still to be written, in key order
+}
+
+type keyValue struct{ key, value []byte }
+
+// Rewrite returns a snapshot stream with the repositories and settings of backup, the remaining
+// records of this state, and at as its last command. The stream does not use the database, because
+// Raft closes that while reading the stream.
+func (s *State) Rewrite(backup io.Reader, at Position) (io.Reader, error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, err
+	}
+	defer s.mu.RUnlock()
+	return newBackupRewriter(backup, db, progress{index: at.Index, term: at.Term})
+}
+
+func newBackupRewriter(backup io.Reader, mesh pebble.Reader, at progress) (*backupRewriter, error) {
+	d, err := newStreamDecoder(backup)
+	if err != nil {
+		return nil, err
+	}
+	k, v, err := d.nextRecord()
+	if err == nil && k[0] != keyProgress {
+		err = fmt.Errorf("%w: it has no log time", ErrStream)
+	}
+	if err != nil {
+		return nil, err
+	}
+	backupProgress, err := decodeProgress(v)
+	if err != nil {
+		return nil, err
+	}
+	at.now = backupProgress.now
+	r := &backupRewriter{backup: d, index: at.index}
+	return r, r.writePreamble(mesh, at)
+}
+
+// writePreamble writes the header and the progress record, and loads meshRecords. It takes the later
+// of the backup's and the mesh's log time, because ages are measured in log time and it must not go
+// back for either.
+func (r *backupRewriter) writePreamble(own pebble.Reader, at progress) error {
+	h, err := streamHeaderOf(own)
+	if err != nil {
+		return err
+	}
+	h.index, h.term = at.index, at.term
+	r.writeHeader(h)
+	_, err = get(own, []byte{keyProgress}, func(v []byte) error {
+		here, err := decodeProgress(v)
+		at.now = max(at.now, here.now)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.writeRecord([]byte{keyProgress}, at.encode())
+	for first, kind := range keyKinds {
+		if kind.restoreFrom != fromMesh && kind.restoreFrom != fromBackupOrMesh && kind.restoreFrom != fromBackupOrNow {
+			continue
+		}
+		err := scanPrefix(own, []byte{byte(first)}, func(rest, v []byte) (bool, error) {
+			if kind.restoreFrom == fromBackupOrNow {
+				v = encodeTime(at.now)
+			}
+			r.meshRecords = append(r.meshRecords, keyValue{append([]byte{byte(first)}, rest...), bytes.Clone(v)})
+			return true, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeMeshRecordsBefore writes the pending mesh records whose first key byte is less than before.
+func (r *backupRewriter) writeMeshRecordsBefore(before int) {
+	for len(r.meshRecords) > 0 && int(r.meshRecords[0].key[0]) < before {
+		r.writeRecord(r.meshRecords[0].key, r.meshRecords[0].value)
+		r.meshRecords = r.meshRecords[1:]
+	}
+}
+
+// dropMeshRecords discards the pending mesh records of a kind that the backup replaces. Call
+// writeMeshRecordsBefore first.
+func (r *backupRewriter) dropMeshRecords(kind byte) {
+	for len(r.meshRecords) > 0 && r.meshRecords[0].key[0] == kind {
+		r.meshRecords = r.meshRecords[1:]
+	}
+}
+
+// mergeBackupRecord writes the mesh records that sort before key, and then the backup's record if
+// keyKinds says that it is restored.
+func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
+	r.writeMeshRecordsBefore(int(key[0]))
+	switch keyKinds[key[0]].restoreFrom {
+	case fromBackupOrMesh, fromBackupOrNow:
+		r.dropMeshRecords(key[0])
+	case fromBackup:
+	default:
+		return nil
+	}
+	if key[0] == keySetting {
+		return r.writeSetting(key, value)
+	}
+	r.writeRecord(key, value)
+	return nil
+}
+
+// writeSetting writes a setting from the backup with a new revision. The old revision is an index in
+// another mesh's log, and could equal one that a client has read in this mesh.
+func (r *backupRewriter) writeSetting(key, value []byte) error {
+	s, err := decodeSetting(value)
+	if err != nil {
+		return err
+	}
+	s.revision = r.index
+	r.writeRecord(key, s.encode())
+	return nil
+}
+
+// Read implements io.Reader.
+func (r *backupRewriter) Read(p []byte) (int, error) {
+	for r.backup != nil && !r.isBufferFull() {
+		k, v, err := r.backup.nextRecord()
+		switch {
+		case err == io.EOF:
+			r.writeMeshRecordsBefore(len(keyKinds))
+			r.writeTrailer()
+			r.backup = nil
+		case err != nil:
+			return 0, err
+		default:
+			if err := r.mergeBackupRecord(k, v); err != nil {
+				return 0, err
+			}
+		}
+	}
+	if r.out.Len() == 0 {
+		return 0, io.EOF
+	}
+	return r.out.Read(p)
+}

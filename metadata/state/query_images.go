@@ -1,0 +1,267 @@
+package state
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// This file maps a blob to the images that contain it, and an image to its blobs. Here, an image is
+// a manifest with everything it references, including the children of an index, plus all referrers
+// of these in the same repository, such as signatures. Both searches read only the records of the
+// images concerned, regardless of the size of the database.
+
+// Look is returned by the callback of Homes to steer the search.
+type Look uint8
+
+// The values of Look.
+const (
+	Further   Look = iota // continue with the next tag of this repository
+	Elsewhere             // skip to the next repository
+	Enough                // stop searching for this digest
+)
+
+// AnyTag is reported in place of the remaining tags when a search reaches its limit. It is not a
+// valid tag.
+const AnyTag = "*"
+
+const (
+	maxHomeManifests  = 1000   // manifests that Homes visits per digest and repository
+	maxImageManifests = 10_000 // manifests that EachPart visits per image
+)
+
+// Homes reports the images that contain each of ds. It calls visit with the digest's index, a
+// repository and an empty tag, and then, while visit returns Further, with the tags of the images in
+// that repository.
+func (s *State) Homes(ds []digest.Digest, visit func(i int, repo, tag string) Look) error {
+	for i, text := range ds {
+		d, ok := parseDigest(string(text))
+		if !ok {
+			return oci.ErrDigestInvalid
+		}
+		if err := s.visitHomes(d, func(repo, tag string) Look { return visit(i, repo, tag) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// visitHomes runs Homes for one digest. A widely referenced digest takes long, so the database is
+// acquired per digest: Close and Restore, and the reads queued behind them, then wait for one digest
+// at most.
+func (s *State) visitHomes(d rawDigest, visit func(repo, tag string) Look) error {
+	db, err := s.acquireDB()
+	if err != nil {
+		return err
+	}
+	defer s.mu.RUnlock()
+	snap := db.NewSnapshot()
+	defer snap.Close()
+	it, err := newPrefixIter(snap, []byte{keyDigest})
+	if err != nil {
+		return err
+	}
+	return errors.Join(visitHomeRepos(snap, it, d, visit), it.Close())
+}
+
+// visitHomeRepos calls visit for each repository with a manifest that references d, and on request
+// for the tags there. The iterator must cover the keyDigest range.
+func visitHomeRepos(r pebble.Reader, it *pebble.Iterator, d rawDigest, visit func(repo, tag string) Look) error {
+	all := digestKey(d, kindManifest, "")
+	for ok := it.SeekGE(all); ok && bytes.HasPrefix(it.Key(), all); {
+		name, _, found := bytes.Cut(it.Key()[len(all):], []byte{0})
+		if !found {
+			return ErrRecord
+		}
+		repo := string(name)
+		next := visit(repo, "")
+		if next == Further {
+			var err error
+			if next, err = visitImageTags(r, repo, d, visit); err != nil {
+				return err
+			}
+		}
+		if next == Enough {
+			return nil
+		}
+		ok = it.SeekGE(prefixEnd(referenceKey(d, repo, "")))
+	}
+	return it.Error()
+}
+
+// visitImageTags calls visit with the tags of the manifests in repo that reference d and,
+// transitively, of their parent indexes and subjects.
+func visitImageTags(r pebble.Reader, repo string, d rawDigest, visit func(repo, tag string) Look) (Look, error) {
+	seen := map[rawDigest]bool{}
+	var queue []rawDigest
+	add := func(m rawDigest) {
+		if m != "" && !seen[m] {
+			seen[m] = true
+			queue = append(queue, m)
+		}
+	}
+	addParents := func(d rawDigest) error {
+		return scanPrefix(r, referenceKey(d, repo, ""), func(m, _ []byte) (bool, error) {
+			add(rawDigest(m))
+			return len(seen) <= maxHomeManifests, nil
+		})
+	}
+	if err := addParents(d); err != nil {
+		return Enough, err
+	}
+	for len(queue) > 0 {
+		if len(seen) > maxHomeManifests {
+			return visit(repo, AnyTag), nil
+		}
+		m := queue[0]
+		queue = queue[1:]
+		next := Further
+		err := scanPrefix(r, repoKey(repo, kindManifestTag, string(m)), func(tag, _ []byte) (bool, error) {
+			next = visit(repo, string(tag))
+			return next == Further, nil
+		})
+		if err != nil || next != Further {
+			return next, err
+		}
+		if err := addParents(m); err != nil {
+			return Enough, err
+		}
+		subject, err := getSubject(r, repo, m)
+		if err != nil {
+			return Enough, err
+		}
+		add(subject)
+	}
+	return Elsewhere, nil
+}
+
+// getSubject returns the subject of manifest m, or "" if it has none. It does not decode the
+// references, of which there may be thousands.
+func getSubject(r pebble.Reader, repo string, m rawDigest) (subject rawDigest, err error) {
+	_, err = get(r, repoKey(repo, kindManifest, string(m)), func(v []byte) error {
+		record, err := decodeManifest(v)
+		if err != nil {
+			return err
+		}
+		f := recordReader{b: record.refs}
+		subject = rawDigest(f.readBytes())
+		return f.err()
+	})
+	return subject, err
+}
+
+// EachPart calls fn with the blobs of the image d, one manifest at a time. whole is false if it
+// stopped at maxImageManifests.
+func (s *State) EachPart(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error) {
+	first, ok := parseDigest(string(d))
+	if !ok {
+		return false, oci.ErrDigestInvalid
+	}
+	seen := map[rawDigest]bool{first: true}
+	for queue := []rawDigest{first}; len(queue) > 0; queue = queue[1:] {
+		blobs, more, err := s.manifestParts(repo, queue[0])
+		if err != nil {
+			return false, err
+		}
+		if len(blobs) > 0 {
+			if err := fn(blobs); err != nil {
+				return false, err
+			}
+		}
+		for _, m := range more {
+			if seen[m] {
+				continue
+			}
+			if len(seen) == maxImageManifests {
+				return false, nil
+			}
+			seen[m] = true
+			queue = append(queue, m)
+		}
+	}
+	return true, nil
+}
+
+// manifestParts returns the blobs of manifest m, including its own body if that is stored as a blob,
+// and its children and referrers.
+func (s *State) manifestParts(repo string, m rawDigest) (blobs []digest.Digest, manifests []rawDigest, err error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer s.mu.RUnlock()
+	manifest, ok, err := getManifestInfo(db, repo, m)
+	if err != nil || !ok {
+		return nil, nil, err
+	}
+	if !manifest.inline {
+		blobs = append(blobs, formatDigest([]byte(m)))
+	}
+	for _, ref := range manifest.refs {
+		linked, err := get(db, repoKey(repo, kindLink, string(ref)), nil)
+		if err != nil {
+			return nil, nil, err
+		}
+		if linked {
+			blobs = append(blobs, formatDigest([]byte(ref)))
+		}
+		stored, err := get(db, repoKey(repo, kindManifest, string(ref)), nil)
+		if err != nil {
+			return nil, nil, err
+		}
+		if stored {
+			manifests = append(manifests, ref)
+		}
+	}
+	err = scanPrefix(db, repoKey(repo, kindReferrer, string(m)), func(d, _ []byte) (bool, error) {
+		manifests = append(manifests, rawDigest(d))
+		return len(manifests) <= maxImageManifests, nil
+	})
+	return blobs, manifests, err
+}
+
+// Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
+// fn returns false.
+func (s *State) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
+	for last, more := "", true; more; {
+		var repos []string
+		var err error
+		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize}, visible); err != nil {
+			return err
+		}
+		for _, repo := range repos {
+			last = repo
+			if on, err := s.visitRepoImages(repo, fn); !on || err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// visitRepoImages runs Images for one repository. keepGoing is false if fn stopped the iteration.
+func (s *State) visitRepoImages(repo string, fn func(repo string, d digest.Digest, tags []string) bool) (keepGoing bool, err error) {
+	for last, more := "", true; more; {
+		var page []rawDigest
+		page, more, err = listPage(s, repoKey(repo, kindManifest), last, defaultPageSize, func(d, _ []byte) (rawDigest, bool, error) {
+			return rawDigest(d), true, nil
+		})
+		if err != nil {
+			return false, err
+		}
+		for _, m := range page {
+			last = string(m)
+			d := formatDigest([]byte(m))
+			tags, err := s.TagsOn(repo, d)
+			if err != nil || !fn(repo, d, tags) {
+				return false, err
+			}
+		}
+	}
+	return true, nil
+}
