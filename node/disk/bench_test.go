@@ -25,7 +25,7 @@ func BenchmarkPut(b *testing.B) {
 				}
 				b.StopTimer()
 				s.forget(b, d) // replacing a file costs the time to free its blocks
-				if err := s.sys.syncFolder(s.fillsDir); err != nil {
+				if err := s.sys.syncDir(s.fillsDir); err != nil {
 					b.Fatal(err)
 				}
 				b.StartTimer()

@@ -11,118 +11,116 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// commit gives the verified bytes in f their name: sync the file, rename it,
-// sync the folder, in this order. Without the first, a power cut may leave the
-// name on a file of zeros; without the last, no name at all. When it returns
-// nil the blob outlives a power cut.
+// commit durably stores the verified file f as the blob d: it syncs the file, renames it, and syncs
+// the directory, in that order. Without the file sync, a power cut could leave the name on a file of
+// zeros. Without the directory sync, it could lose the name.
 //
-// Two commits of one digest simply follow each other: the later rename puts
-// the same bytes in place of the same bytes.
+// Concurrent commits of one digest are safe: the later rename replaces the file with identical
+// content.
 func (s *Store) commit(f *os.File, d digest.Digest) error {
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		return err
 	}
-	if err := s.sound(); err != nil {
+	if err := s.checkHealthy(); err != nil {
 		return err
 	}
 	shard := filepath.Dir(path)
-	if err := s.makeShard(shard); err != nil {
+	if err := s.ensureShard(shard); err != nil {
 		return err
 	}
-	// The time of last use is the file's; an upload may have been written long
-	// before it is finished.
+	// The modification time records the last use, and an upload may have been written long before it
+	// is finished.
 	if err := os.Chtimes(f.Name(), time.Time{}, time.Now()); err != nil {
-		return asFull(err)
+		return asDiskError(err)
 	}
-	s.sys.step("sync file")
-	s.stats.count(func(s *Stats) { s.FileSyncs++ })
+	s.sys.beforeStep("sync file")
+	s.stats.update(func(s *Stats) { s.FileSyncs++ })
 	if err := s.sys.syncFile(f); err != nil {
-		if isFull(err) { // late allocation; the file goes away with its lost pages
-			return asFull(err)
+		if isDiskFull(err) { // ENOSPC from delayed allocation; the file is discarded with its lost pages
+			return asDiskError(err)
 		}
-		return s.fail(err)
+		return s.markFailed(err)
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	// The file in whose place this one comes may have been marked used during
-	// the sync: a caller was told that it stays.
+	// Set the time again under the lock. An existing copy may have been touched during the sync, and
+	// its replacement must not look older to Remove.
 	if err := os.Chtimes(f.Name(), time.Time{}, time.Now()); err != nil {
-		return asFull(err)
+		return asDiskError(err)
 	}
-	s.sys.step("rename")
+	s.sys.beforeStep("rename")
 	err = s.sys.rename(s.cfg.Dir, f.Name(), path)
-	if errors.Is(err, fs.ErrNotExist) { // the shard was removed by hand
+	if errors.Is(err, fs.ErrNotExist) { // the shard directory was removed by hand
 		s.shards.Delete(shard)
-		if err := s.makeShard(shard); err != nil {
+		if err := s.ensureShard(shard); err != nil {
 			return err
 		}
 		err = s.sys.rename(s.cfg.Dir, f.Name(), path)
 	}
 	if err != nil {
-		return asFull(err)
+		return asDiskError(err)
 	}
-	s.sys.step("sync folder")
-	if err := s.folders.sync(shard); err != nil {
-		return s.fail(err)
+	s.sys.beforeStep("sync folder")
+	if err := s.dirs.sync(shard); err != nil {
+		return s.markFailed(err)
 	}
-	s.sys.step("committed")
-	s.stats.count(func(s *Stats) { s.BlobsStored++ })
+	s.sys.beforeStep("committed")
+	s.stats.update(func(s *Stats) { s.BlobsStored++ })
 	return nil
 }
 
-// makeShard makes sure that the folder of a blob exists and will exist after a
-// power cut. A commit that finds it made by another still syncs the parent: the
-// other's sync may not be over.
-func (s *Store) makeShard(shard string) error {
+// ensureShard durably creates a shard directory. It syncs the parent even if the directory exists,
+// because a concurrent commit may have created it and not yet finished its own sync.
+func (s *Store) ensureShard(shard string) error {
 	if _, durable := s.shards.Load(shard); durable {
 		return nil
 	}
 	err := os.Mkdir(shard, 0o700)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return s.gone(err)
+		return s.failMissingBlobDir(err)
 	case err != nil && !errors.Is(err, fs.ErrExist):
-		return asFull(err)
+		return asDiskError(err)
 	}
-	s.sys.step("sync parent")
-	if err := s.folders.sync(filepath.Dir(shard)); err != nil {
-		return s.fail(err)
+	s.sys.beforeStep("sync parent")
+	if err := s.dirs.sync(filepath.Dir(shard)); err != nil {
+		return s.markFailed(err)
 	}
 	s.shards.Store(shard, true)
 	return nil
 }
 
-// locks is one mutex per digest in use. It makes what is decided about a blob
-// and what is done to it one step: its rename and sync, the mark of its use.
-type locks struct {
+// digestLocks is a keyed mutex with one entry for each digest in use. It makes a check of a blob
+// atomic with the action that follows, such as a rename and sync, or an update of the last use.
+type digestLocks struct {
 	mu    sync.Mutex
-	inUse map[digest.Digest]*lock
+	inUse map[digest.Digest]*refCountedMutex
 }
 
-type lock struct {
+type refCountedMutex struct {
 	sync.Mutex
-	holders int // callers that hold it or wait for it; guarded by locks.mu
+	refs int // callers that hold or wait for the mutex; guarded by digestLocks.mu
 }
 
-func (l *locks) lock(d digest.Digest) (unlock func()) {
+func (l *digestLocks) lock(d digest.Digest) (unlock func()) {
 	l.mu.Lock()
 	k := l.inUse[d]
 	if k == nil {
 		if l.inUse == nil {
-			l.inUse = map[digest.Digest]*lock{}
+			l.inUse = map[digest.Digest]*refCountedMutex{}
 		}
-		k = new(lock)
+		k = new(refCountedMutex)
 		l.inUse[d] = k
 	}
-	k.holders++
+	k.refs++
 	l.mu.Unlock()
 	k.Lock()
 	return func() {
 		k.Unlock()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if k.holders--; k.holders == 0 {
+		if k.refs--; k.refs == 0 {
 			delete(l.inUse, d)
 		}
 	}

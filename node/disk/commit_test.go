@@ -30,7 +30,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 func TestFolderSyncIsShared(t *testing.T) {
 	began, goOn := make(chan struct{}), make(chan struct{})
 	var stats counters
-	g := folders{stats: &stats, syncFolder: func(string) error {
+	g := dirSyncer{stats: &stats, syncDir: func(string) error {
 		began <- struct{}{}
 		<-goOn
 		return nil
@@ -65,7 +65,7 @@ func TestFolderSyncIsShared(t *testing.T) {
 func TestFolderSyncCoversTheRename(t *testing.T) {
 	var renames, covered atomic.Int64
 	var stats counters
-	g := folders{stats: &stats, syncFolder: func(string) error {
+	g := dirSyncer{stats: &stats, syncDir: func(string) error {
 		n := renames.Load()
 		for range 100 { // so that others arrive meanwhile
 			runtime.Gosched()
@@ -100,7 +100,7 @@ func TestFolderSyncIsNotTriedAgain(t *testing.T) {
 	began, goOn := make(chan struct{}), make(chan struct{})
 	errDisk := errors.New("input/output error")
 	var stats counters
-	g := folders{stats: &stats, syncFolder: func(string) error {
+	g := dirSyncer{stats: &stats, syncDir: func(string) error {
 		began <- struct{}{}
 		<-goOn
 		return errDisk
@@ -125,7 +125,7 @@ func TestCommitOrder(t *testing.T) {
 	var s *Store
 	var log []string
 	note := func(what string) {
-		path, _ := s.path(d)
+		path, _ := s.blobPath(d)
 		if _, err := os.Stat(path); err == nil {
 			what += ", named"
 		}
@@ -133,7 +133,7 @@ func TestCommitOrder(t *testing.T) {
 	}
 	s = newStore(t, Config{})
 	s.sys.syncFile = func(*os.File) error { note("file"); return nil }
-	s.folders.syncFolder = func(path string) error { note(filepath.Base(path)); return nil }
+	s.dirs.syncDir = func(path string) error { note(filepath.Base(path)); return nil }
 	for range 2 {
 		if err := s.Put(t.Context(), d, -1, bytes.NewReader(b)); err != nil {
 			t.Fatal(err)
@@ -157,7 +157,7 @@ func TestTouchWaitsForTheCommit(t *testing.T) {
 	b, d := content(100)
 	s := newStore(t, Config{})
 	renamed, goOn := make(chan struct{}), make(chan struct{})
-	s.folders.syncFolder = func(path string) error {
+	s.dirs.syncDir = func(path string) error {
 		if filepath.Base(path) == d.Encoded()[:2] {
 			close(renamed)
 			<-goOn
@@ -175,7 +175,7 @@ func TestTouchWaitsForTheCommit(t *testing.T) {
 	eventually(t, "Touch waits for the lock", func() bool {
 		s.locks.mu.Lock()
 		defer s.locks.mu.Unlock()
-		return s.locks.inUse[d].holders == 2
+		return s.locks.inUse[d].refs == 2
 	})
 	select {
 	case <-touched:
@@ -201,7 +201,7 @@ func TestTouchSyncsOldNames(t *testing.T) {
 	must(t, before.Close())
 	s := newStore(t, Config{Dir: dir})
 	var synced []string
-	s.folders.syncFolder = func(path string) error {
+	s.dirs.syncDir = func(path string) error {
 		synced = append(synced, filepath.Base(path))
 		return nil
 	}
@@ -226,7 +226,7 @@ func TestFailedSync(t *testing.T) {
 		left     int // files: a name that may not be durable stays, and is not vouched for
 	}{
 		{"file", func(s *Store, fail func() error) { s.sys.syncFile = func(*os.File) error { return fail() } }, 1},
-		{"folder", func(s *Store, fail func() error) { s.folders.syncFolder = func(string) error { return fail() } }, 2},
+		{"folder", func(s *Store, fail func() error) { s.dirs.syncDir = func(string) error { return fail() } }, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fatal := []error{}
@@ -234,8 +234,8 @@ func TestFailedSync(t *testing.T) {
 			if err := s.Put(t.Context(), otherDigest, -1, bytes.NewReader(other)); err != nil {
 				t.Fatal(err)
 			}
-			s.shards.Store(filepath.Join(s.blobs, "sha256", d.Encoded()[:2]), true)
-			if err := os.MkdirAll(filepath.Join(s.blobs, "sha256", d.Encoded()[:2]), 0o700); err != nil {
+			s.shards.Store(filepath.Join(s.blobsDir, "sha256", d.Encoded()[:2]), true)
+			if err := os.MkdirAll(filepath.Join(s.blobsDir, "sha256", d.Encoded()[:2]), 0o700); err != nil {
 				t.Fatal(err)
 			}
 			syncs := 0

@@ -67,7 +67,7 @@ func crash() {
 	}
 	step := 0
 	b, d := content(crashSize)
-	s, err := Open(Config{Dir: os.Getenv(crashDir), sys: system{step: func(name string) {
+	s, err := Open(Config{Dir: os.Getenv(crashDir), sys: osHooks{beforeStep: func(name string) {
 		if step++; step == deadly {
 			self, _ := os.FindProcess(os.Getpid())
 			_ = self.Kill()

@@ -1,81 +1,79 @@
-// Package disk keeps the blobs of one machine: content-addressed, checked before
-// they are named and durable before they are acknowledged.
+// Package disk is the content-addressed blob store of one node. A blob is verified
+// before it gets its name, and is durable before a write is acknowledged.
 //
-//	store.go       Store: its life, plain reads and writes
-//	write.go       the one path by which bytes reach a file
-//	commit.go      from written bytes to a durable name
-//	sync.go        one sync of a folder for many commits
-//	shards.go      the folders of blobs, made ahead
+//	store.go         Store: open, close, and whole-blob reads and writes
+//	write.go         the copy loop of all writes, free space, disk failure
+//	commit.go        durably renames a verified file to its digest
+//	dirsync.go       group commit for directory syncs
+//	shards.go        creates the shard directories in advance
 //
-//	upload.go      uploads in chunks
-//	session.go     and how they survive a restart
-//	fill.go        a download from a Sender, one per blob
-//	follow.go      the readers that follow it while it grows
-//	partial.go     what is left of one that ended early
-//	scratch.go     files without a name, for a while
+//	upload.go        chunked upload sessions
+//	upload_state.go  persistence and expiry of upload sessions
+//	fill.go          downloads from a Sender, one per blob
+//	fill_reader.go   readers of a download that is still running
+//	fill_resume.go   resumes interrupted downloads
+//	scratch.go       unlinked temporary files
 //
-//	walk.go        all blobs that are held
-//	stored.go      reading one
-//	remove.go      removing one that was not used since
-//	scrub.go       reading all of them again, to find damage
-//	quarantine.go  where damaged files go
+//	walk.go          lists the stored blobs
+//	blob_reader.go   reads a stored blob, and reports read errors
+//	remove.go        time of last use, and removal of unused blobs
+//	scrub.go         verifies stored blobs to find corruption
+//	quarantine.go    takes damaged files out of service
 //
-//	watchdog.go    a disk that hangs
-//	size.go        the size of a file system
-//	stats.go       counters
+//	watchdog.go      detects a hung disk
+//	size.go          size of a file system
+//	stats.go         counters and gauges
 //	os_unix.go, os_windows.go, os_linux.go, os_notlinux.go
-//	               what differs between operating systems
+//	                 system calls that differ between operating systems
 //
-// Only this package knows the files of blobs and uploads. It knows no network: a
-// caller that lacks a blob hands it a Sender to read from.
+// No other package touches the files of blobs and uploads. This package does no
+// network I/O: to download a blob, the caller passes a Sender. Such a download is
+// called a fill, as in a cache.
 //
-// Everything lives in one folder, on one file system:
+// All files are in one directory, on one file system:
 //
-//	blobs/<algorithm>/<first two hex>/<hex>  whole, verified, never changed
-//	uploads/<id>                             the bytes of an open upload
-//	uploads/<id>.json                        its session, or its finished mark
-//	fills/part-<algorithm>-<hex>-<size>-*    what there is of a blob that is downloaded
-//	fills/                                   all else that does not outlive the process
-//	quarantine/<algorithm>-<hex>             damaged files, out of service
-//	scrub.cursor                             how far a round of Scrub is
+//	blobs/<algorithm>/<first two hex>/<hex>  complete, verified and immutable
+//	uploads/<id>                             data of an open upload
+//	uploads/<id>.json                        state of an open or finished upload
+//	fills/part-<algorithm>-<hex>-<size>-*    resumable partial download
+//	fills/                                   other temporary files, removed by Open
+//	quarantine/<algorithm>-<hex>             damaged files, no longer served
+//	scrub.cursor                             position of an interrupted Scrub
 //
-// A blob arrives in one of three ways: in one piece (Put), as an upload of one
-// or more chunks (Start, Append, Finish), or from a source while readers
-// already follow it (Fill). All three hash while they write and end in the same
-// commit: sync the file, rename it, sync the folder (commit.go). A name under
-// blobs/ therefore always stands for complete and verified bytes; after a power
-// cut it may be missing, never wrong. Files and folders there that no digest
-// names are not the Store's: they are neither served nor touched.
+// A blob is written in one of three ways: in one call (Put), as a chunked upload
+// (Start, Append, Finish), or as a download that readers stream while it grows
+// (Fill). All three hash while they write, and end in the same commit: sync the
+// file, rename it, sync the directory (commit.go). So a file under blobs/ is always
+// complete and verified; after a power cut it may be missing, but never wrong.
+// Entries there that are not named after a digest are neither served nor modified.
 //
-// # How a blob is removed
+// # Removal
 //
-// Two things take a name away. Remove does where nobody used the blob since a
-// cutoff: commits, Touch, Fill and a repeated Finish mark it used, reads do once
-// an hour. Decision and deed are one step under the blob's lock, so a blob does
-// not go after a caller was told that it is here. A power cut may
-// bring it back, whole as it was.
+// Remove deletes a blob that has not been used since a cutoff. Commits, Touch, Fill
+// and a retried Finish update the time of last use; reads update it once an hour.
+// The check and the deletion are atomic under the blob's lock, so Remove cannot
+// delete a blob that was just confirmed to a caller. A power cut may bring a
+// removed blob back, intact.
 //
-// Scrub and Check do where a file is no longer what was stored. It goes into
-// quarantine and does not come back: the folder is synced. From then on the blob is absent
-// like any other, and Config.Bad is told, so that a copy is fetched; readers
-// who have the file open are not cut off, as their clients and peers verify
-// what they get. Files that cannot be read are counted apart, and stay while
-// nothing else can be read either: a disk that fails as a whole is for its
-// owner to replace, not for Scrub to empty. What cannot be read for a reader is
-// checked at once, by the same rules.
+// Scrub and Check move a damaged blob to quarantine, and sync the directory so that
+// it cannot come back. The blob is then absent, and Config.Bad is called so that a
+// good copy is fetched. Open readers continue, because clients and peers verify
+// what they receive. Unreadable files are counted separately, and stay in place
+// while no other file can be read either: a failing disk should be replaced, not
+// emptied. A read error in a reader triggers the same check at once.
 //
-// Whether a name is durable decides whether it counts: Walk, Has and Touch wait
-// for a commit under way, and sync a folder once for names from before Open.
+// A blob counts as stored only when its name is durable. Walk, Has and Touch wait
+// for a running commit, and sync each directory once for names from before Open.
 //
-// # Trust in the disk
+// # Disk failure
 //
-// A failed fsync is never tried again: the kernel may have dropped the very
-// pages it failed to write, so that a second call would succeed without them
-// (https://wiki.postgresql.org/wiki/Fsync_Errors). The Store then refuses every
-// later write and tells its owner, who should end the process. So it does when
-// the disk hangs: a sync or a rename lasts ten seconds, and then a small sync
-// ten more, or the folder of the blobs is gone. A failed read ends nothing.
+// A failed fsync is never retried: the kernel may have dropped the pages that it
+// failed to write, so a second call would succeed without them
+// (https://wiki.postgresql.org/wiki/Fsync_Errors). The Store then refuses all writes
+// and calls Config.Fatal, which should end the process. The same happens if the
+// blob directory disappears, or if the disk hangs: a sync or rename takes ten
+// seconds, and a small probe sync takes ten more. A failed read is not fatal.
 //
-// A full disk is no failure. Writes that would touch the reserve are refused,
-// all else goes on, and they are taken again as soon as there is space.
+// A full disk is not a failure. Writes that would reach the reserve are refused
+// until there is space again, and everything else keeps working.
 package disk

@@ -16,99 +16,100 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Sender is where a download's bytes come from. Package mesh declares the same
-// interface, so that neither package imports the other.
+// Sender supplies the bytes of a download. Package mesh declares an identical interface, so that
+// neither package imports the other.
 type Sender = interface {
-	// Next returns the bytes of the blob from off on, and the size of the whole
-	// blob. It gives up when ctx ends. It is called again, with the offset reached,
-	// when the body that it returned fails, ends early or falls silent; it should
-	// then turn to another sender. Its own error ends the download.
+	// Next returns the blob's content from off, and the size of the whole blob. It must return when
+	// ctx ends. If the body fails, ends early or stalls, Next is called again with the offset
+	// reached, and should switch to another source. An error from Next ends the download.
 	Next(ctx context.Context, off int64) (body io.ReadCloser, size int64, err error)
-	// Held reports whether the body that Next returned last is silent for a reason
-	// other than its sender, as a rate limit is. It is called while a Read waits.
+	// Held reports whether the current body is stalled for a reason that is not the source's fault,
+	// such as a rate limit. It is called while a Read is blocked.
 	Held() bool
-	// Lied is called once, after the last body is closed, where the whole blob
-	// does not have its digest. It is not known which of several senders it was.
+	// Lied is called once, after the last body is closed, if the blob does not match its digest. If
+	// several sources contributed, the faulty one is unknown.
 	Lied()
-	// Resumes reports whether the first body may begin in the middle of the blob, where
-	// an earlier download ended.
+	// Resumes reports whether the first body may start in the middle of the blob, to continue an
+	// interrupted download.
 	Resumes() bool
-	// Stored is called once the blob is held durably.
+	// Stored is called when the blob is stored durably.
 	Stored(size int64)
 }
 
-// Source is what Next of a Sender is, for callers that have no more to say.
+// Source is the Next method of a Sender as a function, for callers that need no other method.
 type Source = func(ctx context.Context, off int64) (io.ReadCloser, int64, error)
 
-// plain is a Sender that is nothing but its Next.
-type plain Source
+// funcSender adapts a Source to the Sender interface.
+type funcSender Source
 
-func (s plain) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) { return s(ctx, off) }
-func (plain) Held() bool                                                          { return false }
-func (plain) Resumes() bool                                                       { return false }
-func (plain) Stored(int64)                                                        {}
-func (plain) Lied()                                                               {}
+func (s funcSender) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+	return s(ctx, off)
+}
+func (funcSender) Held() bool    { return false }
+func (funcSender) Resumes() bool { return false }
+func (funcSender) Stored(int64)  {}
+func (funcSender) Lied()         {}
 
-// holdBack is how much of a blob's end no reader sees until the whole is
-// verified: no client ever holds a complete blob of wrong bytes.
-const holdBack = 32 << 10
+// holdbackSize is the number of final bytes that readers get only after the digest is verified. It
+// ensures that no client receives a complete blob with wrong content.
+const holdbackSize = 32 << 10
 
-// maxBarren is how often in a row a source may answer without sending a byte.
-const maxBarren = 64
+// maxEmptyAttempts is the number of consecutive bodies without a single byte after which a download
+// fails.
+const maxEmptyAttempts = 64
 
-// downloads is the fills that run, one per digest.
-type downloads struct {
+// fillTable holds the running downloads, at most one per digest.
+type fillTable struct {
 	mu       sync.Mutex
 	byDigest map[digest.Digest]*fill
 	stopped  bool
 	running  sync.WaitGroup
 }
 
-// Fill is FillFrom with a Source.
+// Fill is like FillFrom, but takes a Source.
 func (s *Store) Fill(ctx context.Context, d digest.Digest, src Source) (io.ReadSeekCloser, int64, error) {
-	return s.FillFrom(ctx, d, plain(src))
+	return s.FillFrom(ctx, d, funcSender(src))
 }
 
-// FillFrom returns the blob d. Where it is not held, FillFrom joins the download of it
-// or starts one from src, and returns a reader that follows the growing copy
-// at its own pace. The download belongs to the Store: it goes on when its
-// readers leave, and ctx bounds only the wait for the first answer of src,
-// whose values (not its end) src gets to see.
+// FillFrom returns a reader for the blob d, and its size. If d is not stored, it joins the running
+// download of d or starts one from src, and the reader streams the file while it grows. The Store
+// owns the download, which continues when its readers close. ctx bounds only the wait for src's
+// first response; src sees the values of ctx, but not its cancellation.
 func (s *Store) FillFrom(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
-	r, size, err := s.fill(ctx, d, src)
+	r, size, err := s.openOrFill(ctx, d, src)
 	if err != nil {
 		return nil, 0, fmt.Errorf("fill blob: %w", err)
 	}
 	return r, size, nil
 }
 
-func (s *Store) fill(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
+func (s *Store) openOrFill(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
 	if _, held := s.Touch(d); held {
-		if f, size, err := s.open(d); err == nil {
-			return s.lend(d, f), size, nil
+		if f, size, err := s.openBlob(d); err == nil {
+			return s.newBlobReader(d, f), size, nil
 		}
 	}
-	f, whole, err := s.join(ctx, d, src)
+	f, complete, err := s.joinOrStartFill(ctx, d, src)
 	if err != nil {
 		return nil, 0, err
 	}
-	if whole != nil {
-		info, err := whole.Stat()
+	if complete != nil {
+		info, err := complete.Stat()
 		if err != nil {
-			_ = whole.Close()
+			_ = complete.Close()
 			return nil, 0, oci.ErrUnavailable.Wrap(err)
 		}
-		return s.lend(d, whole), info.Size(), nil
+		return s.newBlobReader(d, complete), info.Size(), nil
 	}
-	r := f.follow()
-	f.unpin()
+	r := f.newReader()
+	f.unref()
 	select {
 	case <-f.ready:
 	case <-ctx.Done():
 		_ = r.Close()
 		return nil, 0, context.Cause(ctx)
 	}
-	size, err := f.outcome()
+	size, err := f.result()
 	if err != nil {
 		_ = r.Close()
 		return nil, 0, err
@@ -116,68 +117,67 @@ func (s *Store) fill(ctx context.Context, d digest.Digest, src Sender) (io.ReadS
 	return r, size, nil
 }
 
-// Obtain is ObtainFrom with a Source.
+// Obtain is like ObtainFrom, but takes a Source.
 func (s *Store) Obtain(ctx context.Context, d digest.Digest, src Source) error {
-	return s.ObtainFrom(ctx, d, plain(src))
+	return s.ObtainFrom(ctx, d, funcSender(src))
 }
 
-// ObtainFrom has d held durably when it returns nil: by the download of d that
-// runs, or by one that it starts from src, as FillFrom does. While no reader follows
-// the copy, its bytes are gathered and written in large pieces.
+// ObtainFrom returns nil once d is stored durably. Like FillFrom, it joins the running download of d
+// or starts one from src. While a download has no readers, its writes are batched into large chunks.
 func (s *Store) ObtainFrom(ctx context.Context, d digest.Digest, src Sender) error {
 	if _, held := s.Touch(d); held {
 		return nil
 	}
-	f, whole, err := s.join(ctx, d, src)
+	f, complete, err := s.joinOrStartFill(ctx, d, src)
 	switch {
 	case err != nil:
 		return fmt.Errorf("obtain blob: %w", err)
-	case whole != nil:
-		_ = whole.Close()
-		return s.vouch(d)
+	case complete != nil:
+		_ = complete.Close()
+		return s.confirmDurable(d)
 	}
-	defer f.unpin()
+	defer f.unref()
 	select {
 	case <-f.done:
 	case <-ctx.Done():
 		return fmt.Errorf("obtain blob: %w", context.Cause(ctx))
 	}
-	if _, err := f.outcome(); err != nil {
+	if _, err := f.result(); err != nil {
 		return fmt.Errorf("obtain blob: %w", err)
 	}
 	return nil
 }
 
-// vouch returns nil where d, whose file is there, is held durably: a commit may
-// be between the rename and the sync of the folder.
-func (s *Store) vouch(d digest.Digest) error {
+// confirmDurable returns nil if d is stored durably. An existing file is not proof, because a commit
+// may be between its rename and its directory sync.
+func (s *Store) confirmDurable(d digest.Digest) error {
 	if _, held := s.Touch(d); held {
 		return nil
 	}
-	if err := s.sound(); err != nil {
+	if err := s.checkHealthy(); err != nil {
 		return fmt.Errorf("obtain blob: %w", err)
 	}
 	return fmt.Errorf("obtain blob: %w", oci.ErrUnavailable.Because("the copy here is not durable"))
 }
 
-// join returns the running download of d, or a new one, which the caller unpins;
-// or the whole blob, where it has just been completed: a fill leaves the table
-// only after its blob has its name.
-func (s *Store) join(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
+// joinOrStartFill returns the running or a new download of d, which the caller must unref. If a
+// download has just completed, it returns the blob's file instead. There is no gap between the two
+// cases, because a fill leaves the table only after its commit.
+func (s *Store) joinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
 	s.fills.mu.Lock()
 	defer s.fills.mu.Unlock()
 	if f := s.fills.byDigest[d]; f != nil {
-		f.pin()
+		f.ref()
 		return f, nil, nil
 	}
-	whole, _, err := s.open(d)
+	complete, _, err := s.openBlob(d)
 	if err == nil {
-		return nil, whole, nil
+		return nil, complete, nil
 	}
 	if !errors.Is(err, oci.ErrBlobUnknown) {
 		return nil, nil, err
 	}
-	if err := s.writable(-1); err != nil {
+	if err := s.checkWritable(-1); err != nil {
 		return nil, nil, err
 	}
 	if s.fills.stopped {
@@ -189,76 +189,77 @@ func (s *Store) join(ctx context.Context, d digest.Digest, src Sender) (*fill, *
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	f := newFill(d, cancel, &s.stats)
 	s.fills.byDigest[d] = f
-	f.pin()
-	s.stats.count(func(s *Stats) { s.FillsStarted++ })
-	s.fills.running.Go(func() { s.run(ctx, f, src) })
+	f.ref()
+	s.stats.update(func(s *Stats) { s.FillsStarted++ })
+	s.fills.running.Go(func() { s.runFill(ctx, f, src) })
 	return f, nil, nil
 }
 
-// stop ends every fill and waits for it.
-func (l *downloads) stop() {
-	l.mu.Lock()
-	l.stopped = true
-	for _, f := range l.byDigest {
+// stop cancels all downloads and waits for them.
+func (t *fillTable) stop() {
+	t.mu.Lock()
+	t.stopped = true
+	for _, f := range t.byDigest {
 		f.cancel()
 	}
-	l.mu.Unlock()
-	l.running.Wait()
+	t.mu.Unlock()
+	t.running.Wait()
 }
 
-// run is the goroutine of one fill, owned by Store.Close.
-func (s *Store) run(ctx context.Context, f *fill, src Sender) {
+// runFill is the goroutine of one download. Store.Close cancels it and waits for it.
+func (s *Store) runFill(ctx context.Context, f *fill, src Sender) {
 	defer f.cancel()
 	err := s.download(ctx, f, src)
-	if err != nil && f.begun() {
-		s.leave(f.file.Name(), err)
+	if err != nil && f.hasFile() {
+		s.removeUnlessResumable(f.file.Name(), err)
 	}
-	// Out of the table before the readers are told: a reader that is told of a failure
-	// and asks again gets a new fill.
+	// Unregister the fill before waking its readers, so that a reader that retries after a failure
+	// starts a new one.
 	s.fills.mu.Lock()
 	delete(s.fills.byDigest, f.digest)
 	s.fills.mu.Unlock()
 	if err != nil {
-		s.stats.count(func(s *Stats) { s.FillsFailed++ })
+		s.stats.update(func(s *Stats) { s.FillsFailed++ })
 		level := slog.LevelWarn
 		if errors.Is(err, oci.ErrBlobUnknown) || ctx.Err() != nil {
-			level = slog.LevelDebug // no node has it, or this one stops: no failure
+			level = slog.LevelDebug // a missing blob or a shutdown is not a fault
 		}
 		s.log.Log(ctx, level, "fill failed", "digest", f.digest, "request", oci.RequestID(ctx), "error", err)
 	}
-	f.end(err)
+	f.finish(err)
 	if err == nil {
 		src.Stored(f.size)
 	}
 }
 
-// download brings all bytes of f from one source after the other, verifies
-// and stores them.
+// download fetches, verifies and commits the blob of f. When a source fails, it continues with the
+// next one.
 func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 	h, err := newHash(f.digest.Algorithm())
 	if err != nil {
 		return err
 	}
-	w := &inflow{hash: h, wrote: f.advance, took: f.take}
-	had := int64(0) // bytes that nobody sent now
+	w := &hashingWriter{hash: h, onWrite: f.publishWritten, onRead: f.setReceived}
+	resumed := int64(0) // bytes taken from a partial download on disk
 	if src.Resumes() {
-		f.resumes = true
-		f.kept = s.takeUp(ctx, f.digest, w)
-		had = w.size
+		f.resumable = true
+		f.resumedBlobSize = s.resumePartial(ctx, f.digest, w)
+		resumed = w.size
 		defer func() {
-			if !f.begun() && w.file != nil {
+			if !f.hasFile() && w.file != nil {
 				_ = w.file.Close()
 			}
 		}()
 	}
-	for barren := 0; !f.begun() || w.size < f.size; {
+	for emptyAttempts := 0; !f.hasFile() || w.size < f.size; {
 		off := w.size
-		err := s.stream(ctx, f, w, src)
-		if had > 0 && !f.begun() && errors.Is(err, oci.ErrBlobUnknown) {
-			// Nobody has more than the part that was left. A copy that grows elsewhere may have less.
+		err := s.copyFromNextSource(ctx, f, w, src)
+		if resumed > 0 && !f.hasFile() && errors.Is(err, oci.ErrBlobUnknown) {
+			// No source can continue after the partial file. Restart from zero, because a peer that
+			// is still downloading may have fewer bytes.
 			_ = w.file.Close()
 			h.Reset()
-			w.file, w.size, w.begun, had, f.kept = nil, 0, 0, 0, 0
+			w.file, w.size, w.writebackOffset, resumed, f.resumedBlobSize = nil, 0, 0, 0, 0
 			continue
 		}
 		if body := (*bodyError)(nil); err != nil && !errors.As(err, &body) {
@@ -270,110 +271,112 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 		if w.size == f.size {
 			break
 		}
-		s.stats.count(func(s *Stats) { s.SourcesReplaced++ })
+		s.stats.update(func(s *Stats) { s.SourcesReplaced++ })
 		s.log.DebugContext(ctx, "source of a fill replaced", "digest", f.digest, "request", oci.RequestID(ctx), "offset", w.size, "error", err)
-		if barren++; w.size > off {
-			barren = 0
+		if emptyAttempts++; w.size > off {
+			emptyAttempts = 0
 		}
-		if barren == maxBarren {
+		if emptyAttempts == maxEmptyAttempts {
 			return oci.ErrUnavailable.Because("no source sends anything")
 		}
 	}
 	if digest.NewDigest(f.digest.Algorithm(), h) != f.digest {
-		s.stats.count(func(s *Stats) { s.SourcesLied++ })
-		if had == 0 { // else it may be what was left on the disk
+		s.stats.update(func(s *Stats) { s.SourcesLied++ })
+		if resumed == 0 { // after a resume, the partial file may be at fault
 			src.Lied()
 		}
-		return lied(f.digest)
+		return digestMismatchError(f.digest)
 	}
-	f.verified() // readers need the bytes to be right, not to be durable here
+	f.publishAll() // readers need verified bytes, but need not wait for the commit
 	return s.commit(w.file, f.digest)
 }
 
-// stream asks src for the bytes that w lacks and writes what it sends. A
-// bodyError, or nil with bytes still missing, asks for another source.
-func (s *Store) stream(ctx context.Context, f *fill, w *inflow, src Sender) error {
+// copyFromNextSource asks src for the bytes that w lacks, and writes them. The caller should try
+// another source after a bodyError, or after nil if bytes are still missing.
+func (s *Store) copyFromNextSource(ctx context.Context, f *fill, w *hashingWriter, src Sender) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	body, size, err := src.Next(ctx, w.size)
 	if err != nil {
 		return noEOF(err)
 	}
-	watched := watch(ctx, cancel, body, s.cfg.SourceSilence, src.Held)
-	defer watched.close()
-	if !f.begun() {
-		if err := s.begin(f, w, size); err != nil {
+	timed := newIdleTimeoutBody(ctx, cancel, body, s.cfg.SourceSilence, src.Held)
+	defer timed.close()
+	if !f.hasFile() {
+		if err := s.prepareFillFile(f, w, size); err != nil {
 			return err
 		}
 	} else if size != f.size {
 		return oci.ErrUnavailable.Because("a source announced %d bytes, the first one %d", size, f.size)
 	}
-	return s.pour(ctx, w, io.LimitReader(watched, f.size-w.size))
+	return s.copyToFile(ctx, w, io.LimitReader(timed, f.size-w.size))
 }
 
-// begin makes the file of f, once the first source has said how large it gets.
-func (s *Store) begin(f *fill, w *inflow, size int64) error {
+// prepareFillFile creates the file of f, or adopts a partial download, once the first source has
+// announced the blob's size.
+func (s *Store) prepareFillFile(f *fill, w *hashingWriter, size int64) error {
 	if size < 0 {
 		return oci.ErrUnavailable.Because("the source does not say how large the blob is")
 	}
-	if err := s.writable(size - w.size); err != nil {
+	if err := s.checkWritable(size - w.size); err != nil {
 		return err
 	}
 	if w.file != nil {
-		if size != f.kept {
+		if size != f.resumedBlobSize {
 			_ = os.Remove(w.file.Name())
-			return oci.ErrUnavailable.Because("a source announced %d bytes, an earlier one %d", size, f.kept)
+			return oci.ErrUnavailable.Because("a source announced %d bytes, an earlier one %d", size, f.resumedBlobSize)
 		}
-		f.begin(w.file, size)
-		f.take(w.size)
-		f.advance(w.size)
+		f.setFile(w.file, size)
+		f.setReceived(w.size)
+		f.publishWritten(w.size)
 		return nil
 	}
-	file, err := s.growing(f, size)
+	file, err := s.createFillFile(f, size)
 	if err != nil {
 		return err
 	}
 	w.file = file
-	f.begin(file, size)
+	f.setFile(file, size)
 	return nil
 }
 
-var errSilent = errors.New("the source fell silent")
+var errSourceStalled = errors.New("the source fell silent")
 
-// watchedBody is a source's body that is closed when its context ends, which
-// the source's silence makes it do. Closing is what frees a blocked Read.
-type watchedBody struct {
+// idleTimeoutBody wraps a source's body and cancels its context when a Read stalls for too long.
+// Cancellation closes the body, which unblocks the Read.
+type idleTimeoutBody struct {
 	io.ReadCloser
-	silence time.Duration
-	timer   *time.Timer
-	reading atomic.Bool
-	spared  func() bool   // takes the closing at the context's end back, where it has not begun
-	closed  chan struct{} // closed when that closing is over
+	timeout       time.Duration
+	timer         *time.Timer
+	reading       atomic.Bool
+	stopAutoClose func() bool   // unregisters the close on cancellation; returns false if it has already started
+	autoClosed    chan struct{} // closed when the close on cancellation has finished
 }
 
-func watch(ctx context.Context, cancel context.CancelCauseFunc, body io.ReadCloser, silence time.Duration, held func() bool) *watchedBody {
-	b := &watchedBody{ReadCloser: body, silence: silence, closed: make(chan struct{})}
-	b.timer = time.AfterFunc(silence, func() {
+func newIdleTimeoutBody(ctx context.Context, cancel context.CancelCauseFunc, body io.ReadCloser, timeout time.Duration, isStallExpected func() bool) *idleTimeoutBody {
+	b := &idleTimeoutBody{ReadCloser: body, timeout: timeout, autoClosed: make(chan struct{})}
+	b.timer = time.AfterFunc(timeout, func() {
 		switch {
-		case !b.reading.Load(): // it ended just now
-		case held():
-			b.timer.Reset(silence)
+		case !b.reading.Load(): // the Read returned just in time
+		case isStallExpected():
+			b.timer.Reset(timeout)
 		default:
-			cancel(errSilent)
+			cancel(errSourceStalled)
 		}
 	})
 	b.timer.Stop()
-	b.spared = context.AfterFunc(ctx, func() {
-		defer close(b.closed)
+	b.stopAutoClose = context.AfterFunc(ctx, func() {
+		defer close(b.autoClosed)
 		_ = body.Close()
 	})
 	return b
 }
 
-// Read counts silence only while it waits: a slow disk is no fault of the source.
-func (b *watchedBody) Read(p []byte) (int, error) {
+// Read runs the idle timer only while it is blocked, so that a slow disk does not count against the
+// source.
+func (b *idleTimeoutBody) Read(p []byte) (int, error) {
 	b.reading.Store(true)
-	b.timer.Reset(b.silence)
+	b.timer.Reset(b.timeout)
 	defer func() {
 		b.timer.Stop()
 		b.reading.Store(false)
@@ -381,9 +384,9 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 	return b.ReadCloser.Read(p)
 }
 
-func (b *watchedBody) close() {
-	if !b.spared() {
-		<-b.closed
+func (b *idleTimeoutBody) close() {
+	if !b.stopAutoClose() {
+		<-b.autoClosed
 		return
 	}
 	_ = b.ReadCloser.Close()

@@ -33,7 +33,7 @@ func readFill(t *testing.T, s *Store, d digest.Digest, src Sender) ([]byte, erro
 }
 
 func TestFill(t *testing.T) {
-	for _, size := range []int{0, 1, 1000, holdBack - 1, holdBack, holdBack + 1, 5*largeBuffer + 3} {
+	for _, size := range []int{0, 1, 1000, holdbackSize - 1, holdbackSize, holdbackSize + 1, 5*largeBufferSize + 3} {
 		for _, alg := range []digest.Algorithm{digest.SHA256, digest.SHA512} {
 			t.Run(fmt.Sprint(size, " ", alg), func(t *testing.T) {
 				s := newStore(t, Config{})
@@ -53,8 +53,8 @@ func TestFill(t *testing.T) {
 // A source that ends at any offset, in any way, is replaced there.
 func TestFillReplacesSource(t *testing.T) {
 	ends := map[string]func(int) func([]byte) io.ReadCloser{"dies": dies, "ends early": endsEarly, "falls silent": fallsSilent}
-	const size = 3*holdBack + 1000
-	offsets := []int{0, 1, smallBuffer, size / 2, size - holdBack - 1, size - holdBack, size - holdBack + 1, size - 1}
+	const size = 3*holdbackSize + 1000
+	offsets := []int{0, 1, smallBufferSize, size / 2, size - holdbackSize - 1, size - holdbackSize, size - holdbackSize + 1, size - 1}
 	for how, end := range ends {
 		for _, off := range offsets {
 			t.Run(fmt.Sprintf("%s at %d", how, off), func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestFillBearsSlowSource(t *testing.T) {
 func TestFillBearsRestraint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore(t, Config{})
-		b, d := content(3 * smallBuffer)
+		b, d := content(3 * smallBufferSize)
 		got, err := readFill(t, s, d, &heldSource{source: bodyOf(b)})
 		if err != nil || !bytes.Equal(got, b) {
 			t.Fatalf("read %d bytes, err %v", len(got), err)
@@ -158,7 +158,7 @@ func (h heldBody) Read(p []byte) (int, error) {
 }
 
 func TestFillFails(t *testing.T) {
-	const size = 4 * holdBack
+	const size = 4 * holdbackSize
 	b, d := content(size)
 	wrong := bytes.Clone(b)
 	wrong[size-1] ^= 1
@@ -180,11 +180,11 @@ func TestFillFails(t *testing.T) {
 			}
 			return nil, 0, io.EOF
 		}, io.ErrUnexpectedEOF, 100},
-		{"wrong bytes", bodyOf(wrong), oci.ErrDigestInvalid, size - holdBack},
+		{"wrong bytes", bodyOf(wrong), oci.ErrDigestInvalid, size - holdbackSize},
 		{"another size", func(_ context.Context, off int64) (io.ReadCloser, int64, error) {
 			return dies(100)(b[off:]), size + off, nil
 		}, oci.ErrUnavailable, 100},
-		{"too small a size", sized(bytes.NewReader(b), size-1), oci.ErrDigestInvalid, size - holdBack},
+		{"too small a size", sized(bytes.NewReader(b), size-1), oci.ErrDigestInvalid, size - holdbackSize},
 		{"empty", sized(bytes.NewReader(nil), 0), oci.ErrDigestInvalid, 0},
 		{"no size", sized(bytes.NewReader(b), -1), oci.ErrUnavailable, 0},
 		{"nothing ever", sized(bytes.NewReader(nil), size), oci.ErrUnavailable, 0},
@@ -216,7 +216,7 @@ func TestFillFails(t *testing.T) {
 // wrong, wherever it stands.
 func TestFillOfWrongBytes(t *testing.T) {
 	s := newStore(t, Config{})
-	b, _ := content(4 * holdBack)
+	b, _ := content(4 * holdbackSize)
 	_, d := content(17)
 	w, pipe := pipeSource(len(b))
 	asked := 0
@@ -225,7 +225,7 @@ func TestFillOfWrongBytes(t *testing.T) {
 		return pipe(ctx, off)
 	}
 	var readers []io.ReadSeekCloser
-	for _, off := range []int64{0, 1000, int64(len(b)) - holdBack, int64(len(b)) - 1, int64(len(b))} {
+	for _, off := range []int64{0, 1000, int64(len(b)) - holdbackSize, int64(len(b)) - 1, int64(len(b))} {
 		r, _, err := s.Fill(t.Context(), d, src)
 		must(t, err)
 		defer r.Close()
@@ -237,7 +237,7 @@ func TestFillOfWrongBytes(t *testing.T) {
 	must(t, err)
 	for i, r := range readers {
 		n, err := io.Copy(io.Discard, r)
-		if !errors.Is(err, oci.ErrDigestInvalid) || n > int64(len(b))-holdBack {
+		if !errors.Is(err, oci.ErrDigestInvalid) || n > int64(len(b))-holdbackSize {
 			t.Errorf("reader %d: %d bytes, %v", i, n, err)
 		}
 		if i > 0 && n > 0 {
@@ -253,7 +253,7 @@ func TestFillOfWrongBytes(t *testing.T) {
 // One download serves all who want the blob.
 func TestFillIsShared(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(3 * largeBuffer)
+	b, d := content(3 * largeBufferSize)
 	var mu sync.Mutex
 	asked := 0
 	var src source = func(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -346,7 +346,7 @@ func TestCloseAmidFill(t *testing.T) {
 	dir := t.TempDir()
 	s, err := Open(Config{Dir: dir})
 	must(t, err)
-	b, d := content(3 * holdBack)
+	b, d := content(3 * holdbackSize)
 	w, pipe := pipeSource(len(b))
 	asked := 0
 	var src source = func(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -355,7 +355,7 @@ func TestCloseAmidFill(t *testing.T) {
 	}
 	r, _, err := s.Fill(t.Context(), d, src)
 	must(t, err)
-	_, err = w.Write(b[:holdBack])
+	_, err = w.Write(b[:holdbackSize])
 	must(t, err)
 	_, unanswered := content(5)
 	waited := make(chan error, 2)
@@ -393,7 +393,7 @@ func TestJoinFindsBlobJustStored(t *testing.T) {
 	s := newStore(t, Config{})
 	b, d := content(1000)
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
-	r, whole, err := s.join(t.Context(), d, nil)
+	r, whole, err := s.joinOrStartFill(t.Context(), d, nil)
 	if err != nil || r != nil || whole == nil {
 		t.Fatalf("join = %v, %v, %v", r, whole, err)
 	}
@@ -404,13 +404,13 @@ func TestJoinFindsBlobJustStored(t *testing.T) {
 // there is held.
 func TestObtain(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(3*largeBuffer + 5)
+	b, d := content(3*largeBufferSize + 5)
 	w, src := pipeSource(len(b))
 	done := make(chan error, 2)
 	for range 2 {
 		go func() { done <- s.Obtain(t.Context(), d, src) }()
 	}
-	if _, err := w.Write(b[:holdBack+1]); err != nil {
+	if _, err := w.Write(b[:holdbackSize+1]); err != nil {
 		t.Fatal(err)
 	}
 	// A reader that comes later has what was gathered written.
@@ -419,7 +419,7 @@ func TestObtain(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	if _, err := w.Write(b[holdBack+1:]); err != nil {
+	if _, err := w.Write(b[holdbackSize+1:]); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(r); err != nil || !bytes.Equal(got, b) {

@@ -28,7 +28,7 @@ func TestNoSpaceLeft(t *testing.T) {
 	})
 	s := newStore(t, Config{Dir: dir})
 	// The store does not see it coming, as when others write beside it.
-	s.sys.space = func(string) (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
+	s.sys.diskSpace = func(string) (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
 	_, other := content(10)
 	wantErr(t, s.Put(t.Context(), other, -1, zeros(9*mib)), oci.ErrDiskFull)
 	u := start(t, s, digest.SHA256)
@@ -62,7 +62,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 		}
 	}
 	defer restore()
-	s.folders.syncFolder = func(path string) error {
+	s.dirs.syncDir = func(path string) error {
 		if filepath.Base(path) == d.Encoded()[:2] { // the blob has its name by now
 			must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 1, Max: limit.Max}))
 			defer time.AfterFunc(100*time.Millisecond, restore).Stop()

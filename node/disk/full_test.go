@@ -39,7 +39,7 @@ func (m *small) space(string) (free, total uint64, err error) {
 func newSmall(t *testing.T) (*Store, *small) {
 	m := &small{t: t, limit: 40 << 20}
 	m.s = newStore(t, Config{Reserve: 8 << 20})
-	m.s.sys.space = m.space
+	m.s.sys.diskSpace = m.space
 	return m.s, m
 }
 
@@ -95,7 +95,7 @@ func TestDiskFull(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s, m := newSmall(t)
 			least := uint64(m.limit)
-			s.sys.space = func(dir string) (uint64, uint64, error) {
+			s.sys.diskSpace = func(dir string) (uint64, uint64, error) {
 				free, total, err := m.space(dir)
 				least = min(least, free)
 				return free, total, err
@@ -126,7 +126,7 @@ func TestFullRefusesAtOnce(t *testing.T) {
 	b, d := content(1000)
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 	open := start(t, s, digest.SHA256)
-	s.sys.space = func(string) (uint64, uint64, error) { return 8*mib - 1, 100 * mib, nil }
+	s.sys.diskSpace = func(string) (uint64, uint64, error) { return 8*mib - 1, 100 * mib, nil }
 	_, other := content(10)
 	wantErr(t, s.Full(), oci.ErrDiskFull)
 	wantErr(t, s.Put(t.Context(), other, -1, zeros(1)), oci.ErrDiskFull)
@@ -171,7 +171,7 @@ func TestFullRecovers(t *testing.T) {
 			_, err := s.Append(t.Context(), open, 0, bytes.NewReader(b[:500]))
 			must(t, err)
 			m.limit = 10*mib + 2000 // two of them are taken, eight the reserve
-			s.account.grant = 0     // what was still granted before may be written in any case
+			s.budget.grant = 0      // what was still granted before may be written in any case
 			wantErr(t, s.Full(), oci.ErrDiskFull)
 			wantErr(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)), oci.ErrDiskFull)
 			_, err = s.Append(t.Context(), open, 500, bytes.NewReader(b[500:]))
@@ -206,7 +206,7 @@ func TestFreeIsReal(t *testing.T) {
 func TestManyWritersLeaveReserve(t *testing.T) {
 	const writers, above, each = 64, 24 * mib, mib
 	s := newStore(t, Config{Reserve: 8 * mib})
-	s.sys.space = func(string) (uint64, uint64, error) {
+	s.sys.diskSpace = func(string) (uint64, uint64, error) {
 		return uint64(max(8*mib+above-s.Stats().BytesWritten, 0)), 1 << 40, nil
 	}
 	_, d := content(10)
@@ -222,7 +222,7 @@ func TestManyWritersLeaveReserve(t *testing.T) {
 				<-begun
 				return 0, io.EOF
 			})
-			err := s.Put(t.Context(), d, -1, io.MultiReader(zeros(smallBuffer), wait, zeros(each)))
+			err := s.Put(t.Context(), d, -1, io.MultiReader(zeros(smallBufferSize), wait, zeros(each)))
 			if err == nil {
 				t.Error("stored zeros under another digest")
 			}
@@ -230,7 +230,7 @@ func TestManyWritersLeaveReserve(t *testing.T) {
 	}
 	all.Wait()
 	written := s.Stats().BytesWritten
-	if written > above || written < above-writers*smallBuffer-largeBuffer {
+	if written > above || written < above-writers*smallBufferSize-largeBufferSize {
 		t.Errorf("%d bytes written where %d may be", written, above)
 	}
 }
@@ -247,13 +247,13 @@ func TestFullMeansRefused(t *testing.T) {
 		full bool
 	}{
 		{"nothing left", 0, true},
-		{"less than a piece", smallBuffer - 1, true},
-		{"a piece", smallBuffer, false},
+		{"less than a piece", smallBufferSize - 1, true},
+		{"a piece", smallBufferSize, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newStore(t, Config{Reserve: 8 * mib})
-			s.sys.space = func(string) (uint64, uint64, error) { return 8*mib + tt.left, 100 * mib, nil }
-			b, d := content(smallBuffer)
+			s.sys.diskSpace = func(string) (uint64, uint64, error) { return 8*mib + tt.left, 100 * mib, nil }
+			b, d := content(smallBufferSize)
 			full, err := s.Full(), s.Put(t.Context(), d, -1, bytes.NewReader(b))
 			if errors.Is(full, oci.ErrDiskFull) != tt.full || errors.Is(err, oci.ErrDiskFull) != tt.full {
 				t.Errorf("Full = %v, Put = %v", full, err)

@@ -137,7 +137,7 @@ func pipeSource(size int) (*io.PipeWriter, source) {
 // forget removes a blob behind the store's back.
 func (s *Store) forget(t testing.TB, d digest.Digest) {
 	t.Helper()
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,9 +4,9 @@ package disk
 
 import "os"
 
-// beginFlush does nothing: only Linux can begin to write out a part of a file.
-func beginFlush(*os.File, int64, int64) {}
+// startWriteback does nothing: only Linux has sync_file_range.
+func startWriteback(*os.File, int64, int64) {}
 
-// noReuse and dropCache do nothing: only Linux takes this advice everywhere.
-func noReuse(*os.File)   {}
-func dropCache(*os.File) {}
+// adviseNoReuse and dropPageCache do nothing: fadvise is not portable beyond Linux.
+func adviseNoReuse(*os.File) {}
+func dropPageCache(*os.File) {}

@@ -9,17 +9,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openFile opens path; others may rename or remove it meanwhile.
+// openFile opens path. The file can be renamed or removed while it is open.
 func openFile(path string, flag int) (*os.File, error) {
 	return os.OpenFile(path, flag, 0o600)
 }
 
-// rename moves from over to; both are below root.
+// rename renames from to to, replacing an existing file. Only Windows needs the root directory.
 func rename(_, from, to string) error { return os.Rename(from, to) }
 
-// space returns what the file system of path can still take from an
-// unprivileged writer, and its size.
-func space(path string) (free, total uint64, err error) {
+// diskSpace returns the bytes available to an unprivileged user, and the total bytes, of the file
+// system that holds path.
+func diskSpace(path string) (free, total uint64, err error) {
 	var st unix.Statfs_t
 	for {
 		err = unix.Statfs(path, &st)
@@ -33,11 +33,11 @@ func space(path string) (free, total uint64, err error) {
 	return uint64(st.Bavail) * uint64(st.Bsize), uint64(st.Blocks) * uint64(st.Bsize), nil
 }
 
-func isFull(err error) bool {
+func isDiskFull(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
 }
 
-// mapFile returns the first size bytes of f as memory, to be read alone.
+// mapFile maps the first size bytes of f into memory, read-only.
 func mapFile(f *os.File, size int64) ([]byte, error) {
 	if int64(int(size)) != size {
 		return nil, unix.EFBIG

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// openFile opens path so that others may rename or remove it meanwhile. That
-// is how os.Root opens files, and os.Open does not.
+// openFile opens path so that the file can be renamed or removed while it is open. os.Root allows
+// that on Windows; os.Open does not.
 func openFile(path string, flag int) (*os.File, error) {
 	r, err := os.OpenRoot(filepath.Dir(path))
 	if err != nil {
@@ -20,10 +20,10 @@ func openFile(path string, flag int) (*os.File, error) {
 	return r.OpenFile(filepath.Base(path), flag, 0o600)
 }
 
-// rename moves from over to, which may be open; both are below root. os.Root
-// asks for POSIX semantics, which os.Rename does not; a file system without
-// them refuses while a reader has the old file open. NTFS keeps names in a log of its
-// own, which is written out with the file when that is flushed once more.
+// rename renames from to to, replacing an existing file even if it is open. Both paths are below
+// root. It uses os.Root, which requests POSIX semantics, unlike os.Rename; a file system without
+// them fails while the old file is open. The final Sync makes NTFS write the journal entry for the
+// new name.
 func rename(root, from, to string) error {
 	r, err := os.OpenRoot(root)
 	if err != nil {
@@ -46,9 +46,9 @@ func rename(root, from, to string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// space returns what the file system of path can still take from this user,
-// and its size.
-func space(path string) (free, total uint64, err error) {
+// diskSpace returns the bytes available to this user, and the total bytes, of the file system that
+// holds path.
+func diskSpace(path string) (free, total uint64, err error) {
 	p, err := windows.UTF16PtrFromString(path)
 	if err != nil {
 		return 0, 0, err
@@ -59,11 +59,11 @@ func space(path string) (free, total uint64, err error) {
 	return free, total, nil
 }
 
-func isFull(err error) bool {
+func isDiskFull(err error) bool {
 	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL)
 }
 
-// mapFile returns the first size bytes of f as memory, to be read alone.
+// mapFile maps the first size bytes of f into memory, read-only.
 func mapFile(f *os.File, size int64) ([]byte, error) {
 	if int64(int(size)) != size {
 		return nil, windows.ERROR_NOT_ENOUGH_MEMORY
@@ -72,7 +72,7 @@ func mapFile(f *os.File, size int64) ([]byte, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("CreateFileMapping", err)
 	}
-	defer windows.CloseHandle(h) // the view keeps what it needs
+	defer windows.CloseHandle(h) // the view keeps the mapping alive
 	at, err := windows.MapViewOfFile(h, windows.FILE_MAP_READ, 0, 0, uintptr(size))
 	if err != nil {
 		return nil, os.NewSyscallError("MapViewOfFile", err)

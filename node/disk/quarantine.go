@@ -13,26 +13,24 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// What quarantine keeps, so that the operator can see what went wrong: so many
-// files, and so many bytes or the newest file alone. It also keeps bad sectors
-// from being given to other files.
+// The quarantine keeps damaged files up to these limits, and always the newest one. Operators can
+// inspect them, and their bad sectors are not reused for other files.
 const (
 	maxQuarantined      = 100
 	maxQuarantinedBytes = 1 << 30
 )
 
-// condemn takes the blob d out of service, for the reason found in f, its open
-// file, and tells the owner of the Store, which should get another copy. It does
-// nothing where f is no longer the file of d.
-func (s *Store) condemn(d digest.Digest, f *os.File, reason error) (gone bool, err error) {
-	gone, err = s.putAway(d, f)
-	if err != nil || !gone {
+// quarantineBlob takes d out of service and calls Config.Bad, so that a good copy is fetched. f is
+// the open file that was found damaged; if it is no longer the file of d, nothing happens.
+func (s *Store) quarantineBlob(d digest.Digest, f *os.File, reason error) (moved bool, err error) {
+	moved, err = s.moveToQuarantine(d, f)
+	if err != nil || !moved {
 		return false, err
 	}
-	if errors.Is(reason, errWrongBytes) {
-		s.stats.count(func(s *Stats) { s.BlobsBad++ })
+	if errors.Is(reason, errCorrupt) {
+		s.stats.update(func(s *Stats) { s.BlobsBad++ })
 	} else {
-		s.stats.count(func(s *Stats) { s.BlobsUnreadable++ })
+		s.stats.update(func(s *Stats) { s.BlobsUnreadable++ })
 	}
 	s.log.Error("a stored blob is damaged and no longer served", "digest", d, "error", reason)
 	s.trimQuarantine()
@@ -42,57 +40,57 @@ func (s *Store) condemn(d digest.Digest, f *os.File, reason error) (gone bool, e
 	return true, nil
 }
 
-// putAway moves the file of d from under its name, if it still is f: a good
-// copy may have taken its place, or Remove been there. As f is open, no other
-// file passes for it. After a power cut the name must not be back, so the
-// folder is synced.
-func (s *Store) putAway(d digest.Digest, f *os.File) (gone bool, err error) {
-	path, err := s.path(d)
+// moveToQuarantine moves the file of d to quarantine/ if it is still f. It may have been removed or
+// replaced by a good copy; f is open, so no other file can have its inode. The directory is synced,
+// so that a power cut cannot bring the damaged file back.
+func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err error) {
+	path, err := s.blobPath(d)
 	if err != nil {
 		return false, err
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	if err := s.sound(); err != nil {
+	if err := s.checkHealthy(); err != nil {
 		return false, err
 	}
-	if same, err := isFile(f, path); err != nil || !same {
+	if same, err := isSameFile(f, path); err != nil || !same {
 		return false, err
 	}
-	kept := s.quarantine + strings.Replace(string(d), ":", "-", 1)
-	if err := s.sys.rename(s.cfg.Dir, path, kept); err != nil {
+	target := s.quarantineDir + strings.Replace(string(d), ":", "-", 1)
+	if err := s.sys.rename(s.cfg.Dir, path, target); err != nil {
 		s.log.Warn("cannot keep a damaged file", "digest", d, "error", err)
 		if err := os.Remove(path); err != nil {
-			// It would be served on, from a disk that takes no change.
-			return false, s.fail(fmt.Errorf("take a damaged file away: %w", err))
+			// The disk accepts no changes, and the damaged file would still be served.
+			return false, s.markFailed(fmt.Errorf("take a damaged file away: %w", err))
 		}
 	}
 	now := time.Now()
-	_ = os.Chtimes(kept, now, now) // the order in which they go
-	if err := s.folders.sync(filepath.Dir(path)); err != nil {
-		return false, s.fail(err)
+	_ = os.Chtimes(target, now, now) // trimQuarantine removes the oldest first
+	if err := s.dirs.sync(filepath.Dir(path)); err != nil {
+		return false, s.markFailed(err)
 	}
 	return true, nil
 }
 
-// isFile reports whether f is the file at path.
-func isFile(f *os.File, path string) (bool, error) {
+// isSameFile reports whether path names the open file f.
+func isSameFile(f *os.File, path string) (bool, error) {
 	opened, err := f.Stat()
 	if err != nil {
 		return false, err
 	}
-	there, err := os.Lstat(path)
+	current, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	return err == nil && os.SameFile(opened, there), err
+	return err == nil && os.SameFile(opened, current), err
 }
 
-// trimQuarantine keeps the newest files within the bounds, and counts them.
+// trimQuarantine removes the oldest quarantined files that exceed the limits, and updates
+// Stats.Quarantined.
 func (s *Store) trimQuarantine() {
-	s.trimming.Lock()
-	defer s.trimming.Unlock()
-	entries, err := os.ReadDir(s.quarantine)
+	s.quarantineMu.Lock()
+	defer s.quarantineMu.Unlock()
+	entries, err := os.ReadDir(s.quarantineDir)
 	if err != nil {
 		s.log.Warn("cannot read the quarantine folder", "error", err)
 		return
@@ -107,10 +105,10 @@ func (s *Store) trimQuarantine() {
 	kept, bytes := int64(0), int64(0)
 	for i, info := range files {
 		bytes += info.Size()
-		if i > 0 && (i >= maxQuarantined || bytes > maxQuarantinedBytes) && os.Remove(s.quarantine+info.Name()) == nil {
+		if i > 0 && (i >= maxQuarantined || bytes > maxQuarantinedBytes) && os.Remove(s.quarantineDir+info.Name()) == nil {
 			continue
 		}
 		kept++
 	}
-	s.stats.count(func(s *Stats) { s.Quarantined = kept })
+	s.stats.update(func(s *Stats) { s.Quarantined = kept })
 }

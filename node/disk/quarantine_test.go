@@ -48,10 +48,10 @@ func TestQuarantineIsBounded(t *testing.T) {
 			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 			s.damage(t, d)
 			s.lastUsed(t, d, time.Now().Add(-1e6*time.Minute)) // the order is not that of use
-			wantErr(t, s.Check(t.Context(), d), errWrongBytes)
+			wantErr(t, s.Check(t.Context(), d), errCorrupt)
 			names = append(names, "sha256-"+d.Encoded())
 			var kept []string
-			entries, err := os.ReadDir(s.quarantine)
+			entries, err := os.ReadDir(s.quarantineDir)
 			must(t, err)
 			for _, e := range entries {
 				kept = append(kept, e.Name())
@@ -74,8 +74,8 @@ func TestQuarantineKeepsTheLast(t *testing.T) {
 	s := newStore(t, Config{})
 	b, d := content(10)
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
-	path, _ := s.path(d)
-	kept := s.quarantine + "sha256-" + d.Encoded()
+	path, _ := s.blobPath(d)
+	kept := s.quarantineDir + "sha256-" + d.Encoded()
 	must(t, os.Rename(path, kept))
 	must(t, os.Truncate(kept, 3*maxQuarantinedBytes))
 	s.trimQuarantine()
@@ -89,28 +89,28 @@ func TestQuarantineFails(t *testing.T) {
 	errDisk := errors.New("read-only file system")
 	for _, tt := range []struct {
 		name  string
-		sys   func(path string) system
+		sys   func(path string) osHooks
 		fatal bool
 	}{
-		{"cannot be kept", func(string) system {
-			return system{rename: func(root, from, to string) error {
+		{"cannot be kept", func(string) osHooks {
+			return osHooks{rename: func(root, from, to string) error {
 				if filepath.Base(filepath.Dir(to)) == "quarantine" {
 					return errDisk
 				}
 				return rename(root, from, to)
 			}}
 		}, false},
-		{"cannot be taken away", func(path string) system {
-			return system{rename: func(root, from, to string) error {
+		{"cannot be taken away", func(path string) osHooks {
+			return osHooks{rename: func(root, from, to string) error {
 				if filepath.Base(filepath.Dir(to)) == "quarantine" {
 					return errors.Join(errDisk, os.Remove(path), os.MkdirAll(filepath.Join(path, "in the way"), 0o700))
 				}
 				return rename(root, from, to)
 			}}
 		}, true},
-		{"may be back after a power cut", func(path string) system {
+		{"may be back after a power cut", func(path string) osHooks {
 			syncs := 0
-			return system{syncFolder: func(folder string) error {
+			return osHooks{syncDir: func(folder string) error {
 				if folder == filepath.Dir(path) {
 					if syncs++; syncs == 2 { // the first is of the commit
 						return errDisk
@@ -133,7 +133,7 @@ func TestQuarantineFails(t *testing.T) {
 			})
 			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 			s.damage(t, d)
-			wantErr(t, s.Check(t.Context(), d), errWrongBytes)
+			wantErr(t, s.Check(t.Context(), d), errCorrupt)
 			if s.Has(d) {
 				t.Error("still vouched for")
 			}
@@ -156,14 +156,14 @@ func TestQuarantineIsDurable(t *testing.T) {
 	s := newStore(t, Config{})
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 	s.damage(t, d)
-	path, _ := s.path(d)
+	path, _ := s.blobPath(d)
 	var synced []bool // whether the name was gone by then
-	s.folders.syncFolder = func(folder string) error {
+	s.dirs.syncDir = func(folder string) error {
 		_, err := os.Stat(path)
 		synced = append(synced, folder == filepath.Dir(path) && errors.Is(err, os.ErrNotExist))
 		return nil
 	}
-	wantErr(t, s.Check(t.Context(), d), errWrongBytes)
+	wantErr(t, s.Check(t.Context(), d), errCorrupt)
 	if !slices.Equal(synced, []bool{true}) {
 		t.Errorf("synced %v", synced)
 	}

@@ -13,13 +13,14 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// The time of a blob's last use is that of its file. Every commit and Touch
-// sets it, as others then count on the copy; reads only keep the least recently
-// used ones apart, for which once an hour will do.
-const readMarkEvery = time.Hour
+// readTouchInterval limits how often reads update a blob's last use, which is its file's
+// modification time. Commits and Touch always update it, because their callers rely on the copy.
+// Reads only order blobs for LRU eviction, so an hour is precise enough.
+const readTouchInterval = time.Hour
 
-// lastUse returns when the blob was last used. Some file systems keep whole
-// seconds, one only even ones: the time may have been cut down by two.
+// lastUse returns the latest time at which the blob may have been used. Some file systems round
+// modification times down to one or two seconds, so a time without a fraction gets two seconds
+// added.
 func lastUse(info fs.FileInfo) time.Time {
 	used := info.ModTime()
 	if used.Nanosecond() == 0 {
@@ -28,20 +29,20 @@ func lastUse(info fs.FileInfo) time.Time {
 	return used
 }
 
-// markRead marks the blob at path as read now. It needs no lock: Remove may
-// just have decided, but the reader has the file open and loses nothing. A time
-// that lies ahead is of a clock that went wrong, and is set right here.
-func markRead(path string, info fs.FileInfo) {
+// touchOnRead updates the last use of the blob at path, at most once per readTouchInterval. It needs
+// no lock: if Remove wins the race, the reader still has the file open. It also corrects a future
+// time left by a wrong clock.
+func touchOnRead(path string, info fs.FileInfo) {
 	now := time.Now()
-	if now.Sub(info.ModTime()).Abs() >= readMarkEvery {
+	if now.Sub(info.ModTime()).Abs() >= readTouchInterval {
 		_ = os.Chtimes(path, time.Time{}, now)
 	}
 }
 
-// Renew marks d, which Put stored, used now. ErrOverdue says that it was removed
-// since.
+// Renew updates the last use of d, which Put stored earlier. It returns ErrOverdue if d has been
+// removed since.
 func (s *Store) Renew(_ context.Context, d digest.Digest) error {
-	if err := s.sound(); err != nil {
+	if err := s.checkHealthy(); err != nil {
 		return fmt.Errorf("renew blob: %w", err)
 	}
 	if _, held := s.Touch(d); !held {
@@ -50,30 +51,28 @@ func (s *Store) Renew(_ context.Context, d digest.Digest) error {
 	return nil
 }
 
-// Remove drops the blob d, unless it was used at or after cutoff. That is
-// decided and done under the blob's lock, so a caller that was told by Touch or by a
-// commit that d is here has either made Remove refuse or comes after it. Open
-// readers keep what they read, and a download of d under way is not concerned.
+// Remove deletes the blob d unless it was used at or after cutoff. The check and the deletion happen
+// under the blob's lock, so a Touch or commit either prevents the removal or runs after it. Open
+// readers and a running download of d are not affected.
 //
-// No sync follows. After a power cut the blob may be back: whole, verified and
-// durable, as it was before, and as long unused. The file system does not give
-// its blocks to others before the removal itself is safe.
+// Remove does not sync. After a power cut the blob may reappear, intact and with its old time of
+// last use, because the file system reuses the blocks only once the removal is durable.
 func (s *Store) Remove(d digest.Digest, cutoff time.Time) (removed bool, err error) {
-	removed, err = s.remove(d, cutoff)
+	removed, err = s.removeIfUnused(d, cutoff)
 	if err != nil {
 		return false, fmt.Errorf("remove blob: %w", err)
 	}
 	return removed, nil
 }
 
-func (s *Store) remove(d digest.Digest, cutoff time.Time) (bool, error) {
-	path, err := s.path(d)
+func (s *Store) removeIfUnused(d digest.Digest, cutoff time.Time) (bool, error) {
+	path, err := s.blobPath(d)
 	if err != nil {
 		return false, err
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	info, err := s.durable(path)
+	info, err := s.statDurableLocked(path)
 	if errors.Is(err, oci.ErrBlobUnknown) {
 		return false, nil
 	}

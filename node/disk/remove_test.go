@@ -17,7 +17,7 @@ import (
 // lastUsed sets when the blob d was last used.
 func (s *Store) lastUsed(t testing.TB, d digest.Digest, when time.Time) {
 	t.Helper()
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func TestCommitKeepsMarks(t *testing.T) {
 	b, d := content(1000)
 	var s *Store
 	var marked time.Time
-	s = newStore(t, Config{sys: system{step: func(name string) {
+	s = newStore(t, Config{sys: osHooks{beforeStep: func(name string) {
 		if name != "sync file" || s == nil || !s.Has(d) {
 			return
 		}
@@ -173,7 +173,7 @@ func TestReadsAreMarkedHourly(t *testing.T) {
 			before := time.Now().Add(-tt.age).Truncate(time.Microsecond)
 			s.lastUsed(t, d, before)
 			wantBlob(t, s, d, b)
-			info, err := s.held(d)
+			info, err := s.statDurable(d)
 			must(t, err)
 			if set := !info.ModTime().Equal(before); set != tt.set {
 				t.Errorf("marked: %v", set)
@@ -249,7 +249,7 @@ func TestRemoveFails(t *testing.T) {
 	b, d := content(10)
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 	errDisk := errors.New("input/output error")
-	_ = s.fail(errDisk)
+	_ = s.markFailed(errDisk)
 	removed, err := s.Remove(d, time.Now().Add(time.Hour))
 	if wantErr(t, err, errDisk); removed {
 		t.Error("removed from a failed disk")

@@ -11,54 +11,51 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Scratch is a file without a name, for bytes that a caller needs for a while and that are
-// too many for its memory. Package mesh declares the same interface, so that neither
-// package imports the other.
+// Scratch is an unlinked temporary file, for data that is too large to keep in memory. Package mesh
+// declares an identical interface, so that neither package imports the other.
 type Scratch = interface {
 	io.ReaderAt
-	// Close gives its space back, and ends what Map returned.
+	// Close frees the disk space and invalidates the slice that Map returned.
 	io.Closer
 	Size() int64
-	// Map returns the whole file as memory that is read from the disk when it is
-	// touched, and must not be written to. Where the disk fails then, the goroutine
-	// gets a fault, which debug.SetPanicOnFault turns into a panic.
+	// Map maps the whole file into memory, read-only. A disk error during an access causes a memory
+	// fault, which debug.SetPanicOnFault turns into a panic.
 	Map() ([]byte, error)
 }
 
-// Scratch writes what r holds, at most so many bytes, to a file that nobody else sees and
-// that goes with the process. It takes its space as all writes do: where these would be
-// refused, it is too. ErrSizeInvalid says that r holds more.
-func (s *Store) Scratch(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
-	f, err := s.scratch(ctx, r, most)
+// Scratch copies r to a private temporary file that does not outlive the process. The free space
+// rules of all other writes apply. It returns ErrSizeInvalid if r has more than limit bytes.
+func (s *Store) Scratch(ctx context.Context, r io.Reader, limit int64) (Scratch, error) {
+	f, err := s.writeScratchFile(ctx, r, limit)
 	if err != nil {
 		return nil, fmt.Errorf("write scratch file: %w", err)
 	}
 	return f, nil
 }
 
-func (s *Store) scratch(ctx context.Context, r io.Reader, most int64) (*scratch, error) {
-	if err := s.writable(-1); err != nil {
+func (s *Store) writeScratchFile(ctx context.Context, r io.Reader, limit int64) (*scratchFile, error) {
+	if err := s.checkWritable(-1); err != nil {
 		return nil, err
 	}
-	f, err := s.temporary("scratch-")
+	f, err := s.createTemp("scratch-")
 	if err != nil {
 		return nil, err
 	}
-	// Where an open file cannot lose its name, the next Open removes it.
+	// On systems that cannot unlink an open file, the next Open removes it.
 	_ = os.Remove(f.Name())
-	w := &inflow{file: f}
-	err = s.pour(ctx, w, io.LimitReader(r, most+1))
-	if err == nil && w.size > most {
-		err = oci.ErrSizeInvalid.Because("there are more than %d bytes", most)
+	w := &hashingWriter{file: f}
+	err = s.copyToFile(ctx, w, io.LimitReader(r, limit+1))
+	if err == nil && w.size > limit {
+		err = oci.ErrSizeInvalid.Because("there are more than %d bytes", limit)
 	}
 	if err != nil {
 		_ = f.Close()
 		return nil, err
 	}
-	return &scratch{File: f, size: w.size}, nil
+	return &scratchFile{File: f, size: w.size}, nil
 }
 
-type scratch struct {
+type scratchFile struct {
 	*os.File
 	size int64
 
@@ -66,9 +63,9 @@ type scratch struct {
 	mapped []byte
 }
 
-func (f *scratch) Size() int64 { return f.size }
+func (f *scratchFile) Size() int64 { return f.size }
 
-func (f *scratch) Map() ([]byte, error) {
+func (f *scratchFile) Map() ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mapped == nil && f.size > 0 {
@@ -80,7 +77,7 @@ func (f *scratch) Map() ([]byte, error) {
 	return f.mapped, nil
 }
 
-func (f *scratch) Close() error {
+func (f *scratchFile) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var err error

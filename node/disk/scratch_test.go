@@ -56,7 +56,7 @@ func TestScratchRefused(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newStore(t, Config{Reserve: 8 * mib})
 			least := int64(40 * mib)
-			s.sys.space = func(string) (uint64, uint64, error) {
+			s.sys.diskSpace = func(string) (uint64, uint64, error) {
 				least = 40*mib - s.Stats().BytesWritten // a file without a name takes space too
 				return uint64(max(least, 0)), 1 << 40, nil
 			}
@@ -66,8 +66,8 @@ func TestScratchRefused(t *testing.T) {
 			if least = 40*mib - s.Stats().BytesWritten; least < s.cfg.Reserve {
 				t.Errorf("%d bytes into the reserve", s.cfg.Reserve-least)
 			}
-			if s.account.flying != 0 {
-				t.Errorf("%d bytes are still taken", s.account.flying)
+			if s.budget.inFlight != 0 {
+				t.Errorf("%d bytes are still taken", s.budget.inFlight)
 			}
 		})
 	}

@@ -16,156 +16,153 @@ import (
 )
 
 const (
-	// maxDamaged files in a row end a round of Scrub: it is then the machine
-	// that fails, its disk or its memory, rather than so many files. Nothing
-	// would be won by taking all of them out of service.
-	maxDamaged = 8
-	// cursorEvery is how often a round notes how far it is.
-	cursorEvery = time.Minute
+	// maxConsecutiveDamaged is the number of damaged files in a row that aborts a scrub. So many
+	// point to a failing disk or failing memory, and quarantining every file would not help.
+	maxConsecutiveDamaged = 8
+	// cursorSaveInterval is how often a scrub saves its position.
+	cursorSaveInterval = time.Minute
 )
 
 var (
-	errWrongBytes = errors.New("the stored bytes have another digest")
-	errCutShort   = errors.New("reading ended early")
+	errCorrupt     = errors.New("the stored bytes have another digest")
+	errInterrupted = errors.New("reading ended early")
 )
 
-// Check reads the blob d again, now, and compares it with its digest. What is
-// not as it was stored goes into quarantine, whether its bytes are wrong or
-// cannot be read, and the error says so; it is ErrBlobUnknown where d is not
-// held.
+// Check verifies the stored blob d against its digest now. A corrupt or unreadable blob is
+// quarantined, and the error says so. The error is ErrBlobUnknown if d is not stored.
 func (s *Store) Check(ctx context.Context, d digest.Digest) error {
 	c := s.newScrubber(rate.Inf)
-	if err := c.check(ctx, d, true); err != nil {
+	if err := c.verifyBlob(ctx, d, true); err != nil {
 		return fmt.Errorf("check blob: %w", err)
 	}
 	return nil
 }
 
-// Scrub checks every blob once, at no more than ScrubRate, and puts what is
-// damaged into quarantine. A round that is cut off goes on where it was, in the
-// next process too. One at a time.
+// Scrub verifies every blob once, reading at most ScrubRate, and quarantines the damaged ones. An
+// interrupted scrub resumes where it stopped, even after a restart. Calls must not overlap.
 //
-// Wrong bytes are known to be wrong, and their file goes at once. That a file
-// cannot be read may be the disk's failing as a whole: such a file goes once
-// the next good one was read. After maxDamaged in a row the round ends with an
-// error, and none of those that could not be read has gone.
+// A file with the wrong digest is quarantined at once. A read error may mean that the whole disk is
+// failing, so an unreadable file is quarantined only after the next good file has been read. After
+// maxConsecutiveDamaged files in a row, Scrub returns an error and leaves the unreadable ones in
+// place.
 func (s *Store) Scrub(ctx context.Context) error {
 	c := s.newScrubber(rate.Limit(s.cfg.ScrubRate))
-	c.done, c.noted = s.readCursor(), time.Now()
-	err := c.round(ctx)
+	c.cursor, c.cursorSavedAt = s.readCursor(), time.Now()
+	err := c.scrubAll(ctx)
 	if err == nil {
-		c.done = ""
+		c.cursor = ""
 	}
-	s.writeCursor(c.done)
+	s.writeCursor(c.cursor)
 	if err != nil {
 		return fmt.Errorf("scrub: %w", err)
 	}
 	return nil
 }
 
-// scrubber is what one round of Scrub, or one Check, has in hand.
+// scrubber holds the state of one Scrub or Check.
 type scrubber struct {
-	store *Store
-	pace  *rate.Limiter
-	buf   []byte
+	store   *Store
+	limiter *rate.Limiter
+	buf     []byte
 
-	done       digest.Digest   // all up to here need not be looked at again
-	noted      time.Time       // when that was last written down
-	row        int             // damaged files since the last good one
-	unreadable []digest.Digest // of these, those that are still in place
+	cursor             digest.Digest   // all blobs up to this digest have been handled
+	cursorSavedAt      time.Time       // when cursor was last saved
+	consecutiveDamaged int             // number of damaged files since the last good one
+	unreadable         []digest.Digest // unreadable files since the last good one; not quarantined yet
 }
 
 func (s *Store) newScrubber(limit rate.Limit) *scrubber {
-	return &scrubber{store: s, pace: rate.NewLimiter(limit, largeBuffer), buf: make([]byte, largeBuffer)}
+	return &scrubber{store: s, limiter: rate.NewLimiter(limit, largeBufferSize), buf: make([]byte, largeBufferSize)}
 }
 
-func (c *scrubber) round(ctx context.Context) error {
-	for d, err := range c.store.names(c.done) {
+func (c *scrubber) scrubAll(ctx context.Context) error {
+	for d, err := range c.store.listDigests(c.cursor) {
 		if err != nil {
 			return err
 		}
-		if err := c.next(ctx, d); err != nil {
+		if err := c.scrubBlob(ctx, d); err != nil {
 			return err
 		}
-		if time.Since(c.noted) >= cursorEvery {
-			c.store.writeCursor(c.done)
-			c.noted = time.Now()
+		if time.Since(c.cursorSavedAt) >= cursorSaveInterval {
+			c.store.writeCursor(c.cursor)
+			c.cursorSavedAt = time.Now()
 		}
 	}
-	return c.settle(ctx)
+	return c.recheckUnreadable(ctx)
 }
 
-// next checks one file of a round.
-func (c *scrubber) next(ctx context.Context, d digest.Digest) error {
-	err := c.check(ctx, d, false)
-	if over := c.over(err); over != nil {
-		return over
+// scrubBlob verifies d and advances the cursor. It returns an error only if the scrub must stop.
+func (c *scrubber) scrubBlob(ctx context.Context, d digest.Digest) error {
+	err := c.verifyBlob(ctx, d, false)
+	if abort := c.abortError(err); abort != nil {
+		return abort
 	}
 	switch {
 	case err == nil:
-		c.row = 0
-		if err := c.settle(ctx); err != nil {
+		c.consecutiveDamaged = 0
+		if err := c.recheckUnreadable(ctx); err != nil {
 			return err
 		}
-	case errors.Is(err, oci.ErrBlobUnknown): // removed meanwhile
+	case errors.Is(err, oci.ErrBlobUnknown): // removed concurrently
 	default:
-		c.row++
-		if !errors.Is(err, errWrongBytes) {
+		c.consecutiveDamaged++
+		if !errors.Is(err, errCorrupt) {
 			c.unreadable = append(c.unreadable, d)
 		}
-		if c.row == maxDamaged {
-			return fmt.Errorf("%d files in a row are damaged; the disk or the memory of this machine may be failing: %w", c.row, err)
+		if c.consecutiveDamaged == maxConsecutiveDamaged {
+			return fmt.Errorf("%d files in a row are damaged; the disk or the memory of this machine may be failing: %w", c.consecutiveDamaged, err)
 		}
 	}
 	if len(c.unreadable) == 0 {
-		c.done = d
+		c.cursor = d
 	}
 	return nil
 }
 
-// settle ends the waiting of the files that could not be read: each gets
-// another chance and goes if it fails.
-func (c *scrubber) settle(ctx context.Context) error {
+// recheckUnreadable reads the files in c.unreadable once more, and quarantines those that fail
+// again.
+func (c *scrubber) recheckUnreadable(ctx context.Context) error {
 	for _, d := range c.unreadable {
-		if over := c.over(c.check(ctx, d, true)); over != nil {
-			return over
+		if abort := c.abortError(c.verifyBlob(ctx, d, true)); abort != nil {
+			return abort
 		}
 	}
 	c.unreadable = nil
 	return nil
 }
 
-// over returns what ends the round, if the check that returned err does.
-func (c *scrubber) over(err error) error {
-	if errors.Is(err, errCutShort) {
+// abortError returns an error if the scrub must stop after a verification that returned err: it was
+// interrupted, or the disk has failed.
+func (c *scrubber) abortError(err error) error {
+	if errors.Is(err, errInterrupted) {
 		return err
 	}
-	return c.store.sound()
+	return c.store.checkHealthy()
 }
 
-// check reads the file of d, and once more where that finds fault: memory and
-// cables flip bits too. A file of wrong bytes goes into quarantine, one that
-// cannot be read only where that is asked for. One that cannot even be opened
-// stays: no other reader can open it, and it may be descriptors that are lacking.
-func (c *scrubber) check(ctx context.Context, d digest.Digest, unreadableGoes bool) error {
-	f, _, err := c.store.open(d)
+// verifyBlob compares the file of d with its digest. On failure it reads the file again, because
+// memory and cables flip bits too. A corrupt file is quarantined; an unreadable one only if
+// quarantineUnreadable is set. A file that cannot be opened stays, because it cannot be served
+// either, and the process may just be out of descriptors.
+func (c *scrubber) verifyBlob(ctx context.Context, d digest.Digest, quarantineUnreadable bool) error {
+	f, _, err := c.store.openBlob(d)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	noReuse(f)
-	err = c.read(ctx, f, d)
-	if err != nil && !errors.Is(err, errCutShort) {
-		dropCache(f)
-		err = c.read(ctx, f, d)
+	adviseNoReuse(f)
+	err = c.verifyDigest(ctx, f, d)
+	if err != nil && !errors.Is(err, errInterrupted) {
+		dropPageCache(f)
+		err = c.verifyDigest(ctx, f, d)
 	}
 	switch {
-	case err == nil || errors.Is(err, errCutShort):
+	case err == nil || errors.Is(err, errInterrupted):
 		return err
-	case errors.Is(err, errWrongBytes) || unreadableGoes:
-		gone, cerr := c.store.condemn(d, f, err)
-		if !gone && cerr == nil {
-			_, err := c.store.held(d) // removed meanwhile, or stored anew and thus verified
+	case errors.Is(err, errCorrupt) || quarantineUnreadable:
+		moved, cerr := c.store.quarantineBlob(d, f, err)
+		if !moved && cerr == nil {
+			_, err := c.store.statDurable(d) // d was removed concurrently, or replaced by a verified copy
 			return err
 		}
 		err = errors.Join(err, cerr)
@@ -175,9 +172,9 @@ func (c *scrubber) check(ctx context.Context, d digest.Digest, unreadableGoes bo
 	return oci.ErrUnavailable.Because("the stored copy is damaged").Wrap(err)
 }
 
-// read hashes f from its start. Each piece is paid for as a whole one, as a
-// file costs the disk a seek however small it is.
-func (c *scrubber) read(ctx context.Context, f *os.File, d digest.Digest) error {
+// verifyDigest hashes f from the start and compares the result with d. Every read is charged to the
+// rate limiter as a full buffer, because even a small file costs a seek.
+func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest) error {
 	h, err := newHash(d.Algorithm())
 	if err != nil {
 		return err
@@ -186,12 +183,12 @@ func (c *scrubber) read(ctx context.Context, f *os.File, d digest.Digest) error 
 		return err
 	}
 	for {
-		if err := c.pace.WaitN(ctx, len(c.buf)); err != nil {
-			return fmt.Errorf("%w: %w", errCutShort, err)
+		if err := c.limiter.WaitN(ctx, len(c.buf)); err != nil {
+			return fmt.Errorf("%w: %w", errInterrupted, err)
 		}
-		n, err := io.ReadFull(c.store.sys.reader(f), c.buf)
+		n, err := io.ReadFull(c.store.sys.wrapReader(f), c.buf)
 		_, _ = h.Write(c.buf[:n])
-		c.store.stats.count(func(s *Stats) { s.BytesScrubbed += int64(n) })
+		c.store.stats.update(func(s *Stats) { s.BytesScrubbed += int64(n) })
 		if err == io.EOF || err == io.ErrUnexpectedEOF {
 			break
 		}
@@ -200,22 +197,22 @@ func (c *scrubber) read(ctx context.Context, f *os.File, d digest.Digest) error 
 		}
 	}
 	if digest.NewDigest(d.Algorithm(), h) != d {
-		return errWrongBytes
+		return errCorrupt
 	}
 	return nil
 }
 
 func (s *Store) cursorPath() string { return s.cfg.Dir + string(os.PathSeparator) + "scrub.cursor" }
 
-// readCursor returns how far the last round came, "" for a new one. The file is
-// not synced: what is lost of it is read twice.
+// readCursor returns the position of an interrupted scrub, or "" to start from the beginning. The
+// cursor file is not synced; losing it only repeats work.
 func (s *Store) readCursor() digest.Digest {
 	b, err := os.ReadFile(s.cursorPath())
 	if err != nil {
 		return ""
 	}
 	d := digest.Digest(strings.TrimSpace(string(b)))
-	if _, err := s.path(d); err != nil {
+	if _, err := s.blobPath(d); err != nil {
 		return ""
 	}
 	return d

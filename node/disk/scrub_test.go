@@ -29,7 +29,7 @@ const fast = 1 << 40
 // damage makes the stored file of d other bytes than it was.
 func (s *Store) damage(t testing.TB, d digest.Digest) {
 	t.Helper()
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func (m *badDisk) reader(f *os.File) io.Reader {
 // scrubbed opens a Store of n blobs of sha256 on the disk m, which it returns in order.
 func scrubbed(t *testing.T, m *badDisk, n int, bad func(digest.Digest)) (*Store, []digest.Digest) {
 	t.Helper()
-	s := newStore(t, Config{ScrubRate: fast, Bad: bad, sys: system{reader: m.reader}})
+	s := newStore(t, Config{ScrubRate: fast, Bad: bad, sys: osHooks{wrapReader: m.reader}})
 	var all []digest.Digest
 	for i := range n {
 		b, d := content(100 + i)
@@ -91,7 +91,7 @@ func scrubbed(t *testing.T, m *badDisk, n int, bad func(digest.Digest)) (*Store,
 // Whatever happened to a stored file: it is found, put away, reported, counted,
 // and can be had again.
 func TestScrubFindsDamage(t *testing.T) {
-	b, d := content(3*largeBuffer + 5)
+	b, d := content(3*largeBufferSize + 5)
 	other, otherDigest := content(1000)
 	for _, tt := range []struct {
 		name   string
@@ -118,13 +118,13 @@ func TestScrubFindsDamage(t *testing.T) {
 				}})
 				must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 				must(t, s.Put(t.Context(), otherDigest, -1, bytes.NewReader(other)))
-				path, _ := s.path(d)
+				path, _ := s.blobPath(d)
 				tt.damage(t, s, path)
 				damaged, err := os.ReadFile(path)
 				must(t, err)
 				if check {
 					must(t, s.Check(t.Context(), otherDigest))
-					wantErr(t, s.Check(t.Context(), d), errWrongBytes)
+					wantErr(t, s.Check(t.Context(), d), errCorrupt)
 					wantErr(t, s.Check(t.Context(), d), oci.ErrBlobUnknown)
 				} else {
 					must(t, s.Scrub(t.Context()))
@@ -170,8 +170,8 @@ func TestScrubRound(t *testing.T) {
 		{"nothing can be read", row("u", 20), 0, 0, true, 20},
 		{"from some point on nothing can be read", "gg" + row("u", 20), 0, 0, true, 20},
 		{"one that was followed by a good one", "ug" + row("u", 20), 0, 1, true, 20},
-		{"nearly too many", row("u", maxDamaged-1) + "g" + row("u", maxDamaged-1) + "g", 0, 2 * (maxDamaged - 1), false, 2},
-		{"everything is wrong", row("w", 20), maxDamaged, 0, true, 20 - maxDamaged},
+		{"nearly too many", row("u", maxConsecutiveDamaged-1) + "g" + row("u", maxConsecutiveDamaged-1) + "g", 0, 2 * (maxConsecutiveDamaged - 1), false, 2},
+		{"everything is wrong", row("w", 20), maxConsecutiveDamaged, 0, true, 20 - maxConsecutiveDamaged},
 		{"wrong and unreadable", "wuwuwuwu" + row("g", 5), 4, 0, true, 4 + 5},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -235,7 +235,7 @@ func TestScrubGoesOn(t *testing.T) {
 			must(t, s.Close())
 			tt.meddle(t, s)
 			again := &badDisk{}
-			next := newStore(t, Config{Dir: s.cfg.Dir, ScrubRate: fast, sys: system{reader: again.reader}})
+			next := newStore(t, Config{Dir: s.cfg.Dir, ScrubRate: fast, sys: osHooks{wrapReader: again.reader}})
 			must(t, next.Scrub(t.Context()))
 			if !slices.Equal(again.read, all[tt.from:]) {
 				t.Errorf("read %d files, want %d", len(again.read), len(all)-tt.from)
@@ -255,7 +255,7 @@ func TestScrubNotesItsWay(t *testing.T) {
 		m := &badDisk{}
 		s, all := scrubbed(t, m, 3, nil)
 		m.fault = func(d digest.Digest) error {
-			<-time.After(cursorEvery)
+			<-time.After(cursorSaveInterval)
 			if i := slices.Index(all, d); i > 0 && s.readCursor() != all[i-1] {
 				t.Errorf("at file %d the cursor says %q", i, s.readCursor())
 			}
@@ -276,11 +276,11 @@ func TestScrubRate(t *testing.T) {
 		pieces int
 	}{
 		{"small files", []int{1, 2, 3, 4, 5}, 5},
-		{"a large file", []int{4*largeBuffer + 1}, 5},
+		{"a large file", []int{4*largeBufferSize + 1}, 5},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newStore(t, Config{ScrubRate: largeBuffer})
+				s := newStore(t, Config{ScrubRate: largeBufferSize})
 				for _, size := range tt.sizes {
 					b, d := content(size)
 					must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
@@ -291,7 +291,7 @@ func TestScrubRate(t *testing.T) {
 					t.Errorf("took %v, want %v: the first piece is free", took, want)
 				}
 				began = time.Now()
-				for d := range s.names("") {
+				for d := range s.listDigests("") {
 					must(t, s.Check(t.Context(), d))
 				}
 				if took := time.Since(began); took != 0 {
@@ -306,7 +306,7 @@ func TestScrubRate(t *testing.T) {
 func TestScrubOutOfTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore(t, Config{ScrubRate: 1})
-		for i := range 2 * maxDamaged {
+		for i := range 2 * maxConsecutiveDamaged {
 			b, d := content(10 + i)
 			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 		}
@@ -315,7 +315,7 @@ func TestScrubOutOfTime(t *testing.T) {
 		if err := s.Scrub(ctx); err == nil {
 			t.Error("a round at one byte per second within a minute")
 		}
-		if left := len(walked(t, s, "")); left != 2*maxDamaged {
+		if left := len(walked(t, s, "")); left != 2*maxConsecutiveDamaged {
 			t.Errorf("%d blobs left", left)
 		}
 	})
@@ -345,7 +345,7 @@ func TestScrubRaces(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			m := &badDisk{}
-			s := newStore(t, Config{ScrubRate: fast, sys: system{reader: m.reader}})
+			s := newStore(t, Config{ScrubRate: fast, sys: osHooks{wrapReader: m.reader}})
 			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 			s.damage(t, d)
 			m.fault = func(digest.Digest) error {
@@ -429,7 +429,7 @@ func TestUnreadableForClients(t *testing.T) {
 			if _, err := io.CopyN(sink(t), r, half); err != nil {
 				return err
 			}
-			if !r.(*stored).sent.Load() {
+			if !r.(*blobReader).usedSendfile.Load() {
 				t.Error("went through this process")
 			}
 			return errSector // as sendfile says
@@ -443,7 +443,7 @@ func TestUnreadableForClients(t *testing.T) {
 				s := newStore(t, Config{
 					Bad: func(d digest.Digest) { told <- d },
 					Log: slog.New(slog.NewTextHandler(checked, nil)),
-					sys: system{reader: func(f *os.File) io.Reader {
+					sys: osHooks{wrapReader: func(f *os.File) io.Reader {
 						if failing.Load() && (all || filepath.Base(f.Name()) == d.Encoded()) {
 							return errReader{errSector}
 						}
@@ -452,7 +452,7 @@ func TestUnreadableForClients(t *testing.T) {
 				})
 				must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 				must(t, s.Put(t.Context(), otherDigest, -1, bytes.NewReader(other)))
-				for i := range maxDamaged {
+				for i := range maxConsecutiveDamaged {
 					b, d := content(10 + i)
 					must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 				}

@@ -11,30 +11,29 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// MakeShards makes the folders that blobs with a SHA-256 digest go to. A push
-// makes and syncs what it lacks itself, one by one, which the layers of a
-// node's first images would wait for.
+// MakeShards creates all 256 shard directories for SHA-256 blobs with one sync. Otherwise each is
+// created and synced on first use, which slows a node's first pushes.
 func (s *Store) MakeShards(ctx context.Context) error {
-	parent := s.blobs + string(digest.SHA256)
+	parent := s.blobsDir + string(digest.SHA256)
 	var made []string
 	for i := range 256 {
 		shard := filepath.Join(parent, fmt.Sprintf("%02x", i))
 		if _, durable := s.shards.Load(shard); durable {
 			continue
 		}
-		if err := errors.Join(ctx.Err(), s.sound()); err != nil {
+		if err := errors.Join(ctx.Err(), s.checkHealthy()); err != nil {
 			return fmt.Errorf("make shards: %w", err)
 		}
 		if err := os.Mkdir(shard, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("make shards: %w", asFull(err))
+			return fmt.Errorf("make shards: %w", asDiskError(err))
 		}
 		made = append(made, shard)
 	}
 	if len(made) == 0 {
 		return nil
 	}
-	if err := s.folders.sync(parent); err != nil {
-		return s.fail(err)
+	if err := s.dirs.sync(parent); err != nil {
+		return s.markFailed(err)
 	}
 	for _, shard := range made {
 		s.shards.Store(shard, true)

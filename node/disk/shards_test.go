@@ -13,7 +13,7 @@ import (
 func TestMakeShards(t *testing.T) {
 	synced := map[string]int{}
 	counting := false
-	s := newStore(t, Config{sys: system{syncFolder: func(path string) error {
+	s := newStore(t, Config{sys: osHooks{syncDir: func(path string) error {
 		if counting {
 			synced[filepath.Base(path)]++
 		}
@@ -24,7 +24,7 @@ func TestMakeShards(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	shards, err := os.ReadDir(s.blobs + "sha256")
+	shards, err := os.ReadDir(s.blobsDir + "sha256")
 	if err != nil || len(shards) != 256 {
 		t.Fatalf("%d shards, %v", len(shards), err)
 	}

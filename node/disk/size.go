@@ -1,8 +1,8 @@
 package disk
 
-// Size returns the size in bytes of the file system that holds path, so that
-// a Reserve can be chosen to fit it.
+// Size returns the total bytes of the file system that holds path, so that a caller can choose a
+// Reserve.
 func Size(path string) (uint64, error) {
-	_, total, err := space(path)
+	_, total, err := diskSpace(path)
 	return total, err
 }

@@ -2,60 +2,59 @@ package disk
 
 import "sync"
 
-// Stats is what a Store has done since Open, and what it is doing.
+// Stats holds a Store's counters since Open, and its current gauges.
 type Stats struct {
-	BytesWritten int64 // into files of any kind
-	BlobsStored  int64 // commits
+	BytesWritten int64 // bytes written to files of any kind
+	BlobsStored  int64 // successful commits
 
-	BytesScrubbed   int64 // read again, to see whether they are as they were stored
-	BlobsBad        int64 // found with wrong bytes, and no longer served
-	BlobsUnreadable int64 // the same of those that the disk could not read
-	Quarantined     int64 // files in quarantine, now
+	BytesScrubbed   int64 // bytes read for verification
+	BlobsBad        int64 // blobs quarantined for a wrong digest
+	BlobsUnreadable int64 // blobs quarantined for read errors
+	Quarantined     int64 // files currently in quarantine
 
 	FileSyncs         int64
 	FolderSyncs       int64
-	FolderSyncsShared int64 // commits that needed none of their own
+	FolderSyncsShared int64 // commits that shared another commit's directory sync
 
 	FillsStarted    int64
 	FillsFailed     int64
 	FillsActive     int64
-	SourcesReplaced int64 // sources that died or fell silent in a fill
-	SourcesLied     int64 // fills whose bytes had another digest
-	Followers       int64 // readers of growing copies, open now
+	SourcesReplaced int64 // sources that failed or stalled during a download
+	SourcesLied     int64 // downloads that did not match their digest
+	Followers       int64 // open readers of running downloads
 
 	UploadsStarted int64
-	UploadsExpired int64 // and finished marks
+	UploadsExpired int64 // includes finished sessions
 	UploadsOpen    int64
 }
 
-// counters is the live Stats.
+// counters guards the Stats of a running Store.
 type counters struct {
-	mu  sync.Mutex
-	now Stats
+	mu      sync.Mutex
+	current Stats
 }
 
-// count has f, which waits for nothing, change the figures.
-func (c *counters) count(f func(*Stats)) {
+// update calls f with the lock held, so f must not block.
+func (c *counters) update(f func(*Stats)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f(&c.now)
+	f(&c.current)
 }
 
 func (c *counters) snapshot() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.now
+	return c.current
 }
 
-// Stats returns the figures of now. Each is exact, but they are not taken at
-// one instant.
+// Stats returns the current statistics. Each value is exact, but they are not one atomic snapshot.
 func (s *Store) Stats() Stats {
 	st := s.stats.snapshot()
 	s.fills.mu.Lock()
 	st.FillsActive = int64(len(s.fills.byDigest))
 	s.fills.mu.Unlock()
-	s.ups.mu.Lock()
-	st.UploadsOpen = int64(s.ups.open)
-	s.ups.mu.Unlock()
+	s.uploads.mu.Lock()
+	st.UploadsOpen = int64(s.uploads.openCount)
+	s.uploads.mu.Unlock()
 	return st
 }

@@ -23,102 +23,101 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// Config says where a Store lives and how much it may take.
+// Config sets the directory and the limits of a Store.
 type Config struct {
-	Dir     string // created where absent; belongs to one Store at a time
-	Reserve int64  // bytes of the file system that are left to everything else
+	Dir     string // created if missing; only one Store may use it at a time
+	Reserve int64  // bytes of the file system that the Store leaves free
 
-	MaxUploads    int           // open uploads, and finished marks, at once; 0 means 10,000
-	MaxFills      int           // downloads at once; 0 means 1024
-	UploadTTL     time.Duration // how long an idle upload or a finished mark lives; 0 means a day
-	SourceSilence time.Duration // how long a source may send nothing; 0 means 5 s
+	MaxUploads    int           // limit for open uploads, and separately for finished ones; 0 means 10,000
+	MaxFills      int           // limit for concurrent downloads; 0 means 1024
+	UploadTTL     time.Duration // how long an idle or finished upload is kept; 0 means a day
+	SourceSilence time.Duration // idle timeout for the body of a download; 0 means 5 s
 	SessionWait   time.Duration // how long a request waits for another on the same upload; 0 means 3 s
 	ScrubRate     int64         // bytes per second that Scrub reads; 0 means 8 MiB
 
-	// Fatal, where set, is told once that the disk failed: a sync did, or it
-	// hangs. It must return soon and must not call the Store, since it may be
-	// called from within the write that met it.
+	// Fatal, if set, is called once when a sync fails or the disk hangs. It may run inside the
+	// failing write, so it must return quickly and must not call the Store.
 	Fatal func(error)
-	// Bad, where set, is told each blob that was held here until it was found
-	// damaged, from within the Scrub or Check that found it.
+	// Bad, if set, is called for each blob that is found corrupt and taken out of service. It runs
+	// inside the Scrub or Check that found the blob.
 	Bad func(digest.Digest)
-	Log *slog.Logger // nil discards
+	Log *slog.Logger // nil discards the log
 
-	sys system // the zero value is the machine; tests of this package stand in for parts of it
+	sys osHooks // nil fields use the real system calls; tests replace some of them
 }
 
-// system is what a Store asks of the machine beyond plain file operations.
-type system struct {
+// osHooks holds the operating system calls that tests replace to inject faults.
+type osHooks struct {
 	syncFile   func(*os.File) error
-	syncFolder func(path string) error
+	syncDir    func(path string) error
 	rename     func(root, from, to string) error
-	reader     func(*os.File) io.Reader // of stored bytes
-	space      func(path string) (free, total uint64, err error)
+	wrapReader func(*os.File) io.Reader // wraps reads of stored blobs
+	diskSpace  func(path string) (free, total uint64, err error)
 	bootID     func() string
-	step       func(name string) // told before each step of a commit or an upload's record
+	beforeStep func(name string) // called before each step of a commit, and before an upload's state is saved
 }
 
-func (y system) orDefaults() system {
-	if y.syncFile == nil {
-		y.syncFile = (*os.File).Sync
+func (hooks osHooks) withDefaults() osHooks {
+	if hooks.syncFile == nil {
+		hooks.syncFile = (*os.File).Sync
 	}
-	if y.syncFolder == nil {
-		y.syncFolder = durable.SyncFolder
+	if hooks.syncDir == nil {
+		hooks.syncDir = durable.SyncFolder
 	}
-	if y.rename == nil {
-		y.rename = rename
+	if hooks.rename == nil {
+		hooks.rename = rename
 	}
-	if y.reader == nil {
-		y.reader = func(f *os.File) io.Reader { return f }
+	if hooks.wrapReader == nil {
+		hooks.wrapReader = func(f *os.File) io.Reader { return f }
 	}
-	if y.space == nil {
-		y.space = space
+	if hooks.diskSpace == nil {
+		hooks.diskSpace = diskSpace
 	}
-	if y.bootID == nil {
-		y.bootID = bootID
+	if hooks.bootID == nil {
+		hooks.bootID = bootID
 	}
-	if y.step == nil {
-		y.step = func(string) {}
+	if hooks.beforeStep == nil {
+		hooks.beforeStep = func(string) {}
 	}
-	return y
+	return hooks
 }
 
-// Store is the bytes of one machine. Its methods may be called at once from
-// any number of goroutines. Make one with Open.
+// Store holds the blobs of one node on its local disk. It is safe for concurrent use. Create one
+// with Open.
 type Store struct {
 	cfg   Config
-	sys   system
+	sys   osHooks
 	log   *slog.Logger
 	stats counters
 
-	blobs, uploadsDir, fillsDir, quarantine string // folders, each ending in a separator
+	blobsDir, uploadsDir, fillsDir, quarantineDir string // each path ends in a separator
 
-	boot string // of the running operating system
+	bootID string // identifies the current boot of the operating system
 
 	watchdog watchdog
-	doubted  chan digest.Digest // blobs that could not be read
+	suspects chan digest.Digest // blobs that had a read error, queued for verification
 
-	stop    context.CancelFunc // ends the watch and the check of doubted blobs
-	running sync.WaitGroup     // that check
+	stop    context.CancelFunc // stops the watchdog and verifySuspects
+	running sync.WaitGroup     // waits for verifySuspects
 
-	failed  atomic.Pointer[error] // how the disk failed, after which nothing is written
+	failure atomic.Pointer[error] // the first disk failure; once it is set, all writes are refused
 	closed  atomic.Bool
-	account account // of the space that may be written
-	buffers buffers
-	locks   locks     // held from a blob's rename until it is durable, and while its use is marked
-	folders folders   // shares folder syncs
-	shards  sync.Map  // path of each shard folder known to be durable itself
-	ups     uploads   // open uploads and finished marks
-	fills   downloads // running fills
+	budget  spaceBudget // keeps concurrent writers out of the reserve
+	buffers bufferPool
+	locks   digestLocks // held from a blob's rename until it is durable, and while its last use is updated
+	dirs    dirSyncer   // batches directory syncs
+	shards  sync.Map    // set of the shard directories that are known to be durable
+	uploads uploadTable // open and finished upload sessions
+	fills   fillTable   // running downloads
 
-	trimming sync.Mutex // held while the quarantine is trimmed
+	quarantineMu sync.Mutex // serializes trimQuarantine
 }
 
-// Open makes or reopens the Store in cfg.Dir. Uploads live on from before, and
-// parts of large blobs.
+// Open creates or reopens the Store in cfg.Dir. Upload sessions and partial downloads of large blobs
+// survive from the previous process.
 func Open(cfg Config) (*Store, error) {
-	s := &Store{cfg: cfg, log: cfg.Log, buffers: newBuffers(), doubted: make(chan digest.Digest, 1)}
-	s.sys = s.watchdog.watched(cfg.sys.orDefaults())
+	s := &Store{cfg: cfg, log: cfg.Log, buffers: newBufferPool(), suspects: make(chan digest.Digest, 1)}
+	s.sys = s.watchdog.instrument(cfg.sys.withDefaults())
 	s.cfg.MaxUploads = orDefault(cfg.MaxUploads, 10_000)
 	s.cfg.MaxFills = orDefault(cfg.MaxFills, 1024)
 	s.cfg.UploadTTL = orDefault(cfg.UploadTTL, 24*time.Hour)
@@ -134,14 +133,14 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.cfg.Dir, s.cfg.Reserve = dir, max(cfg.Reserve, 0)
 	sep := string(filepath.Separator)
-	s.blobs, s.uploadsDir, s.fillsDir = dir+sep+"blobs"+sep, dir+sep+"uploads"+sep, dir+sep+"fills"+sep
-	s.quarantine = dir + sep + "quarantine" + sep
-	s.folders.syncFolder, s.folders.stats = s.sys.syncFolder, &s.stats
+	s.blobsDir, s.uploadsDir, s.fillsDir = dir+sep+"blobs"+sep, dir+sep+"uploads"+sep, dir+sep+"fills"+sep
+	s.quarantineDir = dir + sep + "quarantine" + sep
+	s.dirs.syncDir, s.dirs.stats = s.sys.syncDir, &s.stats
 	s.fills.byDigest = map[digest.Digest]*fill{}
-	if err := s.makeFolders(); err != nil {
+	if err := s.createLayout(); err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	if err := s.clearFills(); err != nil {
+	if err := s.removeTempFiles(); err != nil {
 		return nil, fmt.Errorf("open store: remove what was left of fills: %w", err)
 	}
 	if err := s.loadUploads(); err != nil {
@@ -150,8 +149,8 @@ func Open(cfg Config) (*Store, error) {
 	s.trimQuarantine()
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
-	s.startWatch(ctx)
-	s.running.Go(func() { s.checkDoubted(ctx) })
+	s.startWatchdog(ctx)
+	s.running.Go(func() { s.verifySuspects(ctx) })
 	return s, nil
 }
 
@@ -162,55 +161,55 @@ func orDefault[T ~int | ~int64](v, def T) T {
 	return v
 }
 
-// makeFolders creates what is missing and syncs the folders that name others:
-// an earlier process may have been killed before it did.
-func (s *Store) makeFolders() error {
-	for _, dir := range []string{s.blobs + string(digest.SHA256), s.blobs + string(digest.SHA512), s.uploadsDir, s.fillsDir, s.quarantine} {
-		if err := s.makeFolder(filepath.Clean(dir)); err != nil {
+// createLayout creates the Store's missing directories. It syncs the parent directories even if
+// nothing was missing, because the previous process may have been killed between a mkdir and its
+// sync.
+func (s *Store) createLayout() error {
+	for _, dir := range []string{s.blobsDir + string(digest.SHA256), s.blobsDir + string(digest.SHA512), s.uploadsDir, s.fillsDir, s.quarantineDir} {
+		if err := s.mkdirAllDurable(filepath.Clean(dir)); err != nil {
 			return err
 		}
 	}
-	for _, dir := range []string{s.cfg.Dir, s.blobs} {
-		if err := s.sys.syncFolder(filepath.Clean(dir)); err != nil {
+	for _, dir := range []string{s.cfg.Dir, s.blobsDir} {
+		if err := s.sys.syncDir(filepath.Clean(dir)); err != nil {
 			return err
 		}
 	}
 	for _, alg := range []digest.Algorithm{digest.SHA256, digest.SHA512} {
-		dir := s.blobs + string(alg)
+		dir := s.blobsDir + string(alg)
 		shards, err := os.ReadDir(dir)
 		if err != nil {
 			return err
 		}
-		if err := s.sys.syncFolder(dir); err != nil {
+		if err := s.sys.syncDir(dir); err != nil {
 			return err
 		}
-		for _, e := range shards {
-			s.shards.Store(dir+string(filepath.Separator)+e.Name(), true)
+		for _, entry := range shards {
+			s.shards.Store(dir+string(filepath.Separator)+entry.Name(), true)
 		}
 	}
 	return nil
 }
 
-// makeFolder creates path and its missing parents, each durable.
-func (s *Store) makeFolder(path string) error {
+// mkdirAllDurable is like os.MkdirAll, but syncs the parent of each directory that it creates.
+func (s *Store) mkdirAllDurable(path string) error {
 	err := os.Mkdir(path, 0o700)
 	switch {
 	case errors.Is(err, fs.ErrExist):
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
-		if err := s.makeFolder(filepath.Dir(path)); err != nil {
+		if err := s.mkdirAllDurable(filepath.Dir(path)); err != nil {
 			return err
 		}
-		return s.makeFolder(path)
+		return s.mkdirAllDurable(path)
 	case err != nil:
 		return err
 	}
-	return s.sys.syncFolder(filepath.Dir(path))
+	return s.sys.syncDir(filepath.Dir(path))
 }
 
-// Close refuses further writes, fails the running fills and returns when they
-// are over; their readers learn of it but are their owners' to close. Open
-// uploads stay on the disk for the next Open.
+// Close refuses further writes, cancels the running downloads and waits for them. Their readers get
+// an error, and must still be closed by their owners. Open uploads stay on disk for the next Open.
 func (s *Store) Close() error {
 	s.closed.Store(true)
 	s.fills.stop()
@@ -220,9 +219,9 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// path returns the file of d. It accepts only what a digest can be, so that no
-// name from a client steers a path.
-func (s *Store) path(d digest.Digest) (string, error) {
+// blobPath returns the path of the file for d. It validates d first, so that a client cannot use a
+// digest for path traversal.
+func (s *Store) blobPath(d digest.Digest) (string, error) {
 	alg, hex, _ := strings.Cut(string(d), ":")
 	size := 0
 	switch digest.Algorithm(alg) {
@@ -235,10 +234,10 @@ func (s *Store) path(d digest.Digest) (string, error) {
 		return "", oci.ErrDigestInvalid
 	}
 	const sep = string(filepath.Separator)
-	return s.blobs + alg + sep + hex[:2] + sep + hex, nil
+	return s.blobsDir + alg + sep + hex[:2] + sep + hex, nil
 }
 
-// isHex reports whether s is nothing but lower-case hexadecimal digits.
+// isHex reports whether s contains only lower-case hexadecimal digits.
 func isHex(s string) bool {
 	for _, c := range []byte(s) {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
@@ -258,41 +257,40 @@ func newHash(a digest.Algorithm) (hash.Hash, error) {
 	return nil, oci.ErrDigestInvalid.Because("unsupported algorithm")
 }
 
-// Open returns the blob d, in a form that package net sends without a copy
-// through this process, and its size.
+// Open returns a reader for the blob d, and its size. The reader supports sendfile in package net.
 func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	f, info, err := openBlob(path)
+	f, info, err := openRegularFile(path)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	markRead(path, info)
-	return s.lend(d, f), info.Size(), nil
+	touchOnRead(path, info)
+	return s.newBlobReader(d, f), info.Size(), nil
 }
 
-// open returns the bare file of d, and marks nothing.
-func (s *Store) open(d digest.Digest) (*os.File, int64, error) {
-	path, err := s.path(d)
+// openBlob opens the file of d without updating its time of last use.
+func (s *Store) openBlob(d digest.Digest) (*os.File, int64, error) {
+	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, 0, err
 	}
-	f, info, err := openBlob(path)
+	f, info, err := openRegularFile(path)
 	if err != nil {
 		return nil, 0, err
 	}
 	return f, info.Size(), nil
 }
 
-func openBlob(path string) (*os.File, fs.FileInfo, error) {
+func openRegularFile(path string) (*os.File, fs.FileInfo, error) {
 	f, err := openFile(path, os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, oci.ErrBlobUnknown
 	}
 	if err != nil {
-		// Out of descriptors, or a disk that fails: no proof of absence.
+		// Running out of descriptors, or an I/O error, does not prove that the blob is absent.
 		return nil, nil, oci.ErrUnavailable.Wrap(err)
 	}
 	info, err := f.Stat()
@@ -300,24 +298,24 @@ func openBlob(path string) (*os.File, fs.FileInfo, error) {
 		_ = f.Close()
 		return nil, nil, oci.ErrUnavailable.Wrap(err)
 	}
-	if !info.Mode().IsRegular() { // not put there by the Store
+	if !info.Mode().IsRegular() { // the Store creates only regular files
 		_ = f.Close()
 		return nil, nil, oci.ErrBlobUnknown
 	}
 	return f, info, nil
 }
 
-// Touch marks d used now, where it is held durably, and says how large it is.
-// A Store that failed vouches for nothing.
+// Touch sets the last use of d to now and returns its size, if d is stored durably. After a disk
+// failure it reports every blob as not held.
 func (s *Store) Touch(d digest.Digest) (size int64, held bool) {
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		return 0, false
 	}
-	// A commit of d holds the lock until the name is durable.
+	// A concurrent commit of d holds this lock until its rename is durable.
 	unlock := s.locks.lock(d)
 	defer unlock()
-	info, err := s.durable(path)
+	info, err := s.statDurableLocked(path)
 	if err != nil {
 		return 0, false
 	}
@@ -327,9 +325,9 @@ func (s *Store) Touch(d digest.Digest) (size int64, held bool) {
 	return info.Size(), true
 }
 
-// Put stores the blob d read from r. A size below zero is not known; any other
-// must be what r holds. The bytes are read and checked even where d is held:
-// what a caller cannot show, it does not get.
+// Put stores the blob d from r. A negative size means unknown; any other size must match the length
+// of r. Put reads and verifies r even if d is already stored, so that a caller cannot claim a blob
+// whose content it does not have.
 func (s *Store) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
 	if err := s.put(ctx, d, size, r); err != nil {
 		return fmt.Errorf("put blob: %w", err)
@@ -338,17 +336,17 @@ func (s *Store) Put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 }
 
 func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reader) (err error) {
-	if _, err := s.path(d); err != nil {
+	if _, err := s.blobPath(d); err != nil {
 		return err
 	}
-	if err := s.writable(size); err != nil {
+	if err := s.checkWritable(size); err != nil {
 		return err
 	}
 	h, err := newHash(d.Algorithm())
 	if err != nil {
 		return err
 	}
-	f, err := s.temporary("put-")
+	f, err := s.createTemp("put-")
 	if err != nil {
 		return err
 	}
@@ -359,11 +357,11 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 		}
 	}()
 	if size >= 0 {
-		r = io.LimitReader(r, size+1) // one more byte than announced is enough to know
+		r = io.LimitReader(r, size+1) // one extra byte detects a body that is too long
 	}
-	w := &inflow{file: f, hash: h}
-	if err := s.pour(ctx, w, r); err != nil {
-		return asUpload(err)
+	w := &hashingWriter{file: f, hash: h}
+	if err := s.copyToFile(ctx, w, r); err != nil {
+		return asUploadError(err)
 	}
 	if size >= 0 && w.size != size {
 		return oci.ErrSizeInvalid
@@ -374,12 +372,12 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	return s.commit(f, d)
 }
 
-// temporary makes an empty file whose name cannot be guessed, in the folder
-// that the next Open empties but for parts of blobs.
-func (s *Store) temporary(prefix string) (*os.File, error) {
+// createTemp creates an empty file with a random name in fills/. The next Open removes it, unless it
+// is a partial download.
+func (s *Store) createTemp(prefix string) (*os.File, error) {
 	f, err := openFile(s.fillsDir+prefix+randomID(), os.O_RDWR|os.O_CREATE|os.O_EXCL)
 	if err != nil {
-		return nil, asFull(err)
+		return nil, asDiskError(err)
 	}
 	return f, nil
 }

@@ -31,7 +31,7 @@ func (r errReader) Read([]byte) (int, error) { return 0, r.err }
 
 func TestPut(t *testing.T) {
 	small, smallDigest := content(1000)
-	large, largeDigest := content(3*largeBuffer + 77)
+	large, largeDigest := content(3*largeBufferSize + 77)
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, tt := range []struct {
@@ -129,7 +129,7 @@ func TestOpenUnknown(t *testing.T) {
 func TestOpenUnreadableIsNotUnknown(t *testing.T) {
 	s := newStore(t, Config{})
 	_, d := content(10)
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func TestTouch(t *testing.T) {
 	if err := s.Put(t.Context(), d, -1, bytes.NewReader(b)); err != nil {
 		t.Fatal(err)
 	}
-	path, _ := s.path(d)
+	path, _ := s.blobPath(d)
 	long := time.Now().Add(-48 * time.Hour)
 	if err := os.Chtimes(path, long, long); err != nil {
 		t.Fatal(err)
@@ -187,7 +187,7 @@ func TestPath(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newStore(t, Config{})
-			got, err := s.path(digest.Digest(tt.digest))
+			got, err := s.blobPath(digest.Digest(tt.digest))
 			if tt.want == "" {
 				wantErr(t, err, oci.ErrDigestInvalid)
 				return
@@ -208,15 +208,15 @@ func FuzzNames(f *testing.F) {
 	f.Add(randomID())
 	s := newStore(f, Config{})
 	f.Fuzz(func(t *testing.T, name string) {
-		if path, err := s.path(digest.Digest(name)); err == nil {
+		if path, err := s.blobPath(digest.Digest(name)); err == nil {
 			d := digest.Digest(name)
-			rel, err := filepath.Rel(s.blobs, path)
+			rel, err := filepath.Rel(s.blobsDir, path)
 			want := filepath.Join(d.Algorithm().String(), d.Encoded()[:2], d.Encoded())
 			if err != nil || rel != want || d.Validate() != nil {
 				t.Fatalf("%q is stored at %q", name, path)
 			}
 		}
-		if isID(name) && (strings.Trim(name, "0123456789abcdef-") != "" || filepath.Base(name) != name) {
+		if isValidID(name) && (strings.Trim(name, "0123456789abcdef-") != "" || filepath.Base(name) != name) {
 			t.Fatalf("id %q accepted", name)
 		}
 	})

@@ -19,42 +19,42 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// upload is one session: open until it is finished, then a mark. It holds no
-// descriptor between requests.
+// upload is one upload session. A finished session is kept, so that a retried Finish gets the same
+// answer. A session holds no file descriptor between requests.
 type upload struct {
 	id, repo  string
-	algorithm digest.Algorithm // of hash, fixed at Start
+	algorithm digest.Algorithm // algorithm of hash, fixed at Start
 
 	size atomic.Int64 // bytes received; grows while a request writes
 
-	hash hash.Hash // of the first size bytes, nil: to be made from the file; owned by whom acquire gave the session
+	hash hash.Hash // covers the first size bytes, or nil if the file must be rehashed; owned by the request that acquired the session
 
-	// Guarded by uploads.mu.
-	busy chan struct{} // not nil while a request has the session, and closed when it is done
-	used time.Time
-	done digest.Digest // set, once, by the session's owner: finished as this blob; only a repeated Finish has an answer
+	// The fields below are guarded by uploadTable.mu.
+	busy       chan struct{} // non-nil while a request holds the session; closed on release
+	lastUsed   time.Time
+	finishedAs digest.Digest // set once by the request that finishes the session; after that only a retried Finish succeeds
 }
 
-// uploads is every session by id.
-type uploads struct {
-	mu    sync.Mutex
-	byID  map[string]*upload
-	open  int            // those that are not marks
-	of    map[string]int // how many of these each account has; "" is all that are nobody's
-	marks []string       // ids of marks, oldest first; may name some that have expired
+// uploadTable holds all upload sessions, open and finished.
+type uploadTable struct {
+	mu          sync.Mutex
+	byID        map[string]*upload
+	openCount   int            // number of unfinished sessions
+	openByOwner map[string]int // number of unfinished sessions per account; "" counts the anonymous ones
+	finishedIDs []string       // oldest first; may include sessions that have expired
 }
 
 // randomID returns 128 random bits in the layout of a UUID.
 func randomID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
+	_, _ = rand.Read(b[:]) // rand.Read never fails
 	h := hex.EncodeToString(b[:])
 	return strings.Join([]string{h[:8], h[8:12], h[12:16], h[16:20], h[20:]}, "-")
 }
 
-// isID reports whether id is one that randomID can have made. What comes from
-// clients is checked by it before it becomes part of a path.
-func isID(id string) bool {
+// isValidID reports whether id has the format of randomID. An ID from a client must pass this check
+// before it becomes part of a path.
+func isValidID(id string) bool {
 	if len(id) != 36 || id[8] != '-' || id[13] != '-' || id[18] != '-' || id[23] != '-' {
 		return false
 	}
@@ -62,17 +62,17 @@ func isID(id string) bool {
 	return isHex(h)
 }
 
-// Start opens an upload in repo whose bytes are hashed by alg ("" means
-// sha256) as they come.
+// Start opens an upload session in repo. Its bytes are hashed with alg as they arrive; "" means
+// sha256.
 func (s *Store) Start(_ context.Context, repo string, alg digest.Algorithm) (string, error) {
-	up, err := s.start(repo, alg)
+	up, err := s.startUpload(repo, alg)
 	if err != nil {
 		return "", fmt.Errorf("start upload: %w", err)
 	}
 	return up.id, nil
 }
 
-func (s *Store) start(repo string, alg digest.Algorithm) (*upload, error) {
+func (s *Store) startUpload(repo string, alg digest.Algorithm) (*upload, error) {
 	if alg == "" {
 		alg = digest.SHA256
 	}
@@ -80,60 +80,60 @@ func (s *Store) start(repo string, alg digest.Algorithm) (*upload, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.writable(-1); err != nil {
+	if err := s.checkWritable(-1); err != nil {
 		return nil, err
 	}
 	up := &upload{id: randomID(), repo: repo, algorithm: alg, hash: h, busy: make(chan struct{})}
-	if err := s.ups.add(up, s.cfg.MaxUploads); err != nil {
+	if err := s.uploads.add(up, s.cfg.MaxUploads); err != nil {
 		return nil, err
 	}
-	defer s.release(up)
-	if err := s.record(up); err != nil {
-		s.drop(up)
+	defer s.releaseUpload(up)
+	if err := s.saveUploadState(up); err != nil {
+		s.deleteUpload(up)
 		return nil, err
 	}
-	s.stats.count(func(s *Stats) { s.UploadsStarted++ })
+	s.stats.update(func(s *Stats) { s.UploadsStarted++ })
 	return up, nil
 }
 
-// add takes a new session up. No account may have more than are left for others:
-// one alone gets half of them, two a third each, and the next one finds
-// room. Sessions that are nobody's are everybody's, and share the whole.
-func (u *uploads) add(up *upload, limit int) error {
+// add registers a new session. An account may not hold more sessions than remain free, so one
+// account gets half of the limit, two get a third each, and a further account always finds room.
+// Anonymous sessions are bounded only by the total limit.
+func (u *uploadTable) add(up *upload, limit int) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	owner := oci.UploadOwner(up.repo)
-	switch left := limit - u.open; {
-	case left <= 0:
+	switch remaining := limit - u.openCount; {
+	case remaining <= 0:
 		return oci.ErrTooManyRequests.Because("too many open uploads")
-	case owner != "" && u.of[owner] >= left:
+	case owner != "" && u.openByOwner[owner] >= remaining:
 		return oci.ErrTooManyRequests.Because("%s has too many open uploads: finish or cancel some", owner)
 	}
 	u.byID[up.id] = up
-	u.count(up, 1)
+	u.addOpenCount(up, 1)
 	return nil
 }
 
-// count counts an open session that comes (1) or goes (-1). u.mu is held.
-func (u *uploads) count(up *upload, n int) {
+// addOpenCount adjusts the counts of open sessions by n, which is 1 or -1. The caller holds u.mu.
+func (u *uploadTable) addOpenCount(up *upload, n int) {
 	owner := oci.UploadOwner(up.repo)
-	u.open += n
-	if u.of[owner] += n; u.of[owner] == 0 {
-		delete(u.of, owner)
+	u.openCount += n
+	if u.openByOwner[owner] += n; u.openByOwner[owner] == 0 {
+		delete(u.openByOwner, owner)
 	}
 }
 
-// acquire takes the session u for one request. Two requests that write to one
-// upload are a client's mistake, or the same client back before the end of its
-// broken connection was noticed here: the second waits a little for the first.
-func (s *Store) acquire(ctx context.Context, u oci.Upload) (*upload, error) {
-	if !isID(u.ID) {
+// acquireUpload locks the session u for one request, waiting up to SessionWait. Concurrent requests
+// on one upload are either a client's bug, or a retry that arrives before this node notices that the
+// first connection broke.
+func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error) {
+	if !isValidID(u.ID) {
 		return nil, oci.ErrUploadUnknown
 	}
-	late := time.NewTimer(s.cfg.SessionWait)
-	defer late.Stop()
+	timeout := time.NewTimer(s.cfg.SessionWait)
+	defer timeout.Stop()
 	for {
-		up, busy := s.take(u)
+		up, busy := s.tryAcquireUpload(u)
 		if busy == nil {
 			if up == nil {
 				return nil, oci.ErrUploadUnknown
@@ -144,17 +144,18 @@ func (s *Store) acquire(ctx context.Context, u oci.Upload) (*upload, error) {
 		case <-busy:
 		case <-ctx.Done():
 			return nil, oci.ErrUnavailable.Wrap(context.Cause(ctx))
-		case <-late.C:
+		case <-timeout.C:
 			return nil, oci.ErrUploadInvalid.Because("another request is writing to this upload")
 		}
 	}
 }
 
-// take returns the session u, now the caller's; or what tells when it may be.
-func (s *Store) take(u oci.Upload) (up *upload, busy <-chan struct{}) {
-	s.ups.mu.Lock()
-	defer s.ups.mu.Unlock()
-	up = s.ups.byID[u.ID]
+// tryAcquireUpload locks and returns the session u. If another request holds it, the result is a
+// channel that is closed on release. Both results are nil for an unknown session.
+func (s *Store) tryAcquireUpload(u oci.Upload) (up *upload, busy <-chan struct{}) {
+	s.uploads.mu.Lock()
+	defer s.uploads.mu.Unlock()
+	up = s.uploads.byID[u.ID]
 	if up == nil || up.repo != u.Repo {
 		return nil, nil
 	}
@@ -165,44 +166,44 @@ func (s *Store) take(u oci.Upload) (up *upload, busy <-chan struct{}) {
 	return up, nil
 }
 
-func (s *Store) release(up *upload) {
-	s.ups.mu.Lock()
-	defer s.ups.mu.Unlock()
+func (s *Store) releaseUpload(up *upload) {
+	s.uploads.mu.Lock()
+	defer s.uploads.mu.Unlock()
 	close(up.busy)
-	up.busy, up.used = nil, time.Now()
+	up.busy, up.lastUsed = nil, time.Now()
 }
 
-// drop forgets the session and removes its files. Its request still releases
-// it.
-func (s *Store) drop(up *upload) {
-	s.ups.mu.Lock()
-	if s.ups.byID[up.id] == up {
-		delete(s.ups.byID, up.id)
-		if up.done == "" {
-			s.ups.count(up, -1)
+// deleteUpload unregisters the session and removes its files. A caller that acquired the session
+// must still release it.
+func (s *Store) deleteUpload(up *upload) {
+	s.uploads.mu.Lock()
+	if s.uploads.byID[up.id] == up {
+		delete(s.uploads.byID, up.id)
+		if up.finishedAs == "" {
+			s.uploads.addOpenCount(up, -1)
 		}
 	}
-	s.ups.mu.Unlock()
+	s.uploads.mu.Unlock()
 	_ = os.Remove(s.uploadPath(up))
-	_ = os.Remove(s.recordPath(up))
+	_ = os.Remove(s.uploadStatePath(up))
 }
 
 func (s *Store) uploadPath(up *upload) string { return s.uploadsDir + up.id }
 
-// Append adds what r holds at off, which must be the upload's size, or below
-// zero for "at the end". It returns the size reached. Where r ends early, what
-// came stays and the client may go on from there.
+// Append adds the content of r to the upload and returns the new size. off must be the current size,
+// or negative to append unconditionally. If r ends early, the bytes received are kept and the client
+// can resume after them.
 func (s *Store) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
-	up, err := s.acquire(ctx, u)
+	up, err := s.acquireUpload(ctx, u)
 	if err != nil {
 		return 0, fmt.Errorf("append to upload: %w", err)
 	}
-	defer s.release(up)
-	w, err := s.resume(ctx, up, off)
+	defer s.releaseUpload(up)
+	w, err := s.openUploadWriter(ctx, up, off)
 	if err == nil {
-		err = s.receive(ctx, up, w, r)
+		err = s.appendBody(ctx, up, w, r)
 		_ = w.file.Close()
-		err = s.keep(up, err)
+		err = s.saveOrDiscardUpload(up, err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("append to upload: %w", err)
@@ -210,20 +211,20 @@ func (s *Store) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader
 	return up.size.Load(), nil
 }
 
-// resume opens the file of up for a request that goes on at off.
-func (s *Store) resume(ctx context.Context, up *upload, off int64) (*inflow, error) {
-	if up.done != "" {
+// openUploadWriter checks that up can continue at off, and opens its file for appending.
+func (s *Store) openUploadWriter(ctx context.Context, up *upload, off int64) (*hashingWriter, error) {
+	if up.finishedAs != "" {
 		return nil, oci.ErrUploadUnknown
 	}
 	if off >= 0 && off != up.size.Load() {
 		return nil, oci.ErrUploadOutOfOrder
 	}
-	if err := s.writable(-1); err != nil {
+	if err := s.checkWritable(-1); err != nil {
 		return nil, err
 	}
 	f, err := openFile(s.uploadPath(up), os.O_RDWR|os.O_CREATE)
 	if err != nil {
-		return nil, asFull(err)
+		return nil, asDiskError(err)
 	}
 	if up.hash == nil {
 		if up.hash, err = s.rehash(ctx, f, up.size.Load(), up.algorithm); err != nil {
@@ -232,38 +233,37 @@ func (s *Store) resume(ctx context.Context, up *upload, off int64) (*inflow, err
 		}
 	}
 	size := up.size.Load()
-	return &inflow{file: f, hash: up.hash, size: size, begun: size - size%flushSize, wrote: up.size.Store}, nil
+	return &hashingWriter{file: f, hash: up.hash, size: size, writebackOffset: size - size%writebackSize, onWrite: up.size.Store}, nil
 }
 
-// receive writes what r holds behind the bytes of up, whose file is w's.
-func (s *Store) receive(ctx context.Context, up *upload, w *inflow, r io.Reader) error {
+// appendBody copies r, which may be nil, to the end of up's file through w.
+func (s *Store) appendBody(ctx context.Context, up *upload, w *hashingWriter, r io.Reader) error {
 	if r == nil {
 		return nil
 	}
-	err := s.pour(ctx, w, r)
+	err := s.copyToFile(ctx, w, r)
 	if body := (*bodyError)(nil); err != nil && !errors.As(err, &body) {
-		up.hash = nil // it may have seen bytes that the disk did not take
+		up.hash = nil // the hash may include bytes that did not reach the file
 	}
-	return asUpload(err)
+	return asUploadError(err)
 }
 
-// rehash reads the first size bytes of f: after a reboot, when no running hash
-// of them can be trusted, or when another algorithm than the running one is
-// asked for.
+// rehash returns a new hash of the first size bytes of f. It is needed after a reboot, when the
+// saved hash state cannot be trusted, and when Finish uses another algorithm than Start.
 func (s *Store) rehash(ctx context.Context, f *os.File, size int64, alg digest.Algorithm) (hash.Hash, error) {
 	h, err := newHash(alg)
 	if err != nil {
 		return nil, err
 	}
-	buf, give := s.buffers.small()
-	if big, giveBig, ok := s.buffers.large(); ok {
-		give()
-		buf, give = big, giveBig
+	buf, release := s.buffers.getSmall()
+	if big, releaseBig, ok := s.buffers.tryGetLarge(); ok {
+		release()
+		buf, release = big, releaseBig
 	}
-	defer give()
+	defer release()
 	for off := int64(0); off < size; {
 		if err := ctx.Err(); err != nil {
-			return nil, asUpload(&bodyError{err})
+			return nil, asUploadError(&bodyError{err})
 		}
 		n, err := f.ReadAt(buf[:min(int64(len(buf)), size-off)], off)
 		_, _ = h.Write(buf[:n])
@@ -275,93 +275,93 @@ func (s *Store) rehash(ctx context.Context, f *os.File, size int64, alg digest.A
 	return h, nil
 }
 
-// keep ends a request that did not finish up: what it received is recorded, or
-// given up where the disk is full, as a partial upload would only keep it so.
-func (s *Store) keep(up *upload, err error) error {
+// saveOrDiscardUpload ends a request that leaves up unfinished, and returns the request's error. It
+// saves the session, or deletes it if the disk is full, because a partial upload would keep the disk
+// full.
+func (s *Store) saveOrDiscardUpload(up *upload, err error) error {
 	if !errors.Is(err, oci.ErrDiskFull) {
-		if rerr := s.record(up); rerr != nil && err == nil {
+		if rerr := s.saveUploadState(up); rerr != nil && err == nil {
 			err = rerr
 		}
 	}
 	if errors.Is(err, oci.ErrDiskFull) {
-		s.drop(up)
+		s.deleteUpload(up)
 	}
 	return err
 }
 
-// Size returns how many bytes of an open upload have arrived. A client that asks usually
-// continues from there, after a connection that broke: where a request
-// still writes, it is given the time that acquire gives it.
+// Size returns the number of bytes that an open upload has received. Clients usually ask in order to
+// resume after a broken connection, so Size waits up to SessionWait for a request that is still
+// writing.
 func (s *Store) Size(ctx context.Context, u oci.Upload) (int64, error) {
-	up, err := s.acquire(ctx, u)
+	up, err := s.acquireUpload(ctx, u)
 	if err == nil {
-		s.release(up)
+		s.releaseUpload(up)
 	} else if !errors.Is(err, oci.ErrUploadInvalid) {
 		return 0, fmt.Errorf("ask for upload: %w", err)
 	}
-	s.ups.mu.Lock()
-	defer s.ups.mu.Unlock()
-	up = s.ups.byID[u.ID]
-	if up == nil || up.done != "" {
+	s.uploads.mu.Lock()
+	defer s.uploads.mu.Unlock()
+	up = s.uploads.byID[u.ID]
+	if up == nil || up.finishedAs != "" {
 		return 0, fmt.Errorf("ask for upload: %w", oci.ErrUploadUnknown)
 	}
 	return up.size.Load(), nil
 }
 
-// Finish adds what r holds (nil: nothing) as Append does, and makes the whole
-// the blob d. It leaves a mark, so that the same Finish of the same upload has
-// the same answer when it is repeated: the first answer may have been lost.
-// The mark is bound to the session, not to the digest: accepting any digest
-// that is held would let a client link bytes that it never had.
+// Finish appends r, which may be nil, and commits the upload as the blob d. It is idempotent,
+// because the first response may be lost: the finished session is kept, and a retry gets the same
+// result. Only that session can be retried. Accepting any stored digest would let a client link a
+// blob whose content it never had.
 func (s *Store) Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	size, err := s.finish(ctx, u, off, r, d)
+	size, err := s.finishUpload(ctx, u, off, r, d)
 	if err != nil {
 		return 0, fmt.Errorf("finish upload: %w", err)
 	}
 	return size, nil
 }
 
-func (s *Store) finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	if _, err := s.path(d); err != nil {
+func (s *Store) finishUpload(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
+	if _, err := s.blobPath(d); err != nil {
 		return 0, err
 	}
-	up, err := s.acquire(ctx, u)
+	up, err := s.acquireUpload(ctx, u)
 	if err != nil {
 		return 0, err
 	}
-	defer s.release(up)
-	if up.done == d {
-		return s.finishAgain(d)
+	defer s.releaseUpload(up)
+	if up.finishedAs == d {
+		return s.repeatFinish(d)
 	}
-	w, err := s.resume(ctx, up, off)
+	w, err := s.openUploadWriter(ctx, up, off)
 	if err != nil {
 		return 0, err
 	}
 	defer w.file.Close()
-	if err := s.receive(ctx, up, w, r); err != nil {
-		return 0, s.keep(up, err)
+	if err := s.appendBody(ctx, up, w, r); err != nil {
+		return 0, s.saveOrDiscardUpload(up, err)
 	}
 	h := up.hash
 	if d.Algorithm() != up.algorithm {
 		if h, err = s.rehash(ctx, w.file, w.size, d.Algorithm()); err != nil {
-			return 0, s.keep(up, err)
+			return 0, s.saveOrDiscardUpload(up, err)
 		}
 	}
 	if digest.NewDigest(d.Algorithm(), h) != d {
-		s.drop(up)
+		s.deleteUpload(up)
 		return 0, oci.ErrDigestInvalid.Because("the uploaded content has another digest")
 	}
 	if err := s.commit(w.file, d); err != nil {
-		return 0, s.keep(up, err)
+		return 0, s.saveOrDiscardUpload(up, err)
 	}
-	s.mark(up, d)
+	s.markFinished(up, d)
 	return w.size, nil
 }
 
-// finishAgain answers a repeated Finish. The blob is offered once more and thus
-// used now, unless it was removed since.
-func (s *Store) finishAgain(d digest.Digest) (int64, error) {
-	if err := s.sound(); err != nil {
+// repeatFinish answers a retried Finish. The retry counts as a use of the blob, and fails if the
+// blob has been removed.
+func (s *Store) repeatFinish(d digest.Digest) (int64, error) {
+	if err := s.checkHealthy(); err != nil {
 		return 0, err
 	}
 	size, held := s.Touch(d)
@@ -371,38 +371,38 @@ func (s *Store) finishAgain(d digest.Digest) (int64, error) {
 	return size, nil
 }
 
-// mark turns a finished session into the mark of it. Beyond MaxUploads the
-// oldest mark goes.
-func (s *Store) mark(up *upload, d digest.Digest) {
+// markFinished records that up was committed as d. If there are more than MaxUploads finished
+// sessions, it deletes the oldest.
+func (s *Store) markFinished(up *upload, d digest.Digest) {
 	var oldest *upload
-	s.ups.mu.Lock()
-	up.hash, up.done = nil, d
-	s.ups.count(up, -1)
-	s.ups.marks = append(s.ups.marks, up.id)
-	if len(s.ups.marks) > s.cfg.MaxUploads {
-		oldest = s.ups.byID[s.ups.marks[0]]
-		s.ups.marks = s.ups.marks[1:]
+	s.uploads.mu.Lock()
+	up.hash, up.finishedAs = nil, d
+	s.uploads.addOpenCount(up, -1)
+	s.uploads.finishedIDs = append(s.uploads.finishedIDs, up.id)
+	if len(s.uploads.finishedIDs) > s.cfg.MaxUploads {
+		oldest = s.uploads.byID[s.uploads.finishedIDs[0]]
+		s.uploads.finishedIDs = s.uploads.finishedIDs[1:]
 	}
-	s.ups.mu.Unlock()
+	s.uploads.mu.Unlock()
 	if oldest != nil {
-		s.drop(oldest)
+		s.deleteUpload(oldest)
 	}
-	if err := s.record(up); err != nil {
-		// The blob is durable; only a repeat after a restart will not know.
+	if err := s.saveUploadState(up); err != nil {
+		// The blob is durable. Only a retry of Finish after a restart will fail.
 		s.log.Warn("cannot record a finished upload", "error", err)
 	}
 }
 
-// Cancel gives an open upload up.
+// Cancel deletes an open upload.
 func (s *Store) Cancel(ctx context.Context, u oci.Upload) error {
-	up, err := s.acquire(ctx, u)
+	up, err := s.acquireUpload(ctx, u)
 	if err != nil {
 		return fmt.Errorf("cancel upload: %w", err)
 	}
-	defer s.release(up)
-	if up.done != "" {
+	defer s.releaseUpload(up)
+	if up.finishedAs != "" {
 		return fmt.Errorf("cancel upload: %w", oci.ErrUploadUnknown)
 	}
-	s.drop(up)
+	s.deleteUpload(up)
 	return nil
 }

@@ -41,7 +41,7 @@ func wantSize(t *testing.T, s *Store, u oci.Upload, size int64) {
 }
 
 func TestUpload(t *testing.T) {
-	b, d := content(largeBuffer + 12345)
+	b, d := content(largeBufferSize + 12345)
 	n := int64(len(b))
 	for _, tt := range []struct {
 		name   string
@@ -140,16 +140,16 @@ func TestFinishWithBadDigest(t *testing.T) {
 // What arrived before a client went away stays, in a chunk and at the end.
 func TestUploadResumesAfterBrokenBody(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(3 * largeBuffer)
+	b, d := content(3 * largeBufferSize)
 	u := start(t, s, digest.SHA256)
-	_, err := s.Append(t.Context(), u, 0, brokenBody(b[:largeBuffer+1]))
+	_, err := s.Append(t.Context(), u, 0, brokenBody(b[:largeBufferSize+1]))
 	wantErr(t, err, oci.ErrUploadInvalid)
 	wantErr(t, err, errBody)
-	wantSize(t, s, u, largeBuffer+1)
-	_, err = s.Finish(t.Context(), u, largeBuffer+1, brokenBody(b[largeBuffer+1:2*largeBuffer]), d)
+	wantSize(t, s, u, largeBufferSize+1)
+	_, err = s.Finish(t.Context(), u, largeBufferSize+1, brokenBody(b[largeBufferSize+1:2*largeBufferSize]), d)
 	wantErr(t, err, oci.ErrUploadInvalid)
-	wantSize(t, s, u, 2*largeBuffer)
-	if _, err := s.Finish(t.Context(), u, 2*largeBuffer, bytes.NewReader(b[2*largeBuffer:]), d); err != nil {
+	wantSize(t, s, u, 2*largeBufferSize)
+	if _, err := s.Finish(t.Context(), u, 2*largeBufferSize, bytes.NewReader(b[2*largeBufferSize:]), d); err != nil {
 		t.Fatal(err)
 	}
 	wantBlob(t, s, d, b)
@@ -159,13 +159,13 @@ func TestUploadResumesAfterBrokenBody(t *testing.T) {
 // goes on with the hash of what is in its file.
 func TestUploadResumesAfterFailedWrite(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(3 * largeBuffer)
+	b, d := content(3 * largeBufferSize)
 	u := start(t, s, digest.SHA256)
-	up, err := s.acquire(t.Context(), u)
+	up, err := s.acquireUpload(t.Context(), u)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := s.resume(t.Context(), up, 0)
+	w, err := s.openUploadWriter(t.Context(), up, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,12 +173,12 @@ func TestUploadResumesAfterFailedWrite(t *testing.T) {
 		_ = w.file.Close()
 		return 0, io.EOF
 	})
-	body := io.MultiReader(bytes.NewReader(b[:largeBuffer]), sabotage, bytes.NewReader(b[largeBuffer:]))
-	err = s.keep(up, s.receive(t.Context(), up, w, body))
-	s.release(up)
+	body := io.MultiReader(bytes.NewReader(b[:largeBufferSize]), sabotage, bytes.NewReader(b[largeBufferSize:]))
+	err = s.saveOrDiscardUpload(up, s.appendBody(t.Context(), up, w, body))
+	s.releaseUpload(up)
 	wantErr(t, err, os.ErrClosed)
 	size, err := s.Size(t.Context(), u)
-	if err != nil || size == 0 || size > largeBuffer {
+	if err != nil || size == 0 || size > largeBufferSize {
 		t.Fatalf("Size = %d, %v", size, err)
 	}
 	if _, err := s.Finish(t.Context(), u, size, bytes.NewReader(b[size:]), d); err != nil {
@@ -226,7 +226,7 @@ func TestUploadUnknown(t *testing.T) {
 		{"no id", oci.Upload{Repo: "repo"}},
 		{"upper case", oci.Upload{Repo: "repo", ID: strings.ToUpper(u.ID[:35]) + "A"}},
 		{"a path", oci.Upload{Repo: "repo", ID: "../uploads/" + u.ID}},
-		{"its record", oci.Upload{Repo: "repo", ID: u.ID + recordSuffix}},
+		{"its record", oci.Upload{Repo: "repo", ID: u.ID + stateFileSuffix}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := s.Size(t.Context(), tt.u)
@@ -454,7 +454,7 @@ func TestEmptySessionsGoSooner(t *testing.T) {
 	}
 	_, err := s.Start(t.Context(), "r", digest.SHA256)
 	wantErr(t, err, oci.ErrTooManyRequests)
-	if n := s.Sweep(time.Now().Add(2 * emptyTTL)); n != 1 {
+	if n := s.Sweep(time.Now().Add(2 * emptyUploadTTL)); n != 1 {
 		t.Fatalf("%d swept, want the empty one", n)
 	}
 	_, err = s.Size(t.Context(), empty)

@@ -16,54 +16,52 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Walk calls fn with every blob that is held durably, its size and when it was
-// last used, in the order of digests: sha256 before sha512. It begins behind
-// after ("" is the start) and ends early where fn returns false. fn may call
-// the Store. A blob that comes or goes meanwhile is seen or not; what lies
-// among the blobs and is none is passed over. After an error more may be held
-// than was seen.
+// Walk calls fn with the digest, size and last use of every durably stored blob, in digest order
+// (sha256 before sha512). It starts after the digest after, or at the beginning for "", and stops
+// when fn returns false. fn may call the Store. Blobs added or removed during the walk may or may
+// not be visited, and foreign files are skipped. After an error the listing is incomplete.
 func (s *Store) Walk(ctx context.Context, after digest.Digest, fn func(d digest.Digest, size int64, used time.Time) bool) error {
-	for d, err := range s.names(after) {
+	for d, err := range s.listDigests(after) {
 		if err == nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		if err != nil {
 			return fmt.Errorf("walk blobs: %w", err)
 		}
-		info, err := s.held(d)
+		info, err := s.statDurable(d)
 		if err == nil {
 			if !fn(d, info.Size(), lastUse(info)) {
 				return nil
 			}
-		} else if err := s.sound(); err != nil {
+		} else if err := s.checkHealthy(); err != nil {
 			return fmt.Errorf("walk blobs: %w", err)
 		}
 	}
 	return nil
 }
 
-// names yields the digest that each file under blobs/ is named by, in order,
-// behind after. The last pair has an error where a folder cannot be read. A
-// name is no promise: a caller that needs more than that asks held.
-func (s *Store) names(after digest.Digest) iter.Seq2[digest.Digest, error] {
+// listDigests yields, in order, the digests of the files under blobs/ that sort after the given one.
+// If a directory cannot be read, it yields the error and stops. A listed blob may not be durable
+// yet; statDurable checks that.
+func (s *Store) listDigests(after digest.Digest) iter.Seq2[digest.Digest, error] {
 	return func(yield func(digest.Digest, error) bool) {
 		for _, alg := range []digest.Algorithm{digest.SHA256, digest.SHA512} {
-			shards, err := os.ReadDir(s.blobs + string(alg))
+			shards, err := os.ReadDir(s.blobsDir + string(alg))
 			if errors.Is(err, fs.ErrNotExist) {
-				err = s.gone(err)
+				err = s.failMissingBlobDir(err)
 			}
 			if err != nil {
 				yield("", err)
 				return
 			}
 			for _, shard := range shards {
-				// Every digest in the shard begins with this.
-				begin := string(alg) + ":" + shard.Name()
-				passed := begin < string(after) && !strings.HasPrefix(string(after), begin)
-				if passed || !shard.IsDir() {
+				// Every digest in the shard has this prefix.
+				prefix := string(alg) + ":" + shard.Name()
+				skip := prefix < string(after) && !strings.HasPrefix(string(after), prefix)
+				if skip || !shard.IsDir() {
 					continue
 				}
-				if !s.shardNames(alg, shard.Name(), after, yield) {
+				if !s.listShardDigests(alg, shard.Name(), after, yield) {
 					return
 				}
 			}
@@ -71,11 +69,12 @@ func (s *Store) names(after digest.Digest) iter.Seq2[digest.Digest, error] {
 	}
 }
 
-// shardNames is names for one shard. It reports whether to go on.
-func (s *Store) shardNames(alg digest.Algorithm, shard string, after digest.Digest, yield func(digest.Digest, error) bool) bool {
-	dir := filepath.Join(s.blobs, string(alg), shard)
+// listShardDigests yields the digests in one shard directory, and reports whether the iteration
+// should continue.
+func (s *Store) listShardDigests(alg digest.Algorithm, shard string, after digest.Digest, yield func(digest.Digest, error) bool) bool {
+	dir := filepath.Join(s.blobsDir, string(alg), shard)
 	files, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) { // it was removed just now
+	if errors.Is(err, fs.ErrNotExist) { // the shard was removed concurrently
 		return true
 	}
 	if err != nil {
@@ -87,8 +86,8 @@ func (s *Store) shardNames(alg digest.Algorithm, shard string, after digest.Dige
 		if d <= after || !f.Type().IsRegular() {
 			continue
 		}
-		if path, err := s.path(d); err != nil || path != filepath.Join(dir, f.Name()) {
-			continue // no digest, or not in its place
+		if path, err := s.blobPath(d); err != nil || path != filepath.Join(dir, f.Name()) {
+			continue // not a digest, or in the wrong shard
 		}
 		if !yield(d, nil) {
 			return false
@@ -97,29 +96,28 @@ func (s *Store) shardNames(alg digest.Algorithm, shard string, after digest.Dige
 	return true
 }
 
-// Has reports whether d is held durably. Unlike Touch it marks nothing.
+// Has reports whether d is stored durably. Unlike Touch, it does not update the last use.
 func (s *Store) Has(d digest.Digest) bool {
-	_, err := s.held(d)
+	_, err := s.statDurable(d)
 	return err == nil
 }
 
-// held returns what durable does of d, under its lock.
-func (s *Store) held(d digest.Digest) (fs.FileInfo, error) {
-	path, err := s.path(d)
+// statDurable takes the lock of d and calls statDurableLocked.
+func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
+	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, err
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	return s.durable(path)
+	return s.statDurableLocked(path)
 }
 
-// durable returns the blob at path, if it is one that outlives a power cut. The
-// caller holds the lock of its digest: no commit of it is between the rename
-// and the sync of the folder. But an earlier process may have been killed
-// there, and its name only looks durable until the folder is synced once. A
-// Store that failed vouches for nothing.
-func (s *Store) durable(path string) (fs.FileInfo, error) {
+// statDurableLocked returns the file info of the blob at path, if the blob would survive a power
+// cut. The caller holds the digest's lock, so no commit is between its rename and its directory
+// sync. An earlier process may have been killed at that point, so the directory is synced once after
+// Open. After a disk failure it always returns an error.
+func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
 	info, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), err == nil && !info.Mode().IsRegular():
@@ -127,8 +125,8 @@ func (s *Store) durable(path string) (fs.FileInfo, error) {
 	case err != nil:
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
-	if err := s.folders.syncOnce(filepath.Dir(path)); err != nil {
-		return nil, s.fail(err)
+	if err := s.dirs.syncOnce(filepath.Dir(path)); err != nil {
+		return nil, s.markFailed(err)
 	}
-	return info, s.sound()
+	return info, s.checkHealthy()
 }

@@ -55,11 +55,11 @@ func TestWalk(t *testing.T) {
 			t.Fatalf("behind %s: %d blobs, want %d", after, len(got), len(all)-i-1)
 		}
 	}
-	path, err := s.path(all[0])
+	path, err := s.blobPath(all[0])
 	must(t, err)
 	for _, shard := range []string{"zz", all[0].Encoded()[:1]} { // a copy in the wrong place is not seen twice
-		must(t, os.Mkdir(filepath.Join(s.blobs, "sha256", shard), 0o700))
-		must(t, os.Link(path, filepath.Join(s.blobs, "sha256", shard, all[0].Encoded())))
+		must(t, os.Mkdir(filepath.Join(s.blobsDir, "sha256", shard), 0o700))
+		must(t, os.Link(path, filepath.Join(s.blobsDir, "sha256", shard, all[0].Encoded())))
 	}
 	if got := walked(t, s, ""); !slices.Equal(got, all) {
 		t.Fatalf("%d blobs walked, want the %d stored", len(got), len(all))
@@ -100,7 +100,7 @@ func TestForeignFiles(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newStore(t, Config{})
-			path := filepath.Join(s.blobs, filepath.FromSlash(tt.path))
+			path := filepath.Join(s.blobsDir, filepath.FromSlash(tt.path))
 			must(t, os.MkdirAll(filepath.Dir(path), 0o700))
 			must(t, os.WriteFile(path, []byte("foreign"), 0o600))
 			if got := walked(t, s, ""); len(got) != 0 {
@@ -129,7 +129,7 @@ func TestForeignFiles(t *testing.T) {
 func TestForeignLink(t *testing.T) {
 	s := newStore(t, Config{})
 	_, d := content(10)
-	path, err := s.path(d)
+	path, err := s.blobPath(d)
 	must(t, err)
 	target := filepath.Join(t.TempDir(), "target")
 	must(t, os.WriteFile(target, []byte("foreign"), 0o600))
@@ -164,7 +164,7 @@ func TestOnlyDurableNamesCount(t *testing.T) {
 			s := newStore(t, Config{})
 			renamed, goOn := make(chan struct{}), make(chan struct{})
 			durable := false // the race detector watches it
-			s.folders.syncFolder = func(path string) error {
+			s.dirs.syncDir = func(path string) error {
 				if filepath.Base(path) == d.Encoded()[:2] {
 					close(renamed)
 					<-goOn
@@ -180,7 +180,7 @@ func TestOnlyDurableNamesCount(t *testing.T) {
 			eventually(t, "the question waits for the lock", func() bool {
 				s.locks.mu.Lock()
 				defer s.locks.mu.Unlock()
-				return s.locks.inUse[d].holders == 2
+				return s.locks.inUse[d].refs == 2
 			})
 			close(goOn)
 			must(t, <-put)
@@ -195,7 +195,7 @@ func TestOnlyDurableNamesCount(t *testing.T) {
 			must(t, before.Close())
 			s := newStore(t, Config{Dir: dir})
 			var synced []string
-			s.folders.syncFolder = func(path string) error {
+			s.dirs.syncDir = func(path string) error {
 				synced = append(synced, filepath.Base(path))
 				return nil
 			}
@@ -208,7 +208,7 @@ func TestOnlyDurableNamesCount(t *testing.T) {
 		t.Run(tt.name+" of a failed store", func(t *testing.T) {
 			s := newStore(t, Config{})
 			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
-			_ = s.fail(errors.New("input/output error"))
+			_ = s.markFailed(errors.New("input/output error"))
 			if err := s.Walk(t.Context(), "", func(digest.Digest, int64, time.Time) bool { return true }); err == nil {
 				t.Error("Walk says that it saw all")
 			}

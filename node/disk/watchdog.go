@@ -8,128 +8,129 @@ import (
 	"time"
 )
 
-// hungTicks is how many ticks, one second each, the disk is given to answer.
+// hungTicks is the watchdog's timeout, in ticks of one second.
 const hungTicks = 10
 
-// watchdog notices a disk that hangs: a sync that never returns is no error,
-// and every caller that waits for it waits without end. But one that lasts may as well
-// have gigabytes to write to a slow disk. So after ten ticks of any operation
-// the disk is asked for a small sync, and it hangs if that too lasts ten more:
-// the metadata could not write its log there either. Ticks, not a duration: a
-// process that was stopped for a minute sees one tick of it.
+// watchdog detects a hung disk, on which a sync blocks forever instead of failing. A long operation
+// alone proves nothing, since it may be writing gigabytes to a slow disk. So after hungTicks the
+// watchdog probes the disk with a small sync. If that takes hungTicks too, the disk is hung, and the
+// Raft log could not be written either. Time is counted in ticks so that a paused process sees one
+// tick, not the whole pause.
 type watchdog struct {
-	small func() // returns once the disk has made something small durable, or refused to
+	probe func() // performs a small sync; returns when it has succeeded or failed
 
-	mu    sync.Mutex
-	under map[*operation]struct{} // way
+	mu      sync.Mutex
+	pending map[*operation]struct{} // operations in progress
 
-	running sync.WaitGroup // the watch, and the small sync that it waits for
+	running sync.WaitGroup // waits for run and for a running probe
 }
 
 type operation struct {
-	what  string
-	ticks int // that it has lasted; guarded by watchdog.mu
+	name  string
+	ticks int // age of the operation; guarded by watchdog.mu
 }
 
-// begin is told before an operation, and what it returns after it.
-func (w *watchdog) begin(what string) (over func()) {
-	op := &operation{what: what}
+// track registers a disk operation. The caller calls done when the operation returns.
+func (w *watchdog) track(name string) (done func()) {
+	op := &operation{name: name}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.under == nil {
-		w.under = map[*operation]struct{}{}
+	if w.pending == nil {
+		w.pending = map[*operation]struct{}{}
 	}
-	w.under[op] = struct{}{}
+	w.pending[op] = struct{}{}
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		delete(w.under, op)
+		delete(w.pending, op)
 	}
 }
 
-// watch calls hung, once, when the disk hangs. It ends with that or with ctx.
-func (w *watchdog) watch(ctx context.Context, ticks <-chan time.Time, hung func(error)) {
+// run monitors the tracked operations until ctx ends. If the disk hangs, it calls onHang once and
+// returns.
+func (w *watchdog) run(ctx context.Context, ticks <-chan time.Time, onHang func(error)) {
 	var slow string
-	var answered chan struct{} // not nil while the disk is asked, and closed by its answer
+	var probeDone chan struct{} // non-nil while a probe runs; closed when it returns
 	for waited := 0; waited < hungTicks; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-answered: // no more than busy
-			answered, waited = nil, 0
-			w.forgive()
+		case <-probeDone: // the disk is only busy
+			probeDone, waited = nil, 0
+			w.resetAges()
 		case <-ticks:
-			if answered != nil {
+			if probeDone != nil {
 				waited++
-			} else if slow = w.tick(); slow != "" {
-				answered = w.ask()
+			} else if slow = w.ageOperations(); slow != "" {
+				probeDone = w.startProbe()
 			}
 		}
 	}
-	hung(fmt.Errorf("%s: no answer from the disk for %d s", slow, 2*hungTicks))
+	onHang(fmt.Errorf("%s: no answer from the disk for %d s", slow, 2*hungTicks))
 }
 
-// tick counts one tick for what is under way, and names what has lasted long.
-func (w *watchdog) tick() (slow string) {
+// ageOperations adds one tick to every pending operation, and returns the name of one that has
+// reached hungTicks, or "".
+func (w *watchdog) ageOperations() (slow string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for op := range w.under {
+	for op := range w.pending {
 		if op.ticks++; op.ticks >= hungTicks {
-			slow = op.what
+			slow = op.name
 		}
 	}
 	return slow
 }
 
-// forgive gives what is under way as long again.
-func (w *watchdog) forgive() {
+// resetAges restarts the timeout of every pending operation.
+func (w *watchdog) resetAges() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for op := range w.under {
+	for op := range w.pending {
 		op.ticks = 0
 	}
 }
 
-func (w *watchdog) ask() (answered chan struct{}) {
-	answered = make(chan struct{})
+func (w *watchdog) startProbe() (done chan struct{}) {
+	done = make(chan struct{})
 	w.running.Go(func() {
-		defer close(answered)
-		w.small()
+		defer close(done)
+		w.probe()
 	})
-	return answered
+	return done
 }
 
-// watched is y with all that waits for the disk under the watchdog's eye.
-func (w *watchdog) watched(y system) system {
-	syncFile, syncFolder, rename := y.syncFile, y.syncFolder, y.rename
-	y.syncFile = func(f *os.File) error {
-		defer w.begin("sync a file")()
+// instrument returns hooks whose syncs and renames are tracked by the watchdog.
+func (w *watchdog) instrument(hooks osHooks) osHooks {
+	syncFile, syncFolder, rename := hooks.syncFile, hooks.syncDir, hooks.rename
+	hooks.syncFile = func(f *os.File) error {
+		defer w.track("sync a file")()
 		return syncFile(f)
 	}
-	y.syncFolder = func(path string) error {
-		defer w.begin("sync a folder")()
+	hooks.syncDir = func(path string) error {
+		defer w.track("sync a folder")()
 		return syncFolder(path)
 	}
-	y.rename = func(root, from, to string) error {
-		defer w.begin("rename a file")()
+	hooks.rename = func(root, from, to string) error {
+		defer w.track("rename a file")()
 		return rename(root, from, to)
 	}
-	return y
+	return hooks
 }
 
-// startWatch watches the disk until ctx ends.
-func (s *Store) startWatch(ctx context.Context) {
-	s.watchdog.small = s.smallSync
+// startWatchdog runs the watchdog in the background until ctx ends.
+func (s *Store) startWatchdog(ctx context.Context) {
+	s.watchdog.probe = s.probeDisk
 	s.watchdog.running.Go(func() {
 		ticker := time.NewTicker(time.Second)
 		defer ticker.Stop()
-		s.watchdog.watch(ctx, ticker.C, func(err error) { _ = s.fail(err) })
+		s.watchdog.run(ctx, ticker.C, func(err error) { _ = s.markFailed(err) })
 	})
 }
 
-// smallSync makes a byte durable, or is refused: that is an answer too.
-func (s *Store) smallSync() {
-	f, err := s.temporary("probe-")
+// probeDisk writes and syncs one byte. An error also shows that the disk responds.
+func (s *Store) probeDisk() {
+	f, err := s.createTemp("probe-")
 	if err != nil {
 		return
 	}
@@ -140,7 +141,7 @@ func (s *Store) smallSync() {
 	if _, err := f.Write([]byte{0}); err != nil {
 		return
 	}
-	if err := s.sys.syncFile(f); err != nil && !isFull(err) {
-		_ = s.fail(err)
+	if err := s.sys.syncFile(f); err != nil && !isDiskFull(err) {
+		_ = s.markFailed(err)
 	}
 }

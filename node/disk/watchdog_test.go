@@ -35,15 +35,15 @@ func TestWatchdog(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				asked, answered, left := 0, make(chan struct{}), 0
-				w := &watchdog{small: func() {
+				w := &watchdog{probe: func() {
 					asked, left = asked+1, tt.answer
 					<-answered
 				}}
 				ctx, cancel := context.WithCancel(t.Context())
 				ticks, told := make(chan time.Time), []error{}
-				w.running.Go(func() { w.watch(ctx, ticks, func(err error) { told = append(told, err) }) })
+				w.running.Go(func() { w.run(ctx, ticks, func(err error) { told = append(told, err) }) })
 				for range tt.times {
-					over := w.begin("test")
+					over := w.track("test")
 					for range tt.each {
 						before := asked
 						ticks <- time.Time{}
@@ -97,14 +97,14 @@ func testHungDisk(t *testing.T, step string, busy bool, b []byte, d digest.Diges
 		}
 	}
 	fatal := make(chan error, 2)
-	s := newStore(t, Config{Fatal: func(err error) { fatal <- err }, sys: system{
+	s := newStore(t, Config{Fatal: func(err error) { fatal <- err }, sys: osHooks{
 		syncFile: func(f *os.File) error {
 			probe := strings.HasPrefix(filepath.Base(f.Name()), "probe-")
 			wait(step == "sync file" && !probe || probe && !busy)
 			return nil
 		},
 		rename: func(root, from, to string) error { wait(step == "rename"); return rename(root, from, to) },
-		syncFolder: func(path string) error {
+		syncDir: func(path string) error {
 			wait(step == "sync folder" && filepath.Base(path) == d.Encoded()[:2])
 			return nil
 		},

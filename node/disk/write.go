@@ -14,47 +14,47 @@ import (
 )
 
 const (
-	// grantSize is how much all writers together may write before the free
-	// space is looked at again.
-	grantSize = 16 << 20
-	// flushSize is how much gathers in memory before the kernel is asked to
-	// begin writing it out, so that the sync at the end has little left to do:
-	// a quarter less time for 64 MiB.
-	flushSize = 8 << 20
-	// smallBuffer is all the memory that a sender that sends nothing can hold;
-	// largeBuffer is what one gets that fills the small one, while there are
-	// some of largeBuffers left: two pieces, one of which is hashed while the
-	// other one is read and written.
-	smallBuffer  = 16 << 10
-	largePiece   = 512 << 10
-	largeBuffer  = 2 * largePiece
-	largeBuffers = 32
+	// maxSpaceGrant is how many bytes all writers together may write before free space is measured
+	// again.
+	maxSpaceGrant = 16 << 20
+	// writebackSize is how many dirty bytes accumulate before the kernel is asked to start
+	// writeback. That leaves little work for the final fsync, and makes a 64 MiB write a quarter
+	// faster.
+	writebackSize = 8 << 20
+	// Every copy starts with a small buffer, so an idle sender holds little memory. A copy that
+	// fills it switches to a large buffer, unless maxLargeBuffers are in use. One half of a large
+	// buffer is hashed while the other is read and written.
+	smallBufferSize = 16 << 10
+	largeChunkSize  = 512 << 10
+	largeBufferSize = 2 * largeChunkSize
+	maxLargeBuffers = 32
 )
 
-// inflow is bytes on their way into a file. One goroutine at a time owns it.
-type inflow struct {
-	file  *os.File
-	hash  hash.Hash        // nil for bytes that have no digest
-	size  int64            // bytes in the file; once settled, hash has seen exactly these, or more where the disk failed
-	begun int64            // bytes that the kernel was asked to begin writing out
-	wrote func(size int64) // nil, or told the size reached after every write
-	// nil, or told the size reached with what is read and not written yet; true
-	// has it written at once, since a reader follows, and not gathered.
-	took func(size int64) bool
+// hashingWriter is the state of a file that is written and hashed in one pass. It is not safe for
+// concurrent use.
+type hashingWriter struct {
+	file            *os.File
+	hash            hash.Hash        // nil if the content has no digest
+	size            int64            // bytes in the file; after waitForHash, hash covers exactly these, or more if a write failed
+	writebackOffset int64            // writeback has been started for the bytes before this offset
+	onWrite         func(size int64) // optional; called with the new size after every write
+	// onRead, if set, is called after each read with the number of bytes received, written or not.
+	// It returns true if a reader is waiting: the buffer is then written at once instead of being
+	// filled first.
+	onRead func(size int64) bool
 
-	hashing chan struct{} // nil, or closed once the piece at hand is hashed
+	hashDone chan struct{} // closed when the background hash of the last buffer is done; nil if there is none
 }
 
-// bodyError is an error of the reader that bytes came from; any other error of
-// pour is the disk's.
+// bodyError wraps an error of the source reader. Every other error from copyToFile is a disk error.
 type bodyError struct{ err error }
 
 func (e *bodyError) Error() string { return e.err.Error() }
 func (e *bodyError) Unwrap() error { return e.err }
 
-// asUpload says of a client's body what went wrong in the client's words; a
-// body that knows better keeps its own.
-func asUpload(err error) error {
+// asUploadError converts a bodyError into the OCI error for a truncated upload. If the body itself
+// returned an OCI error, that one is kept.
+func asUploadError(err error) error {
 	if body := (*bodyError)(nil); errors.As(err, &body) {
 		if known := (*oci.Error)(nil); errors.As(body.err, &known) {
 			return body.err
@@ -64,175 +64,176 @@ func asUpload(err error) error {
 	return err
 }
 
-// asFull turns the system's ways to say "no space" into ErrDiskFull, and any
-// other trouble with the disk into ErrUnavailable: another node may serve.
-func asFull(err error) error {
-	if isFull(err) {
+// asDiskError maps out-of-space errors to ErrDiskFull, and all other disk errors to ErrUnavailable,
+// because another node may be able to serve the request.
+func asDiskError(err error) error {
+	if isDiskFull(err) {
 		return oci.ErrDiskFull.Wrap(err)
 	}
 	return oci.ErrUnavailable.Wrap(err)
 }
 
-// pour writes and hashes in one pass what r holds. Bytes that arrived before
-// an error of r stay, counted and hashed.
-func (s *Store) pour(ctx context.Context, w *inflow, r io.Reader) error {
-	buf, give := s.buffers.small()
-	other := []byte(nil) // the half of a large buffer that may still be hashed
-	defer func() { w.settle(); give() }()
+// copyToFile copies r into w's file and hash. If r fails, the bytes received so far stay written,
+// counted and hashed.
+func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) error {
+	buf, release := s.buffers.getSmall()
+	spare := []byte(nil) // the half of the large buffer that may still be in use by the hash
+	defer func() { w.waitForHash(); release() }()
 	for {
 		if err := ctx.Err(); err != nil {
 			return &bodyError{err}
 		}
-		n, rerr := w.read(r, buf)
+		n, readErr := w.fillBuffer(r, buf)
 		if n > 0 {
-			if err := s.write(w, buf[:n]); err != nil {
+			if err := s.writeChunk(w, buf[:n]); err != nil {
 				return err
 			}
 		}
-		if rerr == io.EOF {
+		if readErr == io.EOF {
 			return nil
 		}
-		if rerr != nil {
-			return &bodyError{rerr}
+		if readErr != nil {
+			return &bodyError{readErr}
 		}
-		if other != nil {
-			buf, other = other, buf
-		} else if n == smallBuffer {
-			if big, giveBig, ok := s.buffers.large(); ok {
-				give()
-				buf, other, give = big[:largePiece], big[largePiece:], giveBig
+		if spare != nil {
+			buf, spare = spare, buf
+		} else if n == smallBufferSize {
+			if big, releaseBig, ok := s.buffers.tryGetLarge(); ok {
+				release()
+				buf, spare, release = big[:largeChunkSize], big[largeChunkSize:], releaseBig
 			}
 		}
 	}
 }
 
-// read fills buf, or as much of it as is there where followers wait.
-func (w *inflow) read(r io.Reader, buf []byte) (n int, err error) {
+// fillBuffer reads from r until buf is full, or returns early if onRead reports a waiting reader.
+func (w *hashingWriter) fillBuffer(r io.Reader, buf []byte) (n int, err error) {
 	for n < len(buf) && err == nil {
 		var m int
 		m, err = r.Read(buf[n:])
 		n += m
-		if w.took != nil && w.took(w.size+int64(n)) && n > 0 {
+		if w.onRead != nil && w.onRead(w.size+int64(n)) && n > 0 {
 			break
 		}
 	}
 	return n, err
 }
 
-// feed has p hashed, a large piece by a goroutine of its own: the caller may
-// write p meanwhile, but must not change it before the next call or settle.
-func (w *inflow) feed(p []byte) {
-	w.settle()
+// startHash adds p to the hash, in the background if p is large. The caller may write p to the file
+// meanwhile, but must not modify it before the next startHash or waitForHash.
+func (w *hashingWriter) startHash(p []byte) {
+	w.waitForHash()
 	if w.hash == nil {
 		return
 	}
-	if len(p) <= smallBuffer {
-		_, _ = w.hash.Write(p) // a hash never errs
+	if len(p) <= smallBufferSize {
+		_, _ = w.hash.Write(p) // Hash.Write never fails
 		return
 	}
 	done := make(chan struct{})
-	w.hashing = done
+	w.hashDone = done
 	go func() {
 		defer close(done)
 		_, _ = w.hash.Write(p)
 	}()
 }
 
-// settle waits until what was written is hashed.
-func (w *inflow) settle() {
-	if w.hashing != nil {
-		<-w.hashing
-		w.hashing = nil
+// waitForHash blocks until the background hash, if any, is done.
+func (w *hashingWriter) waitForHash() {
+	if w.hashDone != nil {
+		<-w.hashDone
+		w.hashDone = nil
 	}
 }
 
-// write is for pour, which settles at its end.
-func (s *Store) write(w *inflow, p []byte) error {
-	if err := s.draw(int64(len(p))); err != nil {
+// writeChunk appends p to w's file and hash. The caller must call waitForHash before it uses the
+// hash.
+func (s *Store) writeChunk(w *hashingWriter, p []byte) error {
+	if err := s.claimSpace(int64(len(p))); err != nil {
 		return err
 	}
-	w.feed(p)
+	w.startHash(p)
 	n, err := w.file.WriteAt(p, w.size)
 	w.size += int64(n)
-	s.stats.count(func(s *Stats) { s.BytesWritten += int64(n) })
-	s.account.landed(int64(len(p)))
-	if w.size-w.begun >= flushSize {
-		beginFlush(w.file, w.begun, w.size-w.begun)
-		w.begun = w.size
+	s.stats.update(func(s *Stats) { s.BytesWritten += int64(n) })
+	s.budget.finishWrite(int64(len(p)))
+	if w.size-w.writebackOffset >= writebackSize {
+		startWriteback(w.file, w.writebackOffset, w.size-w.writebackOffset)
+		w.writebackOffset = w.size
 	}
-	if w.wrote != nil {
-		w.wrote(w.size)
+	if w.onWrite != nil {
+		w.onWrite(w.size)
 	}
 	if err != nil {
-		return asFull(err)
+		return asDiskError(err)
 	}
 	return nil
 }
 
-// account is the space above the reserve, from which all writers draw piece by
-// piece: none of them sets aside what it may never write, and together they
-// cannot touch the reserve. Only what others write beside the Store is seen
-// late, by at most one grant.
-type account struct {
-	mu     sync.Mutex
-	grant  int64 // may be taken before the disk is asked again
-	flying int64 // taken, but not known to be in a file yet
+// spaceBudget tracks the free space above the reserve. Writers claim space one chunk at a time, so
+// none blocks space that it may never use, and together they cannot write into the reserve. Writes
+// by other programs are noticed at most one grant late.
+type spaceBudget struct {
+	mu       sync.Mutex
+	grant    int64 // bytes that may be claimed before free space is measured again
+	inFlight int64 // bytes that are claimed but may not be in a file yet
 }
 
-// draw takes n bytes that are about to be written; landed ends that.
-func (s *Store) draw(n int64) error {
-	a := &s.account
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.grant < n {
-		above, err := s.above()
+// claimSpace claims n bytes for a write that is about to start. The caller must call finishWrite
+// after the write.
+func (s *Store) claimSpace(n int64) error {
+	budget := &s.budget
+	budget.mu.Lock()
+	defer budget.mu.Unlock()
+	if budget.grant < n {
+		above, err := s.spaceAboveReserve()
 		if err != nil {
 			return err
 		}
-		a.grant = min(above, grantSize)
+		budget.grant = min(above, maxSpaceGrant)
 	}
-	if a.grant < n {
+	if budget.grant < n {
 		return oci.ErrDiskFull
 	}
-	a.grant -= n
-	a.flying += n
+	budget.grant -= n
+	budget.inFlight += n
 	return nil
 }
 
-// landed says that n bytes taken show in the free space, or never will.
-func (a *account) landed(n int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.flying -= n
+// finishWrite ends a claim of n bytes. They now show in the file system's free space, or were never
+// written.
+func (b *spaceBudget) finishWrite(n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.inFlight -= n
 }
 
-// above measures what is left above the reserve, below zero where that is
-// touched. The account is held, so that no piece starts or lands meanwhile;
-// those under way may count twice, never not at all.
-func (s *Store) above() (int64, error) {
-	free, _, err := s.sys.space(s.cfg.Dir)
+// spaceAboveReserve returns the free bytes above the reserve, negative if the reserve is in use. The
+// caller holds s.budget.mu, so no claim starts or ends meanwhile. A write in flight may be counted
+// twice, but is never missed.
+func (s *Store) spaceAboveReserve() (int64, error) {
+	free, _, err := s.sys.diskSpace(s.cfg.Dir)
 	if err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	}
-	return int64(min(free, math.MaxInt64)) - s.cfg.Reserve - s.account.flying, nil
+	return int64(min(free, math.MaxInt64)) - s.cfg.Reserve - s.budget.inFlight, nil
 }
 
-// writable refuses a write before it begins: on a Store that failed or is
-// closed, or where n bytes (below zero: not known, but a first piece at least)
-// would reach the reserve.
-func (s *Store) writable(n int64) error {
-	if err := s.sound(); err != nil {
+// checkWritable returns an error if the Store has failed or is closed, or if n more bytes would
+// reach the reserve. A negative n means an unknown size, which needs room for one small buffer.
+func (s *Store) checkWritable(n int64) error {
+	if err := s.checkHealthy(); err != nil {
 		return err
 	}
 	if s.closed.Load() {
 		return oci.ErrUnavailable.Because("shutting down")
 	}
 	if n < 0 {
-		n = smallBuffer
+		n = smallBufferSize
 	}
-	s.account.mu.Lock()
-	defer s.account.mu.Unlock()
-	above, err := s.above()
+	s.budget.mu.Lock()
+	defer s.budget.mu.Unlock()
+	above, err := s.spaceAboveReserve()
 	if err != nil {
 		return err
 	}
@@ -242,81 +243,81 @@ func (s *Store) writable(n int64) error {
 	return nil
 }
 
-// Free returns how many bytes the store's file system can still take, the
-// reserve included, and how many it has in all.
+// Free returns the free and total bytes of the Store's file system. The free bytes include the
+// reserve.
 func (s *Store) Free() (free, total uint64, err error) {
-	free, total, err = s.sys.space(s.cfg.Dir)
+	free, total, err = s.sys.diskSpace(s.cfg.Dir)
 	if err != nil {
 		return 0, 0, fmt.Errorf("ask for free space: %w", err)
 	}
 	return free, total, nil
 }
 
-// Fits reports whether a write of n bytes would begin now.
-func (s *Store) Fits(n int64) bool { return s.writable(n) == nil }
+// Fits reports whether a write of n bytes would be accepted now.
+func (s *Store) Fits(n int64) bool { return s.checkWritable(n) == nil }
 
-// Full returns ErrDiskFull while a write that does not say how long it gets is
-// refused, and an error too after a failed sync.
+// Full returns ErrDiskFull while writes of unknown size are refused for lack of space. It also
+// returns an error after a failed sync.
 func (s *Store) Full() error {
-	if err := s.writable(-1); err != nil {
+	if err := s.checkWritable(-1); err != nil {
 		return fmt.Errorf("check disk: %w", err)
 	}
 	return nil
 }
 
-// sound says how the disk failed, if it did.
-func (s *Store) sound() error {
-	if err := s.failed.Load(); err != nil {
+// checkHealthy returns an error if the disk has failed.
+func (s *Store) checkHealthy() error {
+	if err := s.failure.Load(); err != nil {
 		return oci.ErrUnavailable.Because("the disk failed").Wrap(*err)
 	}
 	return nil
 }
 
-// fail records a failed sync, or a hang: from here on nothing is written or
-// vouched for.
-func (s *Store) fail(err error) error {
-	if s.failed.CompareAndSwap(nil, &err) {
+// markFailed records a failed sync or a hung disk, and calls Config.Fatal the first time. From then
+// on the Store refuses writes and reports no blob as durable.
+func (s *Store) markFailed(err error) error {
+	if s.failure.CompareAndSwap(nil, &err) {
 		s.log.Error("disk failed, refusing writes", "error", err)
 		if s.cfg.Fatal != nil {
 			s.cfg.Fatal(err)
 		}
 	}
-	return s.sound()
+	return s.checkHealthy()
 }
 
-// gone records that the folder of all blobs is not there any more: it was wiped
-// or its file system unmounted. To go on would be to deny what may be back with
-// the next mount, or to fill another disk; the next Open makes what is missing.
-func (s *Store) gone(err error) error {
-	return s.fail(fmt.Errorf("the folder of the blobs is gone: %w", err))
+// failMissingBlobDir fails the Store because its blob directory was wiped or unmounted. Continuing
+// would report blobs as absent that may return with the next mount, or would fill another disk. The
+// next Open recreates the directory.
+func (s *Store) failMissingBlobDir(err error) error {
+	return s.markFailed(fmt.Errorf("the folder of the blobs is gone: %w", err))
 }
 
-// buffers lends memory to copy through: plenty of small pieces and a bounded
-// number of large ones, none of it held while idle.
-type buffers struct {
-	smalls, larges *sync.Pool
-	tokens         chan struct{} // one per large buffer lent
+// bufferPool provides copy buffers: any number of small ones, and at most maxLargeBuffers large
+// ones. Idle buffers are left to the garbage collector.
+type bufferPool struct {
+	smallPool, largePool *sync.Pool
+	largeSlots           chan struct{} // semaphore with one entry for each large buffer in use
 }
 
-func newBuffers() buffers {
-	return buffers{
-		smalls: &sync.Pool{New: func() any { return new([smallBuffer]byte) }},
-		larges: &sync.Pool{New: func() any { return new([largeBuffer]byte) }},
-		tokens: make(chan struct{}, largeBuffers),
+func newBufferPool() bufferPool {
+	return bufferPool{
+		smallPool:  &sync.Pool{New: func() any { return new([smallBufferSize]byte) }},
+		largePool:  &sync.Pool{New: func() any { return new([largeBufferSize]byte) }},
+		largeSlots: make(chan struct{}, maxLargeBuffers),
 	}
 }
 
-func (b buffers) small() (buf []byte, give func()) {
-	p := b.smalls.Get().(*[smallBuffer]byte)
-	return p[:], func() { b.smalls.Put(p) }
+func (b bufferPool) getSmall() (buf []byte, release func()) {
+	p := b.smallPool.Get().(*[smallBufferSize]byte)
+	return p[:], func() { b.smallPool.Put(p) }
 }
 
-func (b buffers) large() (buf []byte, give func(), ok bool) {
+func (b bufferPool) tryGetLarge() (buf []byte, release func(), ok bool) {
 	select {
-	case b.tokens <- struct{}{}:
+	case b.largeSlots <- struct{}{}:
 	default:
 		return nil, nil, false
 	}
-	p := b.larges.Get().(*[largeBuffer]byte)
-	return p[:], func() { b.larges.Put(p); <-b.tokens }, true
+	p := b.largePool.Get().(*[largeBufferSize]byte)
+	return p[:], func() { b.largePool.Put(p); <-b.largeSlots }, true
 }

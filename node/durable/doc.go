@@ -1,3 +1,3 @@
-// Package durable replaces whole files so that a crash or a power cut leaves the
-// old bytes or the new ones, never a part of either.
+// Package durable replaces files atomically: after a crash or a power cut, a file
+// has either its old or its new content.
 package durable

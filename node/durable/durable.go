@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 )
 
-// WriteFile replaces the file called name by one that holds b, and returns once
-// that would survive a power cut. Only this user may read the file.
+// WriteFile atomically replaces the named file with one that contains b, and returns when the change
+// would survive a power cut. Only the current user can read the file.
 func WriteFile(name string, b []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*")
 	if err != nil {

@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SyncFolder makes the names in the folder at path durable. It waits while the
-// process or the machine has no file descriptor left: that passes, and says
-// nothing of the disk.
+// SyncFolder makes the entries of the directory at path durable. It retries while file descriptors
+// are exhausted, because that is temporary and not a disk failure.
 func SyncFolder(path string) error {
 	f, err := os.Open(path)
 	for errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) {

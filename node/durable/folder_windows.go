@@ -1,5 +1,5 @@
 package durable
 
-// SyncFolder does nothing: NTFS journals names by itself, and Windows has no way
-// to sync a folder.
+// SyncFolder does nothing: Windows cannot sync a directory, and NTFS journals directory entries
+// itself.
 func SyncFolder(string) error { return nil }

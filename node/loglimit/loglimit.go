@@ -6,34 +6,33 @@ import (
 	"time"
 )
 
-// Limit allows each message once in a period.
+// Limit allows each distinct message at most once per interval. It is safe for concurrent use.
 type Limit struct {
-	every time.Duration
+	interval time.Duration
 
-	mu   sync.Mutex // guards last
-	last map[string]time.Time
+	mu         sync.Mutex // guards lastLogged
+	lastLogged map[string]time.Time
 }
 
-// New returns a Limit with this period.
-func New(every time.Duration) *Limit {
-	return &Limit{every: every, last: map[string]time.Time{}}
+// New returns a Limit with the given interval.
+func New(interval time.Duration) *Limit {
+	return &Limit{interval: interval, lastLogged: map[string]time.Time{}}
 }
 
-// Allow reports whether message may be logged now, and counts it as logged. It remembers
-// every message for a period, so message must be one of a few: not its particulars, but
-// its kind.
+// Allow reports whether message may be logged now, and if so records it as logged. Each message is
+// remembered for one interval, so it must come from a small fixed set, without variable details.
 func (l *Limit) Allow(message string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	for m, at := range l.last {
-		if now.Sub(at) >= l.every {
-			delete(l.last, m)
+	for m, at := range l.lastLogged {
+		if now.Sub(at) >= l.interval {
+			delete(l.lastLogged, m)
 		}
 	}
-	if _, logged := l.last[message]; logged {
+	if _, logged := l.lastLogged[message]; logged {
 		return false
 	}
-	l.last[message] = now
+	l.lastLogged[message] = now
 	return true
 }

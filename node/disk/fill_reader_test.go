@@ -17,12 +17,12 @@ import (
 
 // Readers at every kind of offset and range of a copy that grows in pieces.
 func TestFollowRanges(t *testing.T) {
-	const size = 5*holdBack + 321
+	const size = 5*holdbackSize + 321
 	type span struct{ from, to int64 }
 	spans := []span{
 		{0, size}, {0, 1}, {0, 0}, {1, 2}, {size - 1, size}, {size, size}, {size / 2, size},
-		{size - holdBack, size}, {size - holdBack - 1, size - holdBack}, {size - holdBack - 1, size - holdBack + 1},
-		{size - holdBack, size - holdBack + 1}, {1000, 2 * holdBack}, {2 * holdBack, size - 1},
+		{size - holdbackSize, size}, {size - holdbackSize - 1, size - holdbackSize}, {size - holdbackSize - 1, size - holdbackSize + 1},
+		{size - holdbackSize, size - holdbackSize + 1}, {1000, 2 * holdbackSize}, {2 * holdbackSize, size - 1},
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 20 {
@@ -53,7 +53,7 @@ func TestFollowRanges(t *testing.T) {
 		})
 	}
 	for rest := b; len(rest) > 0; {
-		n := min(len(rest), 1+rng.IntN(3*smallBuffer))
+		n := min(len(rest), 1+rng.IntN(3*smallBufferSize))
 		_, err := w.Write(rest[:n])
 		must(t, err)
 		rest = rest[n:]
@@ -72,7 +72,7 @@ func TestFollowRanges(t *testing.T) {
 func TestFollowSeesBytesAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore(t, Config{})
-		b, d := content(3 * holdBack)
+		b, d := content(3 * holdbackSize)
 		w, src := pipeSource(len(b))
 		r, _, err := s.Fill(t.Context(), d, src)
 		must(t, err)
@@ -98,8 +98,8 @@ func TestFollowSeesBytesAtOnce(t *testing.T) {
 		}
 		sent := 0
 		for _, step := range []struct{ sent, seen int }{
-			{1, 1}, {2, 2}, {1000, 1000}, {2*holdBack - 1, 2*holdBack - 1}, {2 * holdBack, 2 * holdBack},
-			{2*holdBack + 1, 2 * holdBack}, {3*holdBack - 1, 2 * holdBack}, {3 * holdBack, 3 * holdBack},
+			{1, 1}, {2, 2}, {1000, 1000}, {2*holdbackSize - 1, 2*holdbackSize - 1}, {2 * holdbackSize, 2 * holdbackSize},
+			{2*holdbackSize + 1, 2 * holdbackSize}, {3*holdbackSize - 1, 2 * holdbackSize}, {3 * holdbackSize, 3 * holdbackSize},
 		} {
 			_, err := w.Write(b[sent:step.sent])
 			must(t, err)
@@ -119,7 +119,7 @@ func TestFollowSeesBytesAtOnce(t *testing.T) {
 // in the end it gets everything, from a file that was renamed under it.
 func TestFollowSlowReader(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(4 * largeBuffer)
+	b, d := content(4 * largeBufferSize)
 	slow, _, err := s.Fill(t.Context(), d, bodyOf(b))
 	must(t, err)
 	defer slow.Close()
@@ -145,7 +145,7 @@ func TestFollowSlowReader(t *testing.T) {
 // that its client can resume there.
 func TestFollowerGetsWhatCame(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(4 * holdBack)
+	b, d := content(4 * holdbackSize)
 	c := &sources{t: t, blob: b, next: []func([]byte) io.ReadCloser{dies(1000)}}
 	hold := make(chan struct{})
 	var src source = func(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -173,7 +173,7 @@ func TestFollowerGetsWhatCame(t *testing.T) {
 // Readers leave; the download goes on.
 func TestFollowerLeaves(t *testing.T) {
 	s := newStore(t, Config{})
-	b, d := content(3 * holdBack)
+	b, d := content(3 * holdbackSize)
 	w, src := pipeSource(len(b))
 	ctx, cancel := context.WithCancel(t.Context())
 	r, _, err := s.Fill(ctx, d, src)
@@ -201,7 +201,7 @@ func TestFollowerLeaves(t *testing.T) {
 func TestCloseFreesRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore(t, Config{})
-		b, d := content(3 * holdBack)
+		b, d := content(3 * holdbackSize)
 		_, src := pipeSource(len(b))
 		results := make([]chan error, 2)
 		var readers []io.Closer
@@ -263,7 +263,7 @@ func TestSeek(t *testing.T) {
 }
 
 func TestFollow(t *testing.T) {
-	const size = 4 * holdBack
+	const size = 4 * holdbackSize
 	s := newStore(t, Config{})
 	b, d := content(size)
 	_, other := content(7)

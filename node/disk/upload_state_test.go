@@ -28,7 +28,7 @@ var restarts = []struct {
 	{"of the machine, with unrecorded bytes", "boot-2", appendGarbage, 1000, false},
 	{"of a machine without a boot id", "", nil, 1000, false},
 	{"with the bytes gone", "boot-2", func(t *testing.T, dir, id string) { must(t, os.Remove(dir+"/uploads/"+id)) }, -1, false},
-	{"with the record gone", "boot-2", func(t *testing.T, dir, id string) { must(t, os.Remove(dir+"/uploads/"+id+recordSuffix)) }, -1, false},
+	{"with the record gone", "boot-2", func(t *testing.T, dir, id string) { must(t, os.Remove(dir+"/uploads/"+id+stateFileSuffix)) }, -1, false},
 	{"with the record empty", "boot-2", rewriteRecord(""), -1, false},
 	{"with the record broken", "boot-2", rewriteRecord(`{"repo":"repo","size":-5,"algorithm":"sha256"}`), -1, false},
 	{"with a record of the future", "boot-1", rewriteRecord(`{"repo":"repo","size":1000,"algorithm":"sha1024"}`), -1, false},
@@ -55,7 +55,7 @@ func truncateTo(size int64) func(t *testing.T, dir, id string) {
 
 func rewriteRecord(s string) func(t *testing.T, dir, id string) {
 	return func(t *testing.T, dir, id string) {
-		must(t, os.WriteFile(dir+"/uploads/"+id+recordSuffix, []byte(s), 0o600))
+		must(t, os.WriteFile(dir+"/uploads/"+id+stateFileSuffix, []byte(s), 0o600))
 	}
 }
 
@@ -68,14 +68,14 @@ func TestRestartAmidUpload(t *testing.T) {
 					d = digest.SHA512.FromBytes(b)
 				}
 				dir := t.TempDir()
-				before := newStore(t, Config{Dir: dir, sys: system{bootID: func() string { return "boot-1" }}})
+				before := newStore(t, Config{Dir: dir, sys: osHooks{bootID: func() string { return "boot-1" }}})
 				u := start(t, before, alg)
 				add(t, before, u, 0, b[:1000], 1000)
 				must(t, before.Close())
 				if tt.then != nil {
 					tt.then(t, dir, u.ID)
 				}
-				s := newStore(t, Config{Dir: dir, sys: system{bootID: func() string { return tt.boot }}})
+				s := newStore(t, Config{Dir: dir, sys: osHooks{bootID: func() string { return tt.boot }}})
 				if tt.size < 0 {
 					_, err := s.Size(t.Context(), u)
 					wantErr(t, err, oci.ErrUploadUnknown)
@@ -83,7 +83,7 @@ func TestRestartAmidUpload(t *testing.T) {
 					return
 				}
 				wantSize(t, s, u, tt.size)
-				if kept := s.ups.byID[u.ID].hash != nil; kept != tt.kept {
+				if kept := s.uploads.byID[u.ID].hash != nil; kept != tt.kept {
 					t.Errorf("running hash kept: %v", kept)
 				}
 				add(t, s, u, tt.size, b[tt.size:1500], 1500)
@@ -99,12 +99,12 @@ func TestRestartAmidUpload(t *testing.T) {
 // meanwhile leaves it as it is.
 func TestRehashCancelled(t *testing.T) {
 	dir := t.TempDir()
-	before := newStore(t, Config{Dir: dir, sys: system{bootID: func() string { return "boot-1" }}})
+	before := newStore(t, Config{Dir: dir, sys: osHooks{bootID: func() string { return "boot-1" }}})
 	b, d := content(1000)
 	u := start(t, before, digest.SHA256)
 	add(t, before, u, 0, b, 1000)
 	must(t, before.Close())
-	s := newStore(t, Config{Dir: dir, sys: system{bootID: func() string { return "boot-2" }}})
+	s := newStore(t, Config{Dir: dir, sys: osHooks{bootID: func() string { return "boot-2" }}})
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := s.Finish(gone, u, 1000, nil, d)

@@ -41,7 +41,7 @@ func (c closing) Close() error { c.closed(); return c.ReadCloser.Close() }
 
 // The source of a wrong blob is told once, after its last body is closed.
 func TestFillTellsLiars(t *testing.T) {
-	b, right := content(3 * holdBack)
+	b, right := content(3 * holdbackSize)
 	_, wrong := content(10)
 	for _, tt := range []struct {
 		name   string

@@ -1,0 +1,253 @@
+package disk
+
+import (
+	"bytes"
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const stateFileSuffix = ".json"
+
+// stateFileSize is the fixed size of an upload's state file. One write replaces it in place, so a
+// killed process leaves the old or the new state. The size fits the longest repository name and a
+// sha512 hash state.
+const stateFileSize = 1024
+
+// uploadState is the persistent form of an upload session, stored as JSON padded with spaces. It is
+// not synced. After a power cut it may be stale, missing or corrupt, and the data file may be
+// shorter than Size. The upload then resumes from the bytes that exist, or is lost and the client
+// starts again. In every case Finish verifies the digest.
+type uploadState struct {
+	Repo      string           `json:"repo"`
+	Algorithm digest.Algorithm `json:"algorithm"`
+	Size      int64            `json:"size"`
+	Hash      []byte           `json:"hash,omitempty"` // hash state from MarshalBinary
+	Boot      string           `json:"boot,omitempty"`
+	Done      digest.Digest    `json:"done,omitempty"`
+}
+
+func (s *Store) uploadStatePath(up *upload) string { return s.uploadsDir + up.id + stateFileSuffix }
+
+// saveUploadState writes the state file of up. The caller has acquired up.
+func (s *Store) saveUploadState(up *upload) error {
+	rec := uploadState{Repo: up.repo, Algorithm: up.algorithm, Size: up.size.Load(), Boot: s.bootID, Done: up.finishedAs}
+	if m, ok := up.hash.(encoding.BinaryMarshaler); ok {
+		state, err := m.MarshalBinary()
+		if err != nil {
+			return oci.ErrUnavailable.Wrap(err)
+		}
+		rec.Hash = state
+	}
+	b, err := json.Marshal(rec)
+	if err != nil {
+		return oci.ErrUnavailable.Wrap(err)
+	}
+	if len(b) > stateFileSize {
+		return oci.ErrNameInvalid.Because("the repository name is too long")
+	}
+	b = append(b, bytes.Repeat([]byte{' '}, stateFileSize-len(b))...)
+	s.sys.beforeStep("record upload")
+	f, err := openFile(s.uploadStatePath(up), os.O_WRONLY|os.O_CREATE)
+	if err != nil {
+		return asDiskError(err)
+	}
+	_, err = f.WriteAt(b, 0)
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	if err != nil {
+		return asDiskError(err)
+	}
+	return nil
+}
+
+// loadUploads restores the sessions of the previous process, and removes data files that have no
+// session.
+func (s *Store) loadUploads() error {
+	s.uploads.byID, s.uploads.openByOwner = map[string]*upload{}, map[string]int{}
+	s.bootID = s.sys.bootID()
+	entries, err := os.ReadDir(s.uploadsDir)
+	if err != nil {
+		return err
+	}
+	var finished []*upload
+	for _, e := range entries {
+		id, isState := strings.CutSuffix(e.Name(), stateFileSuffix)
+		if !isState || !isValidID(id) {
+			continue
+		}
+		up, err := s.loadUpload(id)
+		if err != nil {
+			s.log.Warn("upload lost with the last process", "id", id, "error", err)
+			_ = os.Remove(s.uploadsDir + e.Name())
+			continue
+		}
+		s.uploads.byID[id] = up
+		if up.finishedAs != "" {
+			finished = append(finished, up)
+		} else {
+			s.uploads.addOpenCount(up, 1)
+		}
+	}
+	slices.SortFunc(finished, func(a, b *upload) int { return cmp.Or(a.lastUsed.Compare(b.lastUsed), cmp.Compare(a.id, b.id)) })
+	for _, up := range finished {
+		s.uploads.finishedIDs = append(s.uploads.finishedIDs, up.id)
+	}
+	for _, e := range entries {
+		if isValidID(e.Name()) && s.uploads.byID[e.Name()] == nil {
+			_ = os.Remove(s.uploadsDir + e.Name())
+		}
+	}
+	return nil
+}
+
+// loadUpload restores one session. It truncates bytes written after the state was last saved,
+// because the saved hash does not cover them.
+func (s *Store) loadUpload(id string) (*upload, error) {
+	name := s.uploadsDir + id
+	rec, used, err := readUploadState(name + stateFileSuffix)
+	if err != nil {
+		return nil, err
+	}
+	up := &upload{id: id, repo: rec.Repo, algorithm: rec.Algorithm, lastUsed: used, finishedAs: rec.Done}
+	up.size.Store(rec.Size)
+	if up.finishedAs != "" {
+		return up, nil
+	}
+	h, err := newHash(rec.Algorithm)
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.Stat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && rec.Size == 0:
+		up.hash = h
+		return up, nil
+	case err != nil:
+		return nil, err
+	case info.Size() > rec.Size:
+		if err := os.Truncate(name, rec.Size); err != nil {
+			return nil, err
+		}
+	case info.Size() < rec.Size:
+		up.size.Store(info.Size())
+		return up, nil
+	}
+	if s.bootID != "" && rec.Boot == s.bootID && h.(encoding.BinaryUnmarshaler).UnmarshalBinary(rec.Hash) == nil {
+		up.hash = h
+	}
+	return up, nil
+}
+
+func readUploadState(path string) (rec uploadState, used time.Time, err error) {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return rec, used, err
+	}
+	if err := json.Unmarshal(b, &rec); err != nil {
+		return rec, used, err
+	}
+	if rec.Size < 0 {
+		return rec, used, fmt.Errorf("negative size in %s", path)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return rec, used, err
+	}
+	return rec, info.ModTime(), nil
+}
+
+// bootID identifies the current boot of the operating system, or is "" if unavailable. While it is
+// unchanged, unsynced writes are still in the page cache.
+func bootID() string {
+	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(b))
+}
+
+// emptyUploadTTL replaces UploadTTL for sessions without data. A client can open thousands of them
+// per second, and they hold nothing worth resuming.
+const emptyUploadTTL = 10 * time.Minute
+
+// Sweep deletes the upload sessions, open or finished, that have been idle for UploadTTL, or for ten
+// minutes if they are empty. It also removes abandoned files. It returns the number of sessions
+// deleted.
+func (s *Store) Sweep(now time.Time) (expired int) {
+	deadline := now.Add(-s.cfg.UploadTTL)
+	for _, up := range s.uploads.acquireExpired(deadline, now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))) {
+		s.deleteUpload(up)
+		s.releaseUpload(up)
+		s.stats.update(func(s *Stats) { s.UploadsExpired++ })
+		expired++
+	}
+	// A file that is still being written has a recent modification time, because of SourceSilence
+	// and the deadlines of Put's callers.
+	fillsDeadline := deadline
+	if errors.Is(s.Full(), oci.ErrDiskFull) {
+		fillsDeadline = now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))
+	}
+	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(string) bool { return true })
+	s.removeStaleFiles(s.uploadsDir, deadline, func(name string) bool {
+		s.uploads.mu.Lock()
+		defer s.uploads.mu.Unlock()
+		return s.uploads.byID[strings.TrimSuffix(name, stateFileSuffix)] == nil
+	})
+	return expired
+}
+
+// Receiving reports whether a client used an upload within the last d. Such a client may send more
+// data, or is about to push the manifest for a finished blob.
+func (s *Store) Receiving(d time.Duration) bool {
+	since := time.Now().Add(-d)
+	s.uploads.mu.Lock()
+	defer s.uploads.mu.Unlock()
+	for _, up := range s.uploads.byID {
+		if up.busy != nil || up.lastUsed.After(since) {
+			return true
+		}
+	}
+	return false
+}
+
+// acquireExpired locks and returns the idle sessions last used before deadline. For empty sessions,
+// which cost a client nothing to open, emptyDeadline applies too.
+func (u *uploadTable) acquireExpired(deadline, emptyDeadline time.Time) (expired []*upload) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, up := range u.byID {
+		empty := up.size.Load() == 0 && up.finishedAs == ""
+		if up.busy == nil && (up.lastUsed.Before(deadline) || empty && up.lastUsed.Before(emptyDeadline)) {
+			up.busy = make(chan struct{})
+			expired = append(expired, up)
+		}
+	}
+	return expired
+}
+
+func (s *Store) removeStaleFiles(dir string, deadline time.Time, abandoned func(name string) bool) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		s.log.Warn("cannot sweep", "error", err)
+		return
+	}
+	for _, e := range entries {
+		info, err := e.Info()
+		if err == nil && info.ModTime().Before(deadline) && abandoned(e.Name()) {
+			_ = os.Remove(dir + e.Name())
+		}
+	}
+}
