@@ -9,6 +9,8 @@ flotilla=${FLOTILLA:-$root/bin/flotilla} # FLOTILLA names a binary to check inst
 export FLOTILLA_STOP_DELAY=0              # no load balancer waits for a node to leave
 declare -A pid=()                         # processes of ours that run, by name
 nodes=(1 2 3)
+# shellcheck disable=SC2034 # read by the scripts that source this file
+releases=(8d3898f 7bb9745) # the released commits, oldest first
 every=()    # flags of every node
 own=()      # one more flag of a node, by its number
 scheme=http # of the nodes' public ports
@@ -84,6 +86,20 @@ build_all() {
   CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/...
 }
 
+# export_commit COMMIT FOLDER: writes the files of a commit into a new folder.
+export_commit() {
+  git -C "$root" cat-file -e "$1^{commit}" 2>/dev/null || die "this clone lacks the commit $1: run \"git fetch --unshallow\" in it"
+  mkdir "$2"
+  git -C "$root" archive "$1" | tar -x -C "$2"
+}
+
+# build_commit COMMIT FILE [FLAGS...]: builds the flotilla of a commit. The flags go to "go build".
+build_commit() {
+  export_commit "$1" "$work/source"
+  CGO_ENABLED=0 go build -C "$work/source" -trimpath -buildvcs=false "${@:3}" -o "$2" ./cmd/flotilla
+  rm -rf "$work/source"
+}
+
 # build_older TREE FILE: flotilla as a version was of the feature level before settings, which are the latest operations
 # that can be asked for from outside. A mesh with such a member proposes none.
 build_older() {
@@ -105,7 +121,7 @@ free_port() {
   while port=$((next_port++)) && (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do :; done
 }
 
-# mesh_start FLAGS...: three nodes with empty folders. Node 1 founds, with the flags; the others join with its secret.
+# mesh_start FLAGS...: starts $nodes with empty folders. The first founds the mesh, with the flags; the others join it.
 mesh_start() {
   local i
   founder=("$@")
@@ -120,23 +136,23 @@ mesh_start() {
   done
   # A mesh takes writes as soon as its first node is ready; the checks begin when it can also lose any node.
   for i in "${nodes[@]}"; do
-    await 30 voters "$i" || die "node $i does not see three voters; $(tail -n 5 "$work/node$i.log")"
+    await 30 voters "$i" || die "node $i does not see ${#nodes[@]} voters; $(tail -n 5 "$work/node$i.log")"
   done
 }
 
 # ask ARGUMENTS...: curl, as the check asks the nodes.
 ask() { curl "${asking[@]}" "$@"; }
 
-# voters I: node I takes writes and knows of three voters.
+# voters I: node I takes writes and sees as many voters as there are nodes.
 voters() {
   ask -sf "$scheme://${public[$1]}/readyz?write" >/dev/null || return
-  (($(ask -sf "$scheme://${public[$1]}/flotilla/v1/status" | grep -oE '"role":"(leader|voter)"' | wc -l) == 3))
+  (($(ask -sf "$scheme://${public[$1]}/flotilla/v1/status" | grep -oE '"role":"(leader|voter)"' | wc -l) == ${#nodes[@]}))
 }
 
 # node_start I: starts node I with the flags it always has.
 node_start() {
-  local i=$1 flags=("${founder[@]}")
-  ((i == 1)) || flags=(--join "${gossip[1]}" --secret-file "$work/data/1/mesh.secret")
+  local i=$1 first=${nodes[0]} flags=("${founder[@]}")
+  ((i == first)) || flags=(--join "${gossip[first]}" --secret-file "$work/data/$first/mesh.secret")
   spawn "node$i" "$flotilla" serve --name "node$i" --data "$work/data/$i" --listen "${public[i]}" \
     --peer-listen "${peer[i]}" --gossip-listen "${gossip[i]}" --advertise 127.0.0.1 "${every[@]}" "${flags[@]}" ${own[i]:+"${own[i]}"}
 }

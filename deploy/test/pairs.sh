@@ -64,11 +64,8 @@ pair_node() {
 pair_flotilla() {
   local commit version=0
   for commit in ${PAIR_COMMITS:-8d3898f 82de7ae}; do
-    git -C "$root" cat-file -e "$commit" || die "this clone lacks $commit: run \"git fetch --unshallow\" in it"
-    mkdir "$work/$((++version))" "$work/source"
-    git -C "$root" archive "$commit" | tar -x -C "$work/source"
-    CGO_ENABLED=0 go build -C "$work/source" -trimpath -ldflags='-s -w' -o "$work/$version/flotilla" ./cmd/flotilla
-    rm -rf "$work/source"
+    mkdir "$work/$((++version))"
+    build_commit "$commit" "$work/$version/flotilla" -ldflags='-s -w'
   done
 }
 

@@ -1,0 +1,135 @@
+// Command apicheck prints the incompatible changes between the exported Go APIs of two
+// checkouts of one module, one per line:
+//
+//	apicheck OLD-DIR NEW-DIR
+//
+// The rules are those of golang.org/x/exp/apidiff, except that a type may move to another
+// package of the module behind an alias. The exit status is 0 if the comparison succeeded,
+// whatever it found.
+package main
+
+import (
+	"errors"
+	"fmt"
+	"go/types"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/exp/apidiff"
+	"golang.org/x/tools/go/packages"
+)
+
+// exportPrefix starts each exported name in a merged package. Its capital letter keeps the
+// name exported although a lower-case package path follows.
+const exportPrefix = "Ω"
+
+// mergedPath is the import path of a merged package.
+const mergedPath = "merged"
+
+// methodPrefix matches the package that apidiff prints before a method. It is redundant,
+// because the receiver's merged name contains the package.
+var methodPrefix = regexp.MustCompile(`^[^ ]*?\.(\(\*)?` + mergedPath + `\.`)
+
+func main() {
+	if len(os.Args) != 3 {
+		fmt.Fprintln(os.Stderr, "usage: apicheck OLD-DIR NEW-DIR")
+		os.Exit(2)
+	}
+	breaks, err := findBreaks(os.Args[1], os.Args[2])
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "apicheck:", err)
+		os.Exit(1)
+	}
+	for _, line := range breaks {
+		fmt.Println(line)
+	}
+}
+
+// findBreaks returns the incompatible changes from the module in oldDir to the one in newDir, sorted.
+func findBreaks(oldDir, newDir string) ([]string, error) {
+	oldAPI, err := loadMerged(oldDir)
+	if err != nil {
+		return nil, err
+	}
+	newAPI, err := loadMerged(newDir)
+	if err != nil {
+		return nil, err
+	}
+	var breaks []string
+	unmerge := strings.NewReplacer(mergedPath+".", "", exportPrefix, "")
+	for _, change := range apidiff.Changes(oldAPI, newAPI).Changes {
+		if !change.Compatible {
+			breaks = append(breaks, unmerge.Replace(methodPrefix.ReplaceAllString(change.Message, "$1")))
+		}
+	}
+	slices.Sort(breaks)
+	return slices.Compact(breaks), nil
+}
+
+// loadMerged returns the API of the module in dir as one package, with names such as
+// "Ωapi/auth.Account". apidiff follows an alias and compares fields, methods and comparability
+// only within one package. Across packages it reports every moved type and compares nothing.
+func loadMerged(dir string) (*types.Package, error) {
+	loaded, err := packages.Load(&packages.Config{Dir: dir, Mode: packages.NeedName | packages.NeedTypes | packages.NeedModule}, "./...")
+	if err != nil {
+		return nil, fmt.Errorf("load %s: %w", dir, err)
+	}
+	merged := types.NewPackage(mergedPath, mergedPath)
+	for _, pkg := range loaded {
+		if len(pkg.Errors) > 0 {
+			return nil, fmt.Errorf("load %s: %w", dir, pkg.Errors[0])
+		}
+		path := strings.TrimPrefix(pkg.PkgPath, pkg.Module.Path+"/")
+		isImportable := pkg.Name != "main" && !slices.Contains(strings.Split(path, "/"), "internal")
+		for _, name := range pkg.Types.Scope().Names() {
+			object := pkg.Types.Scope().Lookup(name)
+			isPublic := isImportable && object.Exported()
+			mergedName := path + "." + name
+			if isPublic {
+				mergedName = exportPrefix + mergedName
+			}
+			// Private and internal types move too: aliases and signatures can expose them.
+			if object = moveObject(object, merged, mergedName); isPublic {
+				merged.Scope().Insert(object)
+			}
+		}
+	}
+	if merged.Scope().Len() == 0 {
+		return nil, errors.New(dir + " exports nothing")
+	}
+	return merged, nil
+}
+
+// moveObject returns a package-level object as a member of pkg with a new name.
+func moveObject(object types.Object, pkg *types.Package, name string) types.Object {
+	switch object := object.(type) {
+	case *types.TypeName:
+		// Every use of a type points to this object, so it must be overwritten in place.
+		*object = *types.NewTypeName(object.Pos(), pkg, name, resolveGenericAlias(object.Type()))
+		return object
+	case *types.Const:
+		return types.NewConst(object.Pos(), pkg, name, object.Type(), object.Val())
+	case *types.Func:
+		return types.NewFunc(object.Pos(), pkg, name, object.Signature())
+	default:
+		return types.NewVar(object.Pos(), pkg, name, object.Type())
+	}
+}
+
+// resolveGenericAlias returns the generic type G for "type A[T any] = G[T]", and any other
+// type unchanged. apidiff would take G[T] for an instance that differs from G.
+func resolveGenericAlias(t types.Type) types.Type {
+	alias, isAlias := t.(*types.Alias)
+	target, isNamed := types.Unalias(t).(*types.Named)
+	if !isAlias || !isNamed || alias.TypeParams().Len() == 0 || alias.TypeParams().Len() != target.TypeArgs().Len() {
+		return t
+	}
+	for i := range alias.TypeParams().Len() {
+		if target.TypeArgs().At(i) != alias.TypeParams().At(i) {
+			return t
+		}
+	}
+	return target.Origin()
+}

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Compares the exported Go API of this tree with each released commit, and fails on an incompatible change. A type may move
+# to another package behind an alias; its fields, methods and comparability are still compared (see .tools/apicheck).
+set -euo pipefail
+# shellcheck source=deploy/test/lib.sh
+source "$(dirname "$0")/lib.sh"
+
+# The structs that stopped being comparable after the first release, as docs/upgrading.md lists them. Add no more.
+declare -A incomparable=([8d3898f]='api/auth.Applied api/auth.Done api/auth.MadeAccount mesh.BlobsConfig node.ZoneTraffic')
+
+# is_accepted RELEASE CHANGE: the change is a known exception.
+is_accepted() {
+  [[ $2 == 'metadata.FeatureLevel: value changed '* ]] || # rises with every new Raft operation, by design
+    [[ $2 == *': old is comparable, new is not' && " ${incomparable[$1]:-} " == *" ${2%%:*} "* ]]
+}
+
+export CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' # as in build_commit, to share the build cache with "make upgrade"
+go build -C "$root/.tools" -o "$work/apicheck" ./apicheck
+breaks=0
+for release in "${releases[@]}"; do
+  export_commit "$release" "$work/$release"
+  "$work/apicheck" "$work/$release" "$root" >"$work/changes"
+  while read -r change; do
+    is_accepted "$release" "$change" && continue
+    say "since $release: $change"
+    breaks=$((breaks + 1))
+  done <"$work/changes"
+done
+say "apidiff: $breaks incompatible changes since ${releases[*]}"
+((breaks == 0))
