@@ -5,11 +5,14 @@ SHELL       := /bin/bash
 
 GOTEST_TIMEOUT ?= 20m
 PLATFORMS      := linux/arm64 linux/arm darwin/arm64 windows/amd64
+MODULES        := . deploy/package .tools
+SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
+RELEASE_CHECKS ?= vuln fuzz mirror web monitoring packages installs stories kill faults-mutants lab repeat-short repeat
 
-.PHONY: help run build test lint vuln conformance clients logins mirror proxies web helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln conformance clients logins mirror proxies web helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
 
 help: ## list the commands
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
 
 run: build ## run a mesh of three nodes in one process, to try things out
 	@exec bin/flotilla dev
@@ -20,14 +23,34 @@ build: ## build flotilla into bin/
 test: ## run every test (RACE=1: with the race detector, which needs a C compiler)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
 
-lint: ## check format, common mistakes, shell scripts and patches
+test-tools: ## run the tests of the packager and of the tools in .tools
+	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
+	@echo "test-tools: $(filter-out .,$(MODULES)) passed"
+
+fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
+	@deploy/test/fuzz.sh
+
+repeat: ## run "make test" ten times, five of them beside a busy CPU (REPEAT_RUNS)
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
+
+repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh short
+
+lint: ## check format and common mistakes in all Go modules, shell scripts and patches
 	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee /dev/stderr)"
-	@go vet ./...
-	@cd deploy/package && go vet ./...
-	@go tool -modfile=.tools/go.mod staticcheck ./...
-	@if command -v shellcheck >/dev/null; then shellcheck -x .ci/run deploy/test/*.sh deploy/package/scripts/*.sh; else echo "shellcheck is not here: scripts not checked"; fi
+	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; go vet ./...; "$$staticcheck" ./...); done
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
-	@echo "lint: clean"
+	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
+
+tidy: ## check that go.mod and go.sum of every module are tidy
+	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
+	@echo "tidy: $(words $(MODULES)) modules are tidy"
+
+apidiff: ## compare the exported Go API with the released commits
+	@deploy/test/apidiff.sh
+
+release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
+	@CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/vuln.sh
@@ -56,7 +79,7 @@ helm: ## render the Helm chart and hold it against Kubernetes' types
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
 	@deploy/test/monitoring.sh
 
-upgrade: ## upgrade a mesh of the released build to this one, with clients at work, and compare all that it held
+upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh
 
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
@@ -68,8 +91,8 @@ faults: ## break networks, disks, clocks and processes under clients, and check 
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
-bench: ## measure every workload beside the reference registry (ROUNDS, BENCH_FLAGS)
-	@deploy/test/bench.sh
+bench: ## measure every workload beside the reference registry, or beside the commits in BASE (ROUNDS, BENCH_FLAGS)
+	@$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh)
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
 	@deploy/test/mirrorbench.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Looks for known vulnerabilities in what the programs call, in the Go vulnerability database. Where that cannot be reached it
-# says so and passes: nothing was found, and nothing was looked at.
+# checks nothing, says SKIPPED and exits with 0, so that a machine without internet access can run the other checks.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -9,7 +9,7 @@ database=https://vuln.go.dev
 install_tool govulncheck
 cd "$root"
 if ! curl -sf --max-time 20 -o /dev/null "$database/index/db.json"; then
-  say "vuln: NOT CHECKED: $database cannot be reached"
+  say "vuln: SKIPPED: nothing was checked, because $database cannot be reached"
   exit 0
 fi
 govulncheck ./... || die "vulnerabilities were found, or the check itself failed"

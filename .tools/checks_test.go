@@ -1,0 +1,49 @@
+package tools
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+const fakeTargets = `
+fake-pass: ; @echo "SKIPPED in an earlier line"; echo "all good"
+fake-skip: ; @echo "vuln: SKIPPED: no database"
+fake-part: ; @echo "3 passed; INCOMPLETE: 1 not checked"
+fake-fail: ; @echo "INCOMPLETE and broken"; exit 1
+fake-silent: ; @true
+`
+
+// TestCheckSummary runs deploy/test/checks.sh, which must report only a complete check as ok.
+func TestCheckSummary(t *testing.T) {
+	makefile := filepath.Join(t.TempDir(), "fake.mk")
+	if err := os.WriteFile(makefile, []byte(fakeTargets), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range []struct {
+		targets, want string
+		wantFailure   bool
+	}{
+		{"fake-pass fake-skip fake-silent", `ok make fake-pass: all good
+SKIPPED make fake-skip: vuln: SKIPPED: no database
+ok make fake-silent: ` + `
+checks: 2 passed, 0 failed, 1 skipped
+`, false},
+		{"fake-fail fake-part", `FAILED make fake-fail: INCOMPLETE and broken
+INCOMPLETE make fake-part: 3 passed; INCOMPLETE: 1 not checked
+checks: 0 passed, 1 failed, 0 skipped
+checks: 1 incomplete
+`, true},
+	} {
+		cmd := exec.Command("../deploy/test/checks.sh", strings.Fields(test.targets)...)
+		cmd.Env = append(os.Environ(), "MAKEFILES="+makefile, "CHECK_LOGS="+t.TempDir())
+		out, err := cmd.CombinedOutput()
+		got := regexp.MustCompile(` \(\d+ s\)`).ReplaceAllString(string(out), "")
+		if !strings.HasSuffix(got, test.want) || (err != nil) != test.wantFailure {
+			t.Errorf("%s: %v\n%s\nwant it to end with\n%s", test.targets, err, got, test.want)
+		}
+	}
+}

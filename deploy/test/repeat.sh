@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Looks for flaky tests.
+#
+#   repeat.sh all     runs "make test" REPEAT_RUNS times (10), the second half beside a busy loop on every core
+#   repeat.sh short   runs every short test REPEAT_COUNT times (100), in the packages REPEAT_PACKAGES (./...)
+#
+# A test is short if it passes under "go test -short" within REPEAT_LIMIT seconds (0.1), its subtests included. A first run
+# measures that, so no list needs maintenance and the total time stays bounded.
+set -euo pipefail
+# shellcheck source=deploy/test/lib.sh
+source "$(dirname "$0")/lib.sh"
+cd "$root"
+
+repeat_all() {
+  local runs=${REPEAT_RUNS:-10} run core load=idle
+  for ((run = 1; run <= runs; run++)); do
+    if ((run == runs / 2 + 1)); then
+      load=busy
+      for ((core = 0; core < $(getconf _NPROCESSORS_ONLN); core++)); do spawn "busy$core" bash -c 'while :; do :; done'; done
+    fi
+    # -count=1 bypasses the cache of test results.
+    if GOFLAGS="$(go env GOFLAGS) -count=1" deploy/test/unit.sh >"$work/output" 2>&1; then
+      passed=$((passed + 1))
+      say "ok run $run ($load CPU): $(tail -n 1 "$work/output")"
+    else
+      failed=$((failed + 1))
+      say "FAIL run $run ($load CPU):"
+      grep -v '^ok ' "$work/output" || true
+    fi
+  done
+  say "repeat: $passed runs passed, $failed failed"
+}
+
+# list_short_tests reads the events of "go test -json", and prints "PACKAGE TEST TEST ..." for each package with short tests.
+list_short_tests() {
+  jq -rs --argjson limit "${REPEAT_LIMIT:-0.1}" '
+    map(select(.Action == "pass" and .Test) | .Top = (.Test | split("/")[0])) | group_by(.Package)[] | .[0].Package as $package
+    | [group_by(.Top)[] | select(map(.Elapsed) | add <= $limit) | .[0].Top] | select(length > 0) | "\($package) \(join(" "))"'
+}
+
+repeat_short() {
+  local count=${REPEAT_COUNT:-100} flags=(-short -timeout "${GOTEST_TIMEOUT:-20m}" -parallel 4) packages package tests total=0
+  need jq
+  read -ra packages <<<"${REPEAT_PACKAGES:-./...}"
+  if ! go test "${flags[@]}" -count=1 -json "${packages[@]}" >"$work/events"; then
+    jq -rj 'select(.Action == "build-output").Output, (select(.Action == "fail") | "FAIL \(.Package) \(.Test // "")\n")' "$work/events"
+    die "the run that measures the tests failed"
+  fi
+  list_short_tests <"$work/events" >"$work/short"
+  [[ -s $work/short ]] || die "no test is short"
+  while read -r package tests; do
+    total=$((total + $(wc -w <<<"$tests")))
+    go test "${flags[@]}" -count="$count" -run "^(${tests// /|})\$" "$package" </dev/null || failed=$((failed + 1))
+  done <"$work/short"
+  say "repeat-short: $total tests ran $count times each, $failed packages failed"
+}
+
+[[ ${1:-} =~ ^(all|short)$ ]] || die "usage: repeat.sh all|short"
+"repeat_$1"
+((failed == 0))
