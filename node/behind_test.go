@@ -296,3 +296,25 @@ func TestTenShops(t *testing.T) {
 		shop.await(fmt.Sprintf("a new image in shop %d", i), func() error { return shop.tryPull(0, "apps/till", "v2", next) })
 	}
 }
+
+// TestBehindForgedChain: the 404 that a client provokes with Flotilla-Passed is not served to
+// other clients.
+func TestBehindForgedChain(t *testing.T) {
+	t.Parallel()
+	head, shop := newCluster(t, 1), newCluster(t, 1)
+	hub := head.outside(0, registrytest.Plain)
+	shop.behind(head, func(u *Upstream) { u.CheckAfter = time.Hour })
+	for name, chain := range map[string]string{
+		"long":   "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16",
+		"circle": head.nodes[0].catalog.Cluster().ID,
+	} {
+		image := hub.Image(name, "amd64", []int{10}, "v")
+		blob := hub.Blob(name, "application/octet-stream", []byte(name))
+		for _, rest := range []string{"/tags/list", "/manifests/" + image.Digest.String(), "/manifests/v", "/blobs/" + blob.Digest.String()} {
+			path := "/v2/" + hub.Host + "/" + name + rest
+			shop.do(0, http.StatusNotFound, http.MethodGet, path, nil, "Flotilla-Passed", chain)
+			shop.do(0, http.StatusOK, http.MethodGet, path, nil, "Flotilla-Passed", "another-mesh")
+			shop.do(0, http.StatusOK, http.MethodGet, path, nil)
+		}
+	}
+}

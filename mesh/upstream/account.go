@@ -122,7 +122,7 @@ func runHelper(ctx context.Context, name, server string) (login, error) {
 		return login{}, fmt.Errorf("docker-credential-%s: %w", name, err)
 	}
 	var answer struct{ Username, Secret string }
-	if err := json.Unmarshal(out.Bytes(), &answer); err != nil || answer.Secret == "" {
+	if err := json.Unmarshal(out.buf.Bytes(), &answer); err != nil || answer.Secret == "" {
 		return login{}, fmt.Errorf("docker-credential-%s gives no password", name) // err might repeat one
 	}
 	return login{answer.Username, answer.Secret}, nil
@@ -130,7 +130,7 @@ func runHelper(ctx context.Context, name, server string) (login, error) {
 
 // limited is a buffer that takes so many bytes, and then fails.
 type limited struct {
-	bytes.Buffer
+	buf  bytes.Buffer // not embedded: io.Copy would use its ReadFrom and bypass Write
 	left int
 }
 
@@ -138,5 +138,5 @@ func (l *limited) Write(p []byte) (int, error) {
 	if l.left -= len(p); l.left < 0 {
 		return 0, errors.New("the output is too long")
 	}
-	return l.Buffer.Write(p)
+	return l.buf.Write(p)
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"iter"
 	"net/http"
-	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -33,10 +32,8 @@ func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 		u := *r.base
 		u.Path += "/v2/_catalog"
 		q := request{method: http.MethodGet, url: &u, repository: wholeCatalog, missing: oci.ErrNotFound}
-		r.names(ctx, q, maxRepositories, yield, func(body []byte) (names []string, err error) {
-			var page struct{ Repositories []string }
-			err = json.Unmarshal(body, &page)
-			return slices.DeleteFunc(page.Repositories, func(name string) bool { return oci.CheckName(name) != nil }), err
-		})
+		r.names(ctx, q, maxRepositories, yield, func(body []byte, add entryDecoder[string]) error {
+			return json.Unmarshal(body, &struct{ Repositories *entryDecoder[string] }{&add})
+		}, oci.CheckName)
 	}
 }

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,7 +9,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -16,12 +16,17 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Limits of a list. Google sends all tags on one page, with a description of each.
+// Limits of a list. The byte limits cover all pages together.
 const (
 	pageSize    = "1000" // Amazon refuses more
-	maxPage     = 64 << 20
 	maxTags     = 1_000_000
 	maxReferrer = 10_000
+
+	// maxNameListBytes is large because Google sends a description of each tag with the list.
+	maxNameListBytes = 64 << 20
+	// maxReferrerListBytes is small because annotations are kept, and take several times
+	// their JSON size in memory.
+	maxReferrerListBytes = 8 << 20
 )
 
 // Tags lists the tags of a repository, in the registry's order, each once. Names
@@ -33,38 +38,59 @@ func (r *Registry) Tags(ctx context.Context, repository string) iter.Seq2[string
 			yield("", err)
 			return
 		}
-		r.names(ctx, q, maxTags, yield, func(body []byte) (tags []string, err error) {
-			var page struct{ Tags []string }
-			err = json.Unmarshal(body, &page)
-			return slices.DeleteFunc(page.Tags, func(tag string) bool { return oci.CheckTag(tag) != nil }), err
-		})
+		r.names(ctx, q, maxTags, yield, func(body []byte, add entryDecoder[string]) error {
+			return json.Unmarshal(body, &struct{ Tags *entryDecoder[string] }{&add})
+		}, oci.CheckTag)
 	}
 }
 
-// names gives yield each name of a list once, but no more than most; read finds those
-// of a page.
-func (r *Registry) names(ctx context.Context, q request, most int, yield func(string, error) bool, read func([]byte) ([]string, error)) {
+// entryDecoder decodes a JSON array by calling itself with one entry at a time. The first error
+// stops it, so that a hostile array is refused before it is held in memory.
+type entryDecoder[T any] func(T) error
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (add *entryDecoder[T]) UnmarshalJSON(array []byte) error {
+	dec := json.NewDecoder(bytes.NewReader(array))
+	if open, err := dec.Token(); err != nil || open != json.Delim('[') || *add == nil {
+		return errors.New("expected one list")
+	}
+	for dec.More() {
+		var entry T
+		if err := dec.Decode(&entry); err != nil {
+			return err
+		}
+		if err := (*add)(entry); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// names yields each name of a paged list once, except those that fail validate. decodePage
+// passes the entries of one page to add. More than limit names, in the list or on one page,
+// are an error.
+func (r *Registry) names(ctx context.Context, q request, limit int, yield func(string, error) bool,
+	decodePage func(body []byte, add entryDecoder[string]) error, validate func(string) error,
+) {
 	q.url.RawQuery = "n=" + pageSize
 	seen := map[string]bool{}
-	err := r.pages(ctx, q, func(body []byte) (more bool, err error) {
-		page, err := read(body)
-		if err != nil {
-			return false, err
-		}
-		fresh := false
-		for _, name := range page {
+	err := r.pages(ctx, q, maxNameListBytes, func(body []byte) (hasNew bool, err error) {
+		entries := 0
+		err = decodePage(body, func(name string) error {
+			entries++
 			switch {
-			case seen[name]:
-				continue
-			case len(seen) == most:
-				return false, fmt.Errorf("more than %d names", most)
+			case entries <= limit && (seen[name] || validate(name) != nil):
+				return nil
+			case entries > limit || len(seen) == limit:
+				return fmt.Errorf("more than %d names", limit)
 			}
-			seen[name], fresh = true, true
+			seen[name], hasNew = true, true
 			if !yield(name, nil) {
-				return false, errStopped
+				return errStopped
 			}
-		}
-		return fresh, nil
+			return nil
+		})
+		return hasNew, err
 	})
 	if err != nil && !errors.Is(err, errStopped) {
 		yield("", err)
@@ -75,10 +101,10 @@ var errStopped = errors.New("the caller has enough")
 
 // pages hands read one page of a list after the other, while there are more and
 // each brings something new.
-func (r *Registry) pages(ctx context.Context, q request, read func([]byte) (more bool, err error)) error {
+func (r *Registry) pages(ctx context.Context, q request, maxBytes int64, read func([]byte) (more bool, err error)) error {
 	first := *q.url
 	incomplete := false // Artifactory's links lack a part of the repository's path
-	for {
+	for remaining := maxBytes; ; {
 		resp, err := r.do(ctx, q)
 		if q.url.Path != first.Path && (errors.Is(err, q.missing) || errors.Is(err, oci.ErrDenied)) {
 			incomplete = true
@@ -88,7 +114,8 @@ func (r *Registry) pages(ctx context.Context, q request, read func([]byte) (more
 		if err != nil {
 			return err
 		}
-		body, err := readAll(resp, maxPage) // whole, since a caller may ask for more while it reads
+		body, err := readAll(resp, remaining) // whole, since a caller may ask for more while it reads
+		remaining -= int64(len(body))
 		more := false
 		if err == nil {
 			more, err = read(body)
@@ -96,6 +123,8 @@ func (r *Registry) pages(ctx context.Context, q request, read func([]byte) (more
 		switch {
 		case errors.Is(err, errStopped):
 			return err
+		case errors.Is(err, errTooLong):
+			return oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, maxBytes>>20)
 		case err != nil:
 			return r.unusable(err)
 		}
@@ -164,7 +193,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 	q.accept = oci.TypeIndex
 	var all []oci.Descriptor
 	seen := map[digest.Digest]bool{}
-	err = r.pages(ctx, q, func(body []byte) (bool, error) {
+	err = r.pages(ctx, q, maxReferrerListBytes, func(body []byte) (bool, error) {
 		page, err := parseReferrers(body)
 		before := len(all)
 		for _, d := range page {
@@ -207,23 +236,17 @@ func (r *Registry) taggedReferrers(ctx context.Context, repository string, d dig
 
 // parseReferrers reads an index with all that it says about each manifest.
 func parseReferrers(body []byte) ([]oci.Descriptor, error) {
-	var index struct{ Manifests []json.RawMessage }
-	if err := json.Unmarshal(body, &index); err != nil {
-		return nil, err
-	}
-	if len(index.Manifests) > maxReferrer {
-		return nil, fmt.Errorf("more than %d referrers", maxReferrer)
-	}
-	all := make([]oci.Descriptor, 0, len(index.Manifests))
-	for _, raw := range index.Manifests {
-		var d oci.Descriptor
-		if err := json.Unmarshal(raw, &d); err != nil {
-			return nil, err
-		}
-		if _, err := oci.ParseDigest(d.Digest.String()); err != nil {
-			return nil, err
+	var all []oci.Descriptor
+	add := entryDecoder[oci.Descriptor](func(d oci.Descriptor) error {
+		if len(all) == maxReferrer {
+			return fmt.Errorf("more than %d referrers", maxReferrer)
 		}
 		all = append(all, d)
+		_, err := oci.ParseDigest(d.Digest.String())
+		return err
+	})
+	if err := json.Unmarshal(body, &struct{ Manifests *entryDecoder[oci.Descriptor] }{&add}); err != nil {
+		return nil, err
 	}
 	return all, nil
 }

@@ -143,7 +143,7 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
-	return r.heads.do(ctx, flightOf(ctx, q), func() (oci.Descriptor, error) {
+	return r.heads.do(ctx, r.flightOf(ctx, q), func() (oci.Descriptor, error) {
 		resp, err := r.do(ctx, q)
 		if s := statusOf(err); s == http.StatusMethodNotAllowed || s == http.StatusNotImplemented {
 			return r.headByGet(ctx, repository, reference)
@@ -182,7 +182,7 @@ func (r *Registry) Manifest(ctx context.Context, repository, reference string) (
 	if err != nil {
 		return oci.Manifest{}, nil, err
 	}
-	d, err := r.manifests.do(ctx, flightOf(ctx, q), func() (document, error) {
+	d, err := r.manifests.do(ctx, r.flightOf(ctx, q), func() (document, error) {
 		resp, err := r.do(ctx, q)
 		if err != nil {
 			return document{}, err

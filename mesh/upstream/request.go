@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -209,14 +211,26 @@ func (r *Registry) sign(req *http.Request) {
 	}
 }
 
-// flightOf says which questions share an answer. Those of other meshes do not wait for one
-// that this mesh asks for its own clients: two that are upstreams of each other, and are
-// asked for the same at once, would wait for each other.
-func flightOf(ctx context.Context, q request) string {
+// flightOf returns the key under which concurrent requests share one response. A request from
+// another mesh never waits for one of this mesh's own clients: two meshes that are upstreams
+// of each other would deadlock.
+func (r *Registry) flightOf(ctx context.Context, q request) string {
 	if len(oci.Passed(ctx)) > 0 {
-		return "passed " + q.url.Path
+		return "passed " + q.url.Path + r.CacheScope(ctx)
 	}
 	return q.url.Path
+}
+
+// CacheScope returns a suffix for the key under which a response to the request in ctx may be
+// cached or shared. It is "" unless the response can depend on oci.PassedHeader. A mesh answers
+// 404 if that header is too long or names that mesh, and any client can set it, so such a
+// response is valid only for requests with the same header.
+func (r *Registry) CacheScope(ctx context.Context) string {
+	passed := oci.Passed(ctx)
+	if len(passed) == 0 || r.cfg.Mesh == "" || r.software.known.Load() && !r.software.mesh.Load() {
+		return ""
+	}
+	return " via " + digest.FromString(strings.Join(passed, ",")).Encoded() // hashed to bound the key
 }
 
 // acquire takes one of a number of slots; release may be called more than once.

@@ -140,7 +140,7 @@ func (o *upstreamClient) tag(ctx context.Context, q question) (found, error) {
 		return found{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
 	f, err := o.briefly(ctx, q, func(ctx context.Context) (found, error) {
-		return o.checks.do(ctx, o.m, key, func(ctx context.Context) (found, error) { return o.check(ctx, q) })
+		return o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (found, error) { return o.check(ctx, q) })
 	})
 	if err == nil {
 		o.denied.forget(q.Repo)
@@ -180,14 +180,14 @@ func (o *upstreamClient) briefly(ctx context.Context, q question, ask func(conte
 // by its digest, which is one pull, and named.
 func (o *upstreamClient) check(ctx context.Context, q question) (f found, err error) {
 	key := reference{q.Repo, q.Reference}
-	if err := o.mayAsk(key); err != nil {
+	if err := o.mayAsk(ctx, key); err != nil {
 		return f, err
 	}
 	here, _ := o.m.tagged(ctx, key) // after an error, move reads it again
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
 	if o.heard(err); err != nil {
-		return f, o.miss(key, err)
+		return f, o.miss(ctx, key, err)
 	}
 	lags := false
 	if here != head.Digest {
@@ -206,10 +206,17 @@ func (o *upstreamClient) check(ctx context.Context, q question) (f found, err er
 	return f, nil
 }
 
+// scopedKey returns the key under which the upstream's response to the request in ctx may be
+// cached or shared. See upstream.Registry.CacheScope.
+func (o *upstreamClient) scopedKey(ctx context.Context, key reference) reference {
+	key.name += o.registry.CacheScope(ctx)
+	return key
+}
+
 // mayAsk returns an error where the answer to a question is known, or the registry is
 // not to be asked now.
-func (o *upstreamClient) mayAsk(key reference) error {
-	if err, known := o.missing.get(key); known {
+func (o *upstreamClient) mayAsk(ctx context.Context, key reference) error {
+	if err, known := o.missing.get(o.scopedKey(ctx, key)); known {
 		return err
 	}
 	return o.resting()
@@ -217,12 +224,12 @@ func (o *upstreamClient) mayAsk(key reference) error {
 
 // miss remembers for a while that the upstream lacks something, or fails to answer for it
 // alone.
-func (o *upstreamClient) miss(key reference, err error) error {
+func (o *upstreamClient) miss(ctx context.Context, key reference, err error) error {
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
-		o.missing.put(key, err, o.m.Pause)
+		o.missing.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
 	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) || errors.Is(err, oci.ErrBlobUnknown) {
-		o.missing.put(key, err, o.goneFor(key))
+		o.missing.put(o.scopedKey(ctx, key), err, o.goneFor(key))
 	}
 	return err
 }
@@ -269,15 +276,15 @@ func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Dige
 		return found{}, err
 	}
 	key := reference{q.Repo, q.Reference}
-	f, err := o.checks.do(ctx, o.m, key, func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(key); err != nil {
+	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
+		if err := o.mayAsk(ctx, key); err != nil {
 			return f, err
 		}
 		f.Digest = d
 		if f.Fetched, err = o.bring(ctx, q, d); err == nil && loose {
 			o.loose.add(1)
 		}
-		return f, o.miss(key, err)
+		return f, o.miss(ctx, key, err)
 	})
 	if err != nil {
 		return found{}, outward(o.u, err)
@@ -288,8 +295,8 @@ func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Dige
 // blob asks the upstream whether a repository has a blob. No byte of it comes.
 func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) (found, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
-	f, err := o.checks.do(ctx, o.m, key, func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(key); err != nil {
+	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
+		if err := o.mayAsk(ctx, key); err != nil {
 			return f, err
 		}
 		f.Digest = d
@@ -297,7 +304,7 @@ func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) 
 		if o.heard(err); err == nil && f.Size < 0 {
 			err = oci.ErrUnavailable.Because("%s does not say how large the blob is", o.u.Host)
 		}
-		return f, o.miss(key, err)
+		return f, o.miss(ctx, key, err)
 	})
 	if err != nil {
 		return found{}, outward(o.u, err)

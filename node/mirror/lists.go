@@ -35,7 +35,7 @@ const (
 // list answers a question for a list as the coordinator.
 func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
-	if f, ok := o.lists.get(key); ok {
+	if f, ok := o.lists.get(o.scopedKey(ctx, key)); ok {
 		return f, nil
 	}
 	if q.Listed {
@@ -43,8 +43,8 @@ func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 		ctx, stop = o.untilSilent(ctx)
 		defer stop()
 	}
-	f, err := o.checks.do(ctx, o.m, key, func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(key); err != nil {
+	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
+		if err := o.mayAsk(ctx, key); err != nil {
 			return f, err
 		}
 		if q.List == listReferrers {
@@ -60,14 +60,37 @@ func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 			}
 		}
 		if o.heard(err); err == nil && len(f.Tags)+len(f.Referrers) <= keptList {
-			o.lists.put(key, f, o.u.CheckAfter)
+			o.lists.putSized(o.scopedKey(ctx, key), f, listBytes(f), o.u.CheckAfter)
 		}
-		return f, o.miss(key, err)
+		return f, o.miss(ctx, key, err)
 	})
 	if err != nil {
 		return found{}, outward(o.u, err)
 	}
 	return f, nil
+}
+
+// listBytes estimates the memory that the lists in f take.
+func listBytes(f found) (n int) {
+	const stringHeader, mapEntry, descriptor = 16, 64, 256 // bytes of overhead
+	addAll := func(texts []string) {
+		for _, text := range texts {
+			n += stringHeader + len(text)
+		}
+	}
+	addAll(f.Tags)
+	for _, d := range f.Referrers {
+		n += descriptor + len(d.MediaType) + len(d.Digest) + len(d.ArtifactType) + len(d.Data)
+		addAll(d.URLs)
+		for name, value := range d.Annotations {
+			n += mapEntry + len(name) + len(value)
+		}
+		if p := d.Platform; p != nil {
+			addAll([]string{p.Architecture, p.OS, p.OSVersion, p.Variant})
+			addAll(p.OSFeatures)
+		}
+	}
+	return n
 }
 
 // untilSilent returns a context that ends once the upstream has not answered for listPatience.

@@ -200,6 +200,9 @@ func (m *Mirror) tag(ctx context.Context, u *upstreamConfig, q question) (found,
 	if err != nil {
 		return found{}, err
 	}
+	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
+		return f, nil // the request's own header may have caused the warning; see scopedKey
+	}
 	kept := f
 	kept.Fetched = false
 	m.tags.put(key, answered{kept, time.Now().Add(f.Good)}, confirmTime)
