@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -377,7 +378,7 @@ func (n *Node) hello(ctx context.Context, id string) (g greeting, err error) {
 
 // askJoin sends one of the join requests, and reads a JSON answer.
 func (n *Node) askJoin(ctx context.Context, method, id, path string, in, out any) error {
-	return ask(ctx, n.joinClient, method, id, path, in, out)
+	return peer.Call(ctx, n.joinClient, peer.Request{Method: method, Node: id, Path: path, JSON: in, Join: true}, out)
 }
 
 // sameAddress explains why a node that gossip found cannot be reached: two machines

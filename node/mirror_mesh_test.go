@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -172,5 +173,46 @@ func TestMirrorAccess(t *testing.T) {
 	metrics := string(c.do(0, http.StatusOK, http.MethodGet, "/metrics", nil, "Authorization", "Bearer "+c.token(time.Now())).body)
 	if !strings.Contains(metrics, `flotilla_upstream_misses_total{upstream="`+s.Host+`"} 1`) {
 		t.Error("metrics lack the miss")
+	}
+}
+
+// refusingPort answers every request between nodes as the peer port answers an unknown node.
+type refusingPort struct{}
+
+func (refusingPort) RoundTrip(*http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	refuse(w, oci.ErrDenied.Because("not a member"))
+	return w.Result(), nil
+}
+
+// TestMirrorCoordinatorRefusesNode: a 403 from the coordinator's peer port never reaches clients.
+// The node serves what the mesh has, and asks the upstream itself for the rest.
+func TestMirrorCoordinatorRefusesNode(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2)
+	s, path, cached := c.outsidePrivate(0)
+	coordinator := c.coordinator()
+	if err := c.pullMirrored(coordinator, path, "v", cached); err != nil {
+		t.Fatal(err)
+	}
+	other := c.others(coordinator)[0]
+	c.nodes[other].mirror.Client = &http.Client{Transport: refusingPort{}}
+	for tag, image := range map[string]digest.Digest{"v": cached, "new": s.Image(s.Name("app"), "arm64", []int{10}, "new").Digest} {
+		if err := c.pullMirrored(other, path, tag, image); err != nil {
+			t.Errorf("%s: %v", tag, err)
+		}
+	}
+}
+
+// TestSyncReportsUpstreamError: a sync on a single node reports why the upstream refused a blob.
+func TestSyncReportsUpstreamError(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain)
+	s.Image("app", "amd64", []int{10}, "v")
+	s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
+	c.sync(0, Sync{Repo: s.Host + "/app"})
+	if status := fmt.Sprintf("%+v", c.synced(0, s.Host+"/app")); !strings.Contains(status, "answered 500") {
+		t.Errorf("status %s", status)
 	}
 }

@@ -1,17 +1,15 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
-	"io"
 	"log/slog"
 	"net/http"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -53,40 +51,12 @@ func callerOf(ctx context.Context) trust.Identity {
 	return who
 }
 
-// maxAnswer bounds the answer to ask.
+// maxAnswer bounds the JSON body of a request from a peer.
 const maxAnswer = 1 << 20
 
-// ask sends in to path at the node with this id, as JSON unless it is nil, and decodes the
-// answer into out unless that is nil. An error that the node answers keeps its kind.
+// ask sends in as JSON to the member id, and decodes the response into out. Either may be nil.
 func ask(ctx context.Context, client *http.Client, method, id, path string, in, out any) error {
-	var body io.Reader
-	if in != nil {
-		b, err := json.Marshal(in)
-		if err != nil {
-			return err
-		}
-		body = bytes.NewReader(b)
-	}
-	req, err := http.NewRequestWithContext(ctx, method, "https://"+id+path, body)
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
-	if err != nil {
-		return err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return oci.DecodeError(answer)
-	}
-	if out == nil {
-		return nil
-	}
-	return json.Unmarshal(answer, out)
+	return peer.Call(ctx, client, peer.Request{Method: method, Node: id, Path: path, JSON: in}, out)
 }
 
 // refuse answers another node with an error.

@@ -17,6 +17,7 @@
 //	fetcher.go      the one node that fetches a blob from it
 //	delta_bases.go  which delta bases an upstream may be offered
 //	peers.go        how nodes ask each other for either
+//	failover.go     trying the next node when one fails
 //	access.go       what the account of the mesh may read no more
 //	origins.go      this node's clients of the upstreams
 //	keep.go         what a zone pins is held like pushed images

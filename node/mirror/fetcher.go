@@ -163,55 +163,39 @@ func (j *job) lasting(err error) error {
 	return err
 }
 
-// maxFetchers is how many nodes in a row may fail to fetch a blob.
-const maxFetchers = 3
-
 // bring has a node fetch a blob from the upstream, and returns once it can be opened
 // in the mesh. Where that node goes, another one goes on.
 func (m *Mirror) bring(ctx context.Context, u *upstreamConfig, o order) (*job, error) {
 	j := m.bringing.begin(ctx, m, o, func(ctx context.Context, j *job) error {
 		m.failed.forget(o.Digest)
-		var tried []string
-		var err error = errNobody
-		failed, gaveUp := 0, 0 // the latter said so; a fetcher that is out of reach may go on
-		for failed < maxFetchers && ctx.Err() == nil {
-			id, ok := next(m.fetchers(u, o.Digest), tried)
-			if !ok {
-				break
-			}
-			tried = append(tried, id)
-			o.Resume = j.began.Load()
-			switch err = m.fetchAt(ctx, id, o, j.grows); {
-			case err == nil:
-				return nil
-			case errors.Is(err, oci.ErrBlobUnknown) && !j.began.Load():
-				return err
-			case !errors.Is(err, errInside):
-				failed++
-				if answered := (*oci.Error)(nil); errors.As(err, &answered) {
-					gaveUp++
-				}
-				m.Log.Info("a node did not fetch a blob from outside", "node", id, "digest", o.Digest, "error", err, "request", oci.RequestID(ctx))
-			}
-		}
-		if failed > 0 && gaveUp == failed {
+		allGaveUp, err := m.fetchOnAnyNode(ctx, u, o, j.steps)
+		if allGaveUp {
 			m.failed.put(o.Digest, struct{}{}, missTime)
-		}
-		if errors.Is(err, errInside) {
-			err = errNobody
 		}
 		return err
 	})
 	return j, j.wait(ctx)
 }
 
-// next returns the first of ids that was not tried.
-func next(ids, tried []string) (string, bool) {
-	i := slices.IndexFunc(ids, func(id string) bool { return !slices.Contains(tried, id) })
-	if i < 0 {
-		return "", false
-	}
-	return ids[i], true
+// fetchOnAnyNode sends o to one fetcher after another until one completes it. allGaveUp reports
+// that every fetcher that was tried returned a failure; an unreachable one may still be working.
+func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, o order, progress *steps) (allGaveUp bool, err error) {
+	failures, verdicts := 0, 0
+	isUnknown := false
+	err = m.tryNodes(ctx, u, func() []string { return m.fetchers(u, o.Digest) }, func(id string) (isFinal bool, err error) {
+		// A Hold request reports no progress, so any failed node may have a part of the blob.
+		o.Resume = progress.began.Load() || o.Hold && failures > 0
+		err = m.fetchAt(ctx, id, o, progress.grows)
+		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !progress.began.Load()
+		if err != nil && !errors.Is(err, errInside) {
+			failures++
+		}
+		if isNodeVerdict(err) {
+			verdicts++
+		}
+		return isUnknown, err
+	})
+	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
 }
 
 // fetch begins to fetch a blob here.

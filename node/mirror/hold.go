@@ -2,40 +2,19 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"io"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
-
-	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // holdAnywhere has one node see to it that the owners of a blob hold it, as after a push,
 // and fetch it from the upstream where the mesh lacks it. Where that node goes, another
 // one goes on.
 func (m *Mirror) holdAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
-	var tried []string
-	for failed := 0; failed < maxFetchers; {
-		id, ok := next(m.fetchers(u, o.Digest), tried)
-		if !ok {
-			break
-		}
-		tried = append(tried, id)
-		err := m.fetchAt(ctx, id, o, func() {})
-		switch {
-		case err == nil, ctx.Err() != nil, errors.Is(err, oci.ErrBlobUnknown):
-			return err
-		case !errors.Is(err, errInside):
-			if failed++; failed == maxFetchers {
-				return err
-			}
-			o.Resume = true // it may have a part
-			m.Log.Info("a node did not copy a blob from outside", "node", id, "digest", o.Digest, "error", err)
-		}
-	}
-	return errNobody
+	_, err := m.fetchOnAnyNode(ctx, u, o, newSteps())
+	return err
 }
 
 // shareOf returns what the syncs from the upstream of a repository share here.

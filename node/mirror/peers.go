@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -18,6 +17,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -109,37 +109,29 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q questi
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return found{}, err
 	}
-	var tried []string
-	var failure error = errNobody
+	var result found
 	began := time.Now()
-	for failed := 0; failed < maxFetchers && ctx.Err() == nil; {
-		id, ok := next(m.candidates(u), tried)
-		if !ok {
-			break
-		}
-		tried = append(tried, id)
+	err := m.tryNodes(ctx, u, func() []string { return m.candidates(u) }, func(id string) (isFinal bool, err error) {
 		f, err := m.askAt(ctx, id, q)
-		var answered *oci.Error
 		switch {
 		case errors.Is(err, errInside):
 		case f.Silent > 0:
 			m.astray.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, insideTime))
-			if err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover {
-				return f, err
-			}
-			failure = err
-			failed++
-		case err == nil || errors.As(err, &answered):
-			return f, err
-		default:
-			if ctx.Err() == nil {
-				m.astray.put(reference{u.Folder, id}, struct{}{}, 2*silence)
-			}
-			failed++
-			m.Log.Info("the coordinator of an upstream gives no answer", "upstream", u.Host, "node", id, "error", err, "request", oci.RequestID(ctx))
+			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover
+		case err == nil || isNodeVerdict(err):
+			isFinal = true
+		case ctx.Err() == nil:
+			m.astray.put(reference{u.Folder, id}, struct{}{}, 2*silence)
 		}
+		if isFinal {
+			result = f
+		}
+		return isFinal, err
+	})
+	if err != nil && !isNodeVerdict(err) {
+		err = errNobody // callers fall back to their copy on oci.ErrUnavailable
 	}
-	return found{}, failure
+	return result, err
 }
 
 // askAt asks one node. What its answer says is an error of package oci.
@@ -161,8 +153,8 @@ func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err
 		return f, err
 	}
 	defer body.Close()
-	if err := json.NewDecoder(io.LimitReader(&heard{body, silent}, maxList)).Decode(&f); err != nil {
-		return f, fmt.Errorf("unreadable answer: %w", err)
+	if err := json.NewDecoder(&heard{body, silent}).Decode(&f); err != nil {
+		return f, fmt.Errorf("%w: %w", peer.ErrBadResponse, err)
 	}
 	if len(f.Failure) > 0 {
 		err = oci.DecodeError(f.Failure)
@@ -210,33 +202,16 @@ func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
 	return f, err
 }
 
-// post sends v to a member and returns the body of its answer.
-func (m *Mirror) post(ctx context.Context, id, path string, v any) (io.ReadCloser, error) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, bytes.NewReader(b))
-	if err != nil {
-		return nil, err
-	}
-	resp, err := m.Client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	if resp.StatusCode == http.StatusOK {
-		return resp.Body, nil
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusMisdirectedRequest || resp.StatusCode == http.StatusNotFound { // the latter is of an earlier version
+// post sends request as JSON to the member id, and returns the response body. It returns
+// errInside if that member may not contact upstreams.
+func (m *Mirror) post(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
+	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxList})
+	// 404 comes from a version that does not mirror.
+	if status := peer.StatusCode(err); status == http.StatusMisdirectedRequest || status == http.StatusNotFound {
 		m.inside.put(id, struct{}{}, insideTime)
 		return nil, errInside
 	}
-	b, err = io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
-	if err != nil {
-		return nil, err
-	}
-	return nil, oci.DecodeError(b)
+	return body, err
 }
 
 // The steps that a node tells which fetches a blob; an error is told as JSON.
@@ -300,7 +275,7 @@ func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) 
 			return oci.DecodeError(lines.Bytes())
 		}
 	}
-	return errors.New("the node that fetched it has gone")
+	return fmt.Errorf("%w: it ended before the download did", peer.ErrBadResponse)
 }
 
 // Handler serves what members ask. refuse answers with an error of package oci.
