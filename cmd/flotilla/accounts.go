@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"text/tabwriter"
@@ -15,16 +14,13 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
-const accountsPath = "/flotilla/v1/accounts"
-
-func accountPath(name string) string { return accountsPath + "/" + url.PathEscape(name) }
-
 func userCommand() *cobra.Command {
-	return accountCommands(auth.User, "Manage the accounts of people", `Manage the accounts of people. They are the same on every node.
+	return accountCommands(admin.UserAccount, "Manage the accounts of people", `Manage the accounts of people. They are the same on every node.
 
 While there is no account, anyone may do everything. From the first account on,
 a client may do only what a rule allows it (see flotilla policy apply). Accounts added
@@ -32,13 +28,13 @@ with --admin may do everything.`, userAddCommand())
 }
 
 func robotCommand() *cobra.Command {
-	return accountCommands(auth.Robot, "Manage the accounts of programs",
+	return accountCommands(admin.RobotAccount, "Manage the accounts of programs",
 		`Manage the accounts of programs, such as CI jobs. The registry makes the secret
 of such an account and shows it once. The account may expire.`, robotAddCommand())
 }
 
 // accountCommands are what users and robots have in common.
-func accountCommands(kind auth.Kind, short, long string, add *cobra.Command) *cobra.Command {
+func accountCommands(kind admin.AccountKind, short, long string, add *cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(add, accountListCommand(kind), rotateCommand(kind), accountRemoveCommand(kind))
@@ -47,7 +43,7 @@ func accountCommands(kind auth.Kind, short, long string, add *cobra.Command) *co
 
 func userAddCommand() *cobra.Command {
 	var r remote
-	var admin, stdin, asJSON bool
+	var isAdmin, stdin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user; asks for the password",
@@ -57,10 +53,10 @@ func userAddCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			in := auth.NewAccount{Name: args[0], Kind: auth.User, Password: password, Admin: admin}
-			return r.change(c, accountsPath, in, asJSON, func(made auth.MadeAccount) {
+			in := admin.NewAccount{Name: args[0], Kind: admin.UserAccount, Password: password, Admin: isAdmin}
+			return r.addAccount(c, in, asJSON, func(made admin.MadeAccount) {
 				fmt.Fprintf(c.OutOrStdout(), "%s was added\n", args[0])
-				if made.Account.Admin && !admin {
+				if made.Account.Admin && !isAdmin {
 					fmt.Fprintln(c.OutOrStdout(), "This is the first account, so it is an administrator. From now on, other accounts and clients may do only what the access policy allows (see flotilla policy apply).")
 				}
 			})
@@ -68,7 +64,7 @@ func userAddCommand() *cobra.Command {
 	}
 	r.flags(c)
 	jsonFlag(c, &asJSON)
-	c.Flags().BoolVar(&admin, "admin", false, "administrator: may do everything, whatever the rules say")
+	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
 	passwordFlag(c, &stdin)
 	return c
 }
@@ -78,20 +74,20 @@ var errNoDuration = errors.New("--expires must be a duration such as 720h or 90d
 func robotAddCommand() *cobra.Command {
 	var r remote
 	var expires time.Duration
-	var admin, asJSON bool
+	var isAdmin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a robot, and print its secret",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			in := auth.NewAccount{Name: args[0], Kind: auth.Robot, Admin: admin}
+			in := admin.NewAccount{Name: args[0], Kind: admin.RobotAccount, Admin: isAdmin}
 			if expires < 0 {
 				return usageError{errNoDuration}
 			}
 			if expires > 0 {
 				in.Expires = time.Now().Add(expires)
 			}
-			return r.change(c, accountsPath, in, asJSON, func(made auth.MadeAccount) {
+			return r.addAccount(c, in, asJSON, func(made admin.MadeAccount) {
 				fmt.Fprintln(c.OutOrStdout(), made.Secret)
 			})
 		},
@@ -99,24 +95,24 @@ func robotAddCommand() *cobra.Command {
 	r.flags(c)
 	jsonFlag(c, &asJSON)
 	c.Flags().Var((*days)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: it does not expire)")
-	c.Flags().BoolVar(&admin, "admin", false, "administrator: may do everything, whatever the rules say")
+	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
 	return c
 }
 
-func accountListCommand(kind auth.Kind) *cobra.Command {
+func accountListCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "list",
 		Short: "List the " + string(kind) + "s",
 		RunE: func(c *cobra.Command, _ []string) error {
-			var list auth.AccountList
-			if err := r.fetch(c.Context(), http.MethodGet, accountsPath, &list); err != nil {
+			list, err := r.client().Accounts(c.Context())
+			if err != nil {
 				return err
 			}
-			list.Accounts = slices.DeleteFunc(list.Accounts, func(a auth.Account) bool {
+			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool {
 				// Those of a htpasswd file, and what this node cannot read, stand among the users.
-				return a.Kind != kind && (kind != auth.User || a.Kind == auth.Robot)
+				return a.Kind != kind && (kind != admin.UserAccount || a.Kind == admin.RobotAccount)
 			})
 			if err := show(c, asJSON, list, printAccounts); err != nil {
 				return err
@@ -135,7 +131,7 @@ func accountListCommand(kind auth.Kind) *cobra.Command {
 	return c
 }
 
-func printAccounts(out io.Writer, list auth.AccountList) error {
+func printAccounts(out io.Writer, list admin.AccountList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tADMIN\tCREATED\tEXPIRES")
 	for _, a := range list.Accounts {
@@ -163,14 +159,14 @@ func ends(at time.Time) string {
 }
 
 // secretOf says what accounts of the kind log in with.
-func secretOf(kind auth.Kind) string {
-	if kind == auth.User {
+func secretOf(kind admin.AccountKind) string {
+	if kind == admin.UserAccount {
 		return "password"
 	}
 	return "secret"
 }
 
-func rotateCommand(kind auth.Kind) *cobra.Command {
+func rotateCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var stdin, asJSON bool
 	var expires time.Duration
@@ -179,8 +175,8 @@ func rotateCommand(kind auth.Kind) *cobra.Command {
 		Short: "Give a " + string(kind) + " a new " + secretOf(kind) + "; the old one and its tokens stop working at once",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			in := auth.NewSecret{}
-			if kind == auth.User {
+			in := admin.NewSecret{}
+			if kind == admin.UserAccount {
 				var err error
 				if in.Password, err = readPassword(c, stdin); err != nil {
 					return err
@@ -195,7 +191,11 @@ func rotateCommand(kind auth.Kind) *cobra.Command {
 			case said:
 				in.Forever = true
 			}
-			return r.change(c, accountPath(args[0])+"/secret", in, asJSON, func(made auth.MadeAccount) {
+			made, err := r.client().RotateSecret(c.Context(), args[0], in)
+			if err != nil {
+				return err
+			}
+			return reportAccount(c, asJSON, made, func(made admin.MadeAccount) {
 				if made.Secret == "" {
 					return
 				}
@@ -210,7 +210,7 @@ func rotateCommand(kind auth.Kind) *cobra.Command {
 	}
 	r.flags(c)
 	jsonFlag(c, &asJSON)
-	if kind == auth.User {
+	if kind == admin.UserAccount {
 		passwordFlag(c, &stdin)
 	} else {
 		c.Flags().Var((*days)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 if it does not expire (default: as long as with the old secret)")
@@ -218,7 +218,7 @@ func rotateCommand(kind auth.Kind) *cobra.Command {
 	return c
 }
 
-func accountRemoveCommand(kind auth.Kind) *cobra.Command {
+func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var yes, asJSON bool
 	c := &cobra.Command{
@@ -229,15 +229,14 @@ func accountRemoveCommand(kind auth.Kind) *cobra.Command {
 			if r.login != nil && r.login.Account == args[0] && !yes {
 				return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it all the same", args[0])}
 			}
-			path := accountPath(args[0])
-			if yes {
-				path += "?last="
-			}
-			err := r.drop(c, path, asJSON)
-			if no := (refused{}); errors.As(err, &no) && no.status == http.StatusConflict {
+			done, err := r.client().RemoveAccount(c.Context(), args[0], yes)
+			if client.StatusCode(err) == http.StatusConflict {
 				return fmt.Errorf("%w; add --yes to remove it all the same", err)
 			}
-			return err
+			if err != nil {
+				return err
+			}
+			return reportDone(c, asJSON, done)
 		},
 	}
 	r.flags(c)
@@ -246,13 +245,18 @@ func accountRemoveCommand(kind auth.Kind) *cobra.Command {
 	return c
 }
 
-// change makes or changes an account and has tell say what came of it, to people.
-func (r *remote) change(c *cobra.Command, path string, in any, asJSON bool, tell func(auth.MadeAccount)) error {
-	var made auth.MadeAccount
-	if err := r.send(c.Context(), http.MethodPost, path, in, &made); err != nil {
+// addAccount adds an account and reports the result.
+func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, tell func(admin.MadeAccount)) error {
+	made, err := r.client().AddAccount(c.Context(), in)
+	if err != nil {
 		return err
 	}
-	err := show(c, asJSON, made, func(_ io.Writer, made auth.MadeAccount) error { tell(made); return nil })
+	return reportAccount(c, asJSON, made, tell)
+}
+
+// reportAccount prints an account that was added or given a new secret. tell prints the text form.
+func reportAccount(c *cobra.Command, asJSON bool, made admin.MadeAccount, tell func(admin.MadeAccount)) error {
+	err := show(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { tell(made); return nil })
 	if err != nil {
 		return err
 	}
@@ -260,12 +264,8 @@ func (r *remote) change(c *cobra.Command, path string, in any, asJSON bool, tell
 	return behind(made.Everywhere)
 }
 
-// drop has the mesh forget what is at path.
-func (r *remote) drop(c *cobra.Command, path string, asJSON bool) error {
-	var done auth.Done
-	if err := r.fetch(c.Context(), http.MethodDelete, path, &done); err != nil {
-		return err
-	}
+// reportDone prints the result of removing an account or revoking tokens.
+func reportDone(c *cobra.Command, asJSON bool, done admin.Done) error {
 	if err := show(c, asJSON, done, quiet); err != nil {
 		return err
 	}

@@ -4,17 +4,16 @@ import (
 	"archive/tar"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -31,11 +30,7 @@ pins) to a tar archive, as of one moment and while the mesh is in use. With
 complete.`,
 		Args: oneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
-			path := "/flotilla/v1/backup"
-			if blobs {
-				path += "?blobs"
-			}
-			body, err := r.call(c.Context(), http.MethodPost, path, nil)
+			body, err := r.client().Backup(c.Context(), blobs)
 			if err != nil {
 				return err
 			}
@@ -43,7 +38,7 @@ complete.`,
 			archive := watch(body, "received", 0)
 			defer archive.bar.End()
 			if blobs && archive.bar.Due() {
-				if s, err := r.status(c.Context()); err == nil {
+				if s, err := r.client().Status(c.Context()); err == nil {
 					archive.ofBlobs = s.Copies.Blobs
 				}
 			}
@@ -192,21 +187,13 @@ func checkArchive(f *os.File) (holdings, error) {
 	return held, err
 }
 
-func (r *remote) restore(ctx context.Context, f *os.File) (got node.Restored, err error) {
+func (r *remote) restore(ctx context.Context, f *os.File) (admin.Restored, error) {
 	archive := watch(f, "sent", sizeOfFile(f))
 	defer archive.bar.End()
-	body, err := r.call(ctx, http.MethodPost, "/flotilla/v1/restore", archive)
-	if err != nil {
-		return got, err
-	}
-	defer body.Close()
-	if err := json.NewDecoder(io.LimitReader(body, maxAnswer)).Decode(&got); err != nil {
-		return got, fmt.Errorf("%s does not answer like a flotilla node", r.at())
-	}
-	return got, nil
+	return r.client().Restore(ctx, archive)
 }
 
-func printRestored(out io.Writer, got node.Restored) error {
+func printRestored(out io.Writer, got admin.Restored) error {
 	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", count(got.Blobs, "blob"), size(got.Bytes))
 	if got.Opened {
 		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")

@@ -3,9 +3,9 @@
 // node's public port. A few commands work on local files.
 //
 //	main.go           the list of commands, and exit codes; begin here
-//	admin.go          requests to a node, with the secret or an account
+//	remote.go         requests to a node, with the secret or an account
 //	warnings.go       what a node warns of
-//	tlshints.go       what to do about a connection that failed
+//	remote_hints.go   what to do about a connection that failed
 //	print.go          output for people, and as JSON
 //	days.go           durations in days
 //

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 func gcCommand() *cobra.Command {
@@ -43,8 +43,8 @@ kept. Without --yes, --keep-untagged only says what would change.`,
 			case keep != "":
 				return r.keepUntagged(c, keep, yes, asJSON)
 			case dryRun:
-				var g node.Garbage
-				if err := r.fetch(c.Context(), http.MethodGet, "/flotilla/v1/gc", &g); err != nil {
+				g, err := r.client().Garbage(c.Context(), client.NoLimit)
+				if err != nil {
 					return err
 				}
 				return show(c, asJSON, g, printGarbage)
@@ -63,10 +63,8 @@ kept. Without --yes, --keep-untagged only says what would change.`,
 
 // collect starts a round, and says what goes now and what later.
 func (r *remote) collect(c *cobra.Command, asJSON bool) error {
-	var g node.Garbage
-	listed := r.fetch(c.Context(), http.MethodGet, "/flotilla/v1/gc", &g) // what goes is gone later
-	var done struct{}
-	if err := r.fetch(c.Context(), http.MethodPost, "/flotilla/v1/gc", &done); err != nil {
+	g, listed := r.client().Garbage(c.Context(), client.NoLimit) // what goes is gone later
+	if err := r.client().CollectGarbage(c.Context()); err != nil {
 		return err
 	}
 	if listed != nil {
@@ -78,7 +76,7 @@ func (r *remote) collect(c *cobra.Command, asJSON bool) error {
 	return show(c, asJSON, g, printCollected)
 }
 
-func printCollected(out io.Writer, g node.Garbage) error {
+func printCollected(out io.Writer, g admin.Garbage) error {
 	names, copies, bytes := 0, 0, int64(0)
 	for _, e := range g.Entries {
 		if e.Kind == "bytes" {
@@ -102,18 +100,18 @@ func printCollected(out io.Writer, g node.Garbage) error {
 // dropDeleted deletes what deleted images leave, now.
 func (r *remote) dropDeleted(c *cobra.Command, yes, asJSON bool) error {
 	if !yes {
-		var g node.Garbage
-		if err := r.fetch(c.Context(), http.MethodGet, "/flotilla/v1/gc?n=0", &g); err != nil {
+		g, err := r.client().Garbage(c.Context(), 0)
+		if err != nil {
 			return err
 		}
 		fmt.Fprintf(aside(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Pushes that run now may fail,\nand must be repeated.\n", size(g.LaterBytes))
 		return errNotSaid
 	}
-	var done node.Dropped
-	if err := r.fetch(c.Context(), http.MethodPost, "/flotilla/v1/gc?deleted=", &done); err != nil {
+	done, err := r.client().PurgeDeleted(c.Context())
+	if err != nil {
 		return err
 	}
-	return show(c, asJSON, done, func(out io.Writer, done node.Dropped) error {
+	return show(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
 		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks together\n", count(done.Links, "blob"), size(done.Bytes))
 		if len(done.Unfinished) > 0 {
 			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", listed(done.Unfinished))
@@ -123,7 +121,7 @@ func (r *remote) dropDeleted(c *cobra.Command, yes, asJSON bool) error {
 }
 
 // printLater says what goes later.
-func printLater(out io.Writer, g node.Garbage) {
+func printLater(out io.Writer, g admin.Garbage) {
 	if g.LaterBytes > 0 {
 		fmt.Fprintf(out, "up to %s of deleted images and unfinished pushes will be deleted after %s\n", size(g.LaterBytes), g.LaterAfter.Local().Format("2 Jan 15:04"))
 	}
@@ -139,7 +137,7 @@ func (r *remote) keepUntagged(c *cobra.Command, keep string, yes, asJSON bool) e
 		}
 	}
 	if d > 0 && !yes {
-		s, err := r.status(c.Context())
+		s, err := r.client().Status(c.Context())
 		if err != nil {
 			return err
 		}
@@ -152,8 +150,7 @@ func (r *remote) keepUntagged(c *cobra.Command, keep string, yes, asJSON bool) e
 			"past that age would be deleted at once, and could not be pulled by digest any more. Today %s.\n", r.at(), d, now)
 		return errNotSaid
 	}
-	var done struct{}
-	if err := r.fetch(c.Context(), http.MethodPut, "/flotilla/v1/gc/untagged?after="+d.String(), &done); err != nil {
+	if err := r.client().SetUntaggedRetention(c.Context(), d); err != nil {
 		return err
 	}
 	return show(c, asJSON, kept{d}, printKept)
@@ -174,7 +171,7 @@ type kept struct {
 	UntaggedAfter time.Duration `json:"untaggedAfter"`
 }
 
-func printGarbage(out io.Writer, g node.Garbage) error {
+func printGarbage(out io.Writer, g admin.Garbage) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(g.Entries) > 0 {
 		fmt.Fprintln(w, "WHAT\tWHERE\tDIGEST\tSIZE\tUNUSED SINCE\tWHY")

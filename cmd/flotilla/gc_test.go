@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // TestGCSaysWhatGoesWhen: what goes now, what goes later, and how to have it go earlier, which
@@ -20,8 +20,8 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 		asked = append(asked, r.Method+" "+r.URL.RequestURI())
 		switch {
 		case r.Method == http.MethodGet:
-			_ = json.NewEncoder(w).Encode(node.Garbage{
-				Entries:    []node.GarbageEntry{{Kind: "link"}, {Kind: "bytes", Size: 3 << 20}, {Kind: "bytes", Size: 1 << 20}},
+			_ = json.NewEncoder(w).Encode(admin.Garbage{
+				Entries:    []admin.GarbageEntry{{Kind: "link"}, {Kind: "bytes", Size: 3 << 20}, {Kind: "bytes", Size: 1 << 20}},
 				LaterBytes: 7 << 20, LaterAfter: time.Now().Add(time.Hour),
 			})
 		case r.URL.Query().Has("deleted"):

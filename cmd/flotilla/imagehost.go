@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/url"
 	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 // checkHost refuses a name with the host of another registry than the server's mesh.
@@ -22,12 +22,11 @@ func (r *remote) checkHost(ctx context.Context, name string) error {
 	if u, err := url.Parse("//" + host); err != nil || u.Host != host {
 		return usageError{fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.withoutHost(name))}
 	}
-	r.settleScheme(ctx)
-	ours, public, err := r.meshAt(ctx, withScheme(r.server))
+	ours, err := r.identify(ctx)
 	if err != nil {
-		return r.explainConnection(err)
+		return err
 	}
-	if hasHost(public, host) {
+	if hasHost(ours.PublicURL, host) {
 		return nil
 	}
 	schemes, why := []string{"http://", "https://"}, "could not be identified as"
@@ -35,11 +34,12 @@ func (r *remote) checkHost(ctx context.Context, name string) error {
 		schemes = []string{"https://", "http://"}
 	}
 	for _, scheme := range schemes {
-		theirs, _, err := r.meshAt(ctx, scheme+host)
-		if err != nil || theirs == "" || ours == "" {
+		other := remote{server: scheme + host, ca: r.ca, insecure: r.insecure}
+		theirs, err := other.identify(ctx)
+		if err != nil || theirs.MeshID == "" || ours.MeshID == "" {
 			continue
 		}
-		if theirs == ours {
+		if theirs.MeshID == ours.MeshID {
 			return nil
 		}
 		why = "is another registry than"
@@ -54,24 +54,9 @@ func hasHost(server, host string) bool {
 	return err == nil && auth.SameHost(u.Scheme, u.Host, host)
 }
 
-// meshAt returns the id and the public URL of the mesh at a server, "" where it does not
-// say. It sends no credentials: nodes say both in a refusal too.
-func (r *remote) meshAt(ctx context.Context, server string) (id, public string, err error) {
+// identify asks the server which mesh it belongs to, with a short timeout and no credentials.
+func (r *remote) identify(ctx context.Context) (client.Identity, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(server, "/")+"/flotilla/v1/images?n=0", nil)
-	if err != nil {
-		return "", "", withoutURL(err)
-	}
-	req.URL.User = nil
-	client, err := r.client()
-	if err != nil {
-		return "", "", err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return "", "", err
-	}
-	defer resp.Body.Close()
-	return resp.Header.Get("Flotilla-Mesh-Id"), resp.Header.Get("Flotilla-Public-Url"), nil
+	return r.client().Identify(ctx)
 }

@@ -13,8 +13,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // imageName is an image as a command line names it.
@@ -32,10 +33,6 @@ func (i imageName) String() string {
 		return i.repo + "@" + i.ref.Digest.String()
 	}
 	return i.repo + ":" + i.ref.Tag
-}
-
-func (i imageName) query() url.Values {
-	return url.Values{"repo": {i.repo}, "ref": {i.ref.String()}}
 }
 
 // image reads the name of an image, with or without this registry's host.
@@ -67,7 +64,7 @@ func (i imageName) hasDigest(d digest.Digest) bool {
 	return i.ref.Digest != "" && strings.HasPrefix(d.String(), i.ref.Digest.String())
 }
 
-func (i imageName) matches(t node.TagInfo) bool { return t.Tag == i.ref.Tag || i.hasDigest(t.Digest) }
+func (i imageName) matches(t admin.TagInfo) bool { return t.Tag == i.ref.Tag || i.hasDigest(t.Digest) }
 
 // shortImage is image for commands that take short digests, as tables print them.
 func (r *remote) shortImage(text string) (imageName, error) {
@@ -113,12 +110,8 @@ func (r *remote) wholeDigest(ctx context.Context, i imageName) (imageName, error
 }
 
 // outline returns a manifest with its tags, and the indexes and manifests next to it.
-func (r *remote) outline(ctx context.Context, i imageName) (o node.ImageOutline, err error) {
-	err = r.look(ctx, tagsPath+"?"+i.query().Encode(), &o)
-	if err == nil && o.Digest == "" {
-		err = fmt.Errorf("%s did not describe %s; it may run an earlier version", r.at(), i)
-	}
-	return o, err
+func (r *remote) outline(ctx context.Context, i imageName) (admin.ImageOutline, error) {
+	return r.client().Outline(ctx, i.repo, i.ref.String())
 }
 
 // parseImage reads a name with a tag or a digest, or both, of which the digest
@@ -172,15 +165,15 @@ func (r *remote) withoutHost(name string) string {
 
 // explain says which tags there are where the one that was asked for is not.
 func (r *remote) explain(ctx context.Context, err error, i imageName) error {
-	var no refused
-	if !errors.As(err, &no) || no.status != http.StatusNotFound || i.ref.Tag == "" {
+	if client.StatusCode(err) != http.StatusNotFound || i.ref.Tag == "" {
 		return err
 	}
 	tags, listErr := r.tags(ctx, i.repo)
+	var refusal *client.Error
 	switch {
-	case errors.As(listErr, &no) && no.code == "NAME_UNKNOWN":
+	case errors.As(listErr, &refusal) && refusal.Code == "NAME_UNKNOWN":
 		return fmt.Errorf("there is no repository %s; flotilla images lists those that there are", i.repo)
-	case listErr != nil || slices.ContainsFunc(tags.Tags, func(t node.TagInfo) bool { return t.Tag == i.ref.Tag }):
+	case listErr != nil || slices.ContainsFunc(tags.Tags, func(t admin.TagInfo) bool { return t.Tag == i.ref.Tag }):
 		return err
 	case len(tags.Tags) == 0:
 		return fmt.Errorf("no tag %s; %s has no tags", i.ref.Tag, i.repo)
@@ -198,18 +191,8 @@ func (r *remote) explain(ctx context.Context, err error, i imageName) error {
 }
 
 // tags returns all tags of a repository, those that were set last first.
-func (r *remote) tags(ctx context.Context, repo string) (all node.TagList, err error) {
-	for last, more := "", true; more; {
-		var page node.TagList
-		query := url.Values{"repo": {repo}, "last": {last}}
-		if err := r.look(ctx, tagsPath+"?"+query.Encode(), &page); err != nil {
-			return all, err
-		}
-		all.Repository, all.Tags = page.Repository, append(all.Tags, page.Tags...)
-		if more = page.More && len(page.Tags) > 0; more {
-			last = page.Tags[len(page.Tags)-1].Tag
-		}
-	}
-	slices.SortStableFunc(all.Tags, func(a, b node.TagInfo) int { return b.Set.Compare(a.Set) })
-	return all, nil
+func (r *remote) tags(ctx context.Context, repo string) (admin.TagList, error) {
+	all, err := r.client().Tags(ctx, repo)
+	slices.SortStableFunc(all.Tags, func(a, b admin.TagInfo) int { return b.Set.Compare(a.Set) })
+	return all, err
 }

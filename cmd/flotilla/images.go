@@ -7,19 +7,17 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
 
+	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
-
-const tagsPath = "/flotilla/v1/tags"
 
 func imagesCommand() *cobra.Command {
 	var r remote
@@ -39,17 +37,9 @@ pattern: * matches within a path component, ** any number of components. With :T
 			if err != nil {
 				return err
 			}
-			query := url.Values{"repo": {only.repo}}
-			all := node.ImageList{Images: []node.ImageSummary{}}
-			for more := true; more; {
-				var page node.ImageList
-				if err := r.look(c.Context(), "/flotilla/v1/images?"+query.Encode(), &page); err != nil {
-					return err
-				}
-				all.Images = append(all.Images, page.Images...)
-				if more = page.More && len(page.Images) > 0; more {
-					query.Set("last", page.Images[len(page.Images)-1].Repository)
-				}
+			all, err := r.client().Images(c.Context(), only.repo)
+			if err != nil {
+				return err
 			}
 			if only.said {
 				if all.Images, err = r.narrow(c.Context(), all.Images, only); err != nil {
@@ -68,8 +58,8 @@ pattern: * matches within a path component, ** any number of components. With :T
 }
 
 // narrow keeps the images that have a tag or a digest, each with the newest such tag.
-func (r *remote) narrow(ctx context.Context, all []node.ImageSummary, only imageName) ([]node.ImageSummary, error) {
-	kept := []node.ImageSummary{}
+func (r *remote) narrow(ctx context.Context, all []admin.ImageSummary, only imageName) ([]admin.ImageSummary, error) {
+	kept := []admin.ImageSummary{}
 	for _, image := range all {
 		list, err := r.tags(ctx, image.Repository)
 		if err != nil {
@@ -102,14 +92,14 @@ func since(t time.Time) string {
 }
 
 // sizeOf is the size of an image, which is not known for a manifest that is too large.
-func sizeOf(t node.TagInfo) string {
+func sizeOf(t admin.TagInfo) string {
 	if t.Size == 0 {
 		return "-"
 	}
 	return size(t.Size)
 }
 
-func printImages(out io.Writer, list node.ImageList) error {
+func printImages(out io.Writer, list admin.ImageList) error {
 	if len(list.Images) == 0 {
 		_, err := fmt.Fprintln(out, "no images")
 		return err
@@ -127,7 +117,7 @@ func printImages(out io.Writer, list node.ImageList) error {
 	return w.Flush()
 }
 
-func platforms(t node.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
+func platforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
 
 func tagsCommand() *cobra.Command {
 	var r remote
@@ -146,7 +136,7 @@ func tagsCommand() *cobra.Command {
 				return r.explain(c.Context(), err, i)
 			}
 			if i.said { // one of them, or those of a digest
-				all.Tags = slices.DeleteFunc(all.Tags, func(t node.TagInfo) bool { return !i.matches(t) })
+				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return !i.matches(t) })
 			}
 			if i.said && len(all.Tags) == 0 {
 				return r.explain(c.Context(), errNoTag, i)
@@ -159,9 +149,9 @@ func tagsCommand() *cobra.Command {
 	return c
 }
 
-var errNoTag = refused{http.StatusNotFound, "MANIFEST_UNKNOWN", "there is no such tag"}
+var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UNKNOWN", Message: "there is no such tag"}
 
-func printTags(out io.Writer, list node.TagList) error {
+func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tPUSHED\tBY")
 	for _, t := range list.Tags {
@@ -205,32 +195,30 @@ prints the line that sets them back.`,
 
 // history returns the newest n changes. Nodes select by repository and tag; changes of a
 // digest are picked from their pages here.
-func (r *remote) history(ctx context.Context, only imageName, n int) (list node.HistoryList, err error) {
-	const path = "/flotilla/v1/history?"
-	query := url.Values{"n": {strconv.Itoa(n)}, "repo": {only.repo}, "tag": {only.ref.Tag}}
+func (r *remote) history(ctx context.Context, only imageName, n int) (list admin.HistoryList, err error) {
+	query := client.HistoryQuery{Repo: only.repo, Tag: only.ref.Tag, Limit: n}
 	if only.ref.Digest == "" {
-		err = r.look(ctx, path+query.Encode(), &list)
-		return list, err
+		return r.client().History(ctx, query)
 	}
-	query.Set("n", "5000")
-	found := []node.TagChange{}
+	query.Limit = 5000
+	found := []admin.TagChange{}
 	for more := true; more && len(found) <= n; {
-		var page node.HistoryList
-		if err := r.look(ctx, path+query.Encode(), &page); err != nil {
+		page, err := r.client().History(ctx, query)
+		if err != nil {
 			return list, err
 		}
 		for _, c := range page.Changes {
 			if only.hasDigest(c.Digest) || only.hasDigest(c.Before) {
 				found = append(found, c)
 			}
-			query.Set("before", strconv.FormatUint(c.Number, 10))
+			query.Before = c.Number
 		}
 		more = page.More && len(page.Changes) > 0
 	}
-	return node.HistoryList{Changes: found[:min(n, len(found))], More: len(found) > n}, nil
+	return admin.HistoryList{Changes: found[:min(n, len(found))], More: len(found) > n}, nil
 }
 
-func printHistory(out io.Writer, list node.HistoryList) error {
+func printHistory(out io.Writer, list admin.HistoryList) error {
 	if len(list.Changes) == 0 {
 		_, err := fmt.Fprintln(out, "no changes")
 		return err
@@ -257,8 +245,8 @@ func printHistory(out io.Writer, list node.HistoryList) error {
 }
 
 // changed names what a change was about.
-func changed(c node.TagChange) string {
-	if c.Change != node.ChangeDeleted {
+func changed(c admin.TagChange) string {
+	if c.Change != admin.ChangeDeleted {
 		return c.Repository + ":" + strings.Join(c.Tags, ",")
 	}
 	if c.Tagged == 0 {
@@ -273,17 +261,17 @@ func changed(c node.TagChange) string {
 
 // undoLines returns the commands that set tags back to what they named before their last
 // change, for the first few tags that were moved or removed.
-func undoLines(changes []node.TagChange) (lines []string) {
+func undoLines(changes []admin.TagChange) (lines []string) {
 	const most = 5
 	seen, deleted := map[string]bool{}, map[string]bool{}
 	for _, c := range changes {
-		if c.Change == node.ChangeDeleted {
+		if c.Change == admin.ChangeDeleted {
 			deleted[c.Repository+"@"+c.Before.String()] = true
 		}
 		for _, tag := range c.Tags {
 			name := c.Repository + ":" + tag
 			before := c.Repository + "@" + c.Before.String()
-			undoable := c.Change == node.ChangeMoved || c.Change == node.ChangeRemoved
+			undoable := c.Change == admin.ChangeMoved || c.Change == admin.ChangeRemoved
 			if undoable && !seen[name] && !deleted[before] && len(lines) < most {
 				lines = append(lines, fmt.Sprintf("flotilla tag %s %s", before, tag))
 			}
@@ -321,9 +309,7 @@ This also undoes a push that overwrote a tag: flotilla history prints the line t
 			if i, err = r.wholeDigest(c.Context(), i); err != nil {
 				return err
 			}
-			query := i.query()
-			query.Set("tag", set.Tag)
-			if err := r.ask(c.Context(), http.MethodPut, tagsPath+"?"+query.Encode(), &set); err != nil {
+			if set.Digest, err = r.client().SetTag(c.Context(), i.repo, i.ref.String(), set.Tag); err != nil {
 				return r.explain(c.Context(), err, i)
 			}
 			return show(c, asJSON, set, func(out io.Writer, set taggedImage) error {
@@ -356,7 +342,7 @@ func (r *remote) newTag(ctx context.Context, repo, text string) (string, error) 
 
 // taggedImage is what came of setting a tag.
 type taggedImage struct {
-	Repository string `json:"repository"`
-	Tag        string `json:"tag"`
-	Digest     string `json:"digest"`
+	Repository string        `json:"repository"`
+	Tag        string        `json:"tag"`
+	Digest     digest.Digest `json:"digest"`
 }

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // laptop runs commands where no node runs: without the mesh's secret, and with a
@@ -101,7 +101,7 @@ func TestImageCommands(t *testing.T) {
 	out := l.says([]string{"moved", "To undo:\n  flotilla tag team/app@sha256:"}, "", "history", "team/app")
 	_, undo, _ := strings.Cut(out, "To undo:\n  flotilla ")
 	l.says([]string{"team/app:latest is now sha256:"}, "", strings.Fields(undo)...)
-	var tags node.TagList
+	var tags admin.TagList
 	if err := json.Unmarshal([]byte(l.says(nil, "", "tags", "team/app", "--json")), &tags); err != nil || len(tags.Tags) != 2 || tags.Tags[0].Digest != tags.Tags[1].Digest {
 		t.Fatalf("after the undo: %+v %v", tags, err)
 	}
@@ -203,7 +203,7 @@ func TestPasswordInURL(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	r := remote{server: "http://ann:secret@registry.example", secretFile: "none"}
-	if _, err := r.call(ctx, http.MethodPost, "/", nil); err == nil || !strings.Contains(err.Error(), "plain HTTP") || strings.Contains(err.Error(), "secret@") {
+	if err := r.client().CollectGarbage(ctx); err == nil || !strings.Contains(err.Error(), "plain HTTP") || strings.Contains(err.Error(), "secret@") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -226,7 +226,7 @@ func TestPrivate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := (&remote{plaintext: row.plaintext}).private(u, "password"); (err == nil) != row.good {
+		if err := (&remote{plaintext: row.plaintext}).private(u); (err == nil) != row.good {
 			t.Errorf("%+v: %v", row, err)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -16,7 +15,6 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/flotilla-registry/flotilla/node"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
@@ -127,7 +125,7 @@ func readable(file string) bool {
 // password may be shown to it without.
 func (r *remote) secured() string {
 	u, err := url.Parse(withScheme(r.server))
-	if err != nil || strings.Contains(r.server, "://") || r.private(u, "password") == nil {
+	if err != nil || strings.Contains(r.server, "://") || r.private(u) == nil {
 		return r.server
 	}
 	return "https://" + r.server
@@ -150,17 +148,11 @@ flotilla logout.`,
 			if len(args) > 0 {
 				r.server = args[0]
 			}
-			if err := checkUserinfo(r.server); err != nil {
+			if err := r.checkPasswordEncoding(); err != nil {
 				return err
 			}
-			if strayAt(r.server) {
-				return errBadURL
-			}
-			if r.server = r.secured(); !strings.Contains(r.server, "://") {
-				probe := remote{server: origin(r.server)} // not r, which must still verify the certificate
-				if probe.findTLS(c.Context()); strings.HasPrefix(probe.server, "https://") {
-					r.server = "https://" + r.server
-				}
+			if r.server = r.secured(); !strings.Contains(r.server, "://") && requiresTLS(c.Context(), origin(r.server)) {
+				r.server = "https://" + r.server
 			}
 			server := origin(r.server)
 			u, err := url.Parse(withScheme(r.server))
@@ -170,7 +162,7 @@ flotilla logout.`,
 			if account == "" {
 				account = u.User.Username()
 			}
-			if err := r.private(u, "password"); err != nil { // before anything is asked or sent
+			if err := r.private(u); err != nil { // before anything is asked or sent
 				return err
 			}
 			password, err := askLogin(c, &account, stdin)
@@ -227,11 +219,11 @@ type loggedIn struct {
 func (r *remote) tryLogin(c *cobra.Command) error {
 	open := *r
 	open.login = nil
-	var s node.Status
-	if err := open.fetch(c.Context(), http.MethodGet, "/flotilla/v1/status", &s); err == nil {
+	if _, err := open.client().Status(c.Context()); err == nil {
 		return errors.New("this mesh has no accounts, so there is nothing to log in with; flotilla user add makes the first")
 	}
-	return r.fetch(c.Context(), http.MethodGet, "/flotilla/v1/status", &s)
+	_, err := r.client().Status(c.Context())
+	return err
 }
 
 // askLogin asks for what the command line does not say.

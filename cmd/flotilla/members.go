@@ -6,19 +6,15 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
-	"github.com/flotilla-registry/flotilla/node"
 )
-
-func memberPath(name string) string { return "/flotilla/v1/members/" + url.PathEscape(name) }
 
 func drainCommand() *cobra.Command {
 	var r remote
@@ -36,12 +32,11 @@ and the same command shows the progress again.`,
 			if err != nil {
 				return err
 			}
-			method := http.MethodPut
+			send := r.client().Drain
 			if cancel {
-				method = http.MethodDelete
+				send = r.client().CancelDrain
 			}
-			var done struct{}
-			if err := r.fetch(c.Context(), method, memberPath(member.Name)+"/drain", &done); err != nil {
+			if err := send(c.Context(), member.Name); err != nil {
 				return err
 			}
 			state := "draining"
@@ -78,8 +73,8 @@ type drained struct {
 
 // member finds the member that people call name, and says whether it is the
 // node asked.
-func (r *remote) member(ctx context.Context, name string) (found node.MemberStatus, asked bool, err error) {
-	s, err := r.status(ctx)
+func (r *remote) member(ctx context.Context, name string) (found admin.MemberStatus, asked bool, err error) {
+	s, err := r.client().Status(ctx)
 	if err != nil {
 		return found, false, err
 	}
@@ -98,7 +93,7 @@ const maxBadLooks = 10
 
 // drainWatch looks at a member whose drain has begun until it has left.
 type drainWatch struct {
-	member node.MemberStatus
+	member admin.MemberStatus
 	asked  bool      // the command asks this member itself: once it has left, its port is closed
 	out    io.Writer // gets a line for each change
 	told   string    // the last standing there
@@ -113,7 +108,7 @@ type drainWatch struct {
 // will, or that this can be seen from here. When ctx ends, the member goes on.
 func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ error) {
 	for {
-		s, err := r.status(ctx)
+		s, err := r.client().Status(ctx)
 		if ctx.Err() != nil {
 			return false, nil
 		}
@@ -143,7 +138,7 @@ func (w *drainWatch) tell(what string) {
 
 // show draws how much of what the others have to copy is there. It includes what they
 // copy for other reasons.
-func (w *drainWatch) show(c node.CopiesStatus) {
+func (w *drainWatch) show(c admin.CopiesStatus) {
 	w.most = max(w.most, c.BytesToMove)
 	text := w.member.Name + ": checking which blobs the other nodes need"
 	if c.BytesToMove > 0 {
@@ -167,9 +162,9 @@ func (w *drainWatch) unanswered(why error) (left bool, _ error) {
 	return false, nil
 }
 
-func (w *drainWatch) answered(s node.Status) (left bool, _ error) {
+func (w *drainWatch) answered(s admin.Status) (left bool, _ error) {
 	w.silent = 0
-	i := slices.IndexFunc(s.Members, func(m node.MemberStatus) bool { return m.ID == w.member.ID })
+	i := slices.IndexFunc(s.Members, func(m admin.MemberStatus) bool { return m.ID == w.member.ID })
 	if i < 0 {
 		return true, nil
 	}
@@ -210,8 +205,7 @@ func removeCommand() *cobra.Command {
 				}
 				return errNotSaid
 			}
-			var done struct{}
-			if err := r.fetch(c.Context(), http.MethodDelete, memberPath(member.Name), &done); err != nil {
+			if err := r.client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
 			return show(c, asJSON, drained{member.Name, "removed"}, func(out io.Writer, d drained) error {

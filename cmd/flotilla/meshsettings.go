@@ -4,13 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 func settingsCommand() *cobra.Command {
@@ -26,7 +25,7 @@ func settingsCommand() *cobra.Command {
 The settings of one node are flags of flotilla serve.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.status(c.Context())
+			s, err := r.client().Status(c.Context())
 			if err != nil {
 				return err
 			}
@@ -39,7 +38,7 @@ The settings of one node are flags of flotilla serve.`,
 	return c
 }
 
-func printMeshSettings(out io.Writer, s node.ClusterStatus) error {
+func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	keep := "forever"
 	if s.UntaggedAfter > 0 {
 		keep = s.UntaggedAfter.Round(time.Second).String()
@@ -67,19 +66,18 @@ fewer copies, the others are kept as a cache, and evicted when space is needed.`
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			var done struct{}
-			err := r.fetch(c.Context(), http.MethodPut, "/flotilla/v1/settings/copies?value="+args[1], &done)
-			if err != nil {
+			copies, _ := strconv.Atoi(args[1]) // Args has checked it
+			if err := r.client().SetCopies(c.Context(), copies); err != nil {
 				return err
 			}
-			s, err := r.status(c.Context())
+			s, err := r.client().Status(c.Context())
 			if err != nil {
 				return fmt.Errorf("the number of copies was set, but the status could not be read: %w", err)
 			}
 			if n := owningNodes(s); n < s.Cluster.Replicas {
 				fmt.Fprintf(c.ErrOrStderr(), "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", count(n, "node"))
 			}
-			return show(c, asJSON, s.Cluster, func(out io.Writer, s node.ClusterStatus) error {
+			return show(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
 				_, err := fmt.Fprintf(out, "copies is now %d; flotilla status shows the progress\n", s.Replicas)
 				return err
 			})
@@ -91,7 +89,7 @@ fewer copies, the others are kept as a cache, and evicted when space is needed.`
 }
 
 // owningNodes counts the members that can own blobs.
-func owningNodes(s node.Status) (n int) {
+func owningNodes(s admin.Status) (n int) {
 	for _, m := range s.Members {
 		if m.Weight > 0 && m.Standing == "in" {
 			n++

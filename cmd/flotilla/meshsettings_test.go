@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // TestMeshSettings: the settings of the mesh are shown, and a change that makes no sense is not
@@ -20,7 +20,7 @@ func TestMeshSettings(t *testing.T) {
 	asked := ""
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked = cmp.Or(asked, r.Method+" "+r.URL.RequestURI())
-		_ = json.NewEncoder(w).Encode(node.Status{Node: node.NodeStatus{ID: "1"}, Cluster: node.ClusterStatus{Replicas: 2, UntaggedAfter: 48 * time.Hour}})
+		_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1"}, Cluster: admin.ClusterStatus{Replicas: 2, UntaggedAfter: 48 * time.Hour}})
 	}))
 	defer srv.Close()
 	for _, row := range []struct {

@@ -17,9 +17,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // mirrorNodes is how many nodes a client is told of. Where none answers, it waits
@@ -185,7 +185,7 @@ func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s
 	if err != nil {
 		return s, usageError{fmt.Errorf("--server: %w", err)}
 	}
-	status, err := m.status(c.Context())
+	status, err := m.client().Status(c.Context())
 	if err != nil {
 		return s, err
 	}
@@ -197,8 +197,8 @@ func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s
 
 // upstreams asks the mesh which registries it mirrors.
 func (m *mirrorConfig) upstreams(ctx context.Context) (hosts []string, err error) {
-	var list upstreamList
-	if err := m.look(ctx, upstreamsPath, &list); err != nil {
+	list, err := m.client().Upstreams(ctx)
+	if err != nil {
 		return nil, fmt.Errorf("ask for the upstreams, since there is no --registry: %w", err)
 	}
 	for _, u := range list.Upstreams {
@@ -234,14 +234,14 @@ func nodeURL(text string) (*url.URL, error) {
 // those of its zone first, each beginning with the next by name, so that not all
 // clients turn to the same ones. Clients elsewhere do not reach it by a loopback
 // address.
-func nearNodes(server *url.URL, s node.Status, elsewhere bool) []*url.URL {
+func nearNodes(server *url.URL, s admin.Status, elsewhere bool) []*url.URL {
 	near := []*url.URL{server}
-	there := func(m node.MemberStatus) (*url.URL, bool) {
+	there := func(m admin.MemberStatus) (*url.URL, bool) {
 		host, _, err := net.SplitHostPort(m.Address)
 		return &url.URL{Scheme: server.Scheme, Host: net.JoinHostPort(host, server.Port())}, err == nil
 	}
 	members := slices.Clone(s.Members)
-	rank := func(m node.MemberStatus) int {
+	rank := func(m admin.MemberStatus) int {
 		rank := 0
 		if m.Zone != s.Node.Zone {
 			rank = 2
@@ -251,7 +251,7 @@ func nearNodes(server *url.URL, s node.Status, elsewhere bool) []*url.URL {
 		}
 		return rank
 	}
-	slices.SortFunc(members, func(a, b node.MemberStatus) int {
+	slices.SortFunc(members, func(a, b admin.MemberStatus) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name, b.Name))
 	})
 	for _, m := range members {

@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 func nodeURLs(t testing.TB, texts ...string) (all []*url.URL) {
@@ -40,8 +40,8 @@ func TestMirrorConfigRefusals(t *testing.T) {
 }
 
 func TestNearNodes(t *testing.T) {
-	s := node.Status{Node: node.NodeStatus{ID: "2", Name: "b", Zone: "ship"}}
-	for i, m := range []node.MemberStatus{
+	s := admin.Status{Node: admin.NodeStatus{ID: "2", Name: "b", Zone: "ship"}}
+	for i, m := range []admin.MemberStatus{
 		{Name: "a", Zone: "ship"}, {Name: "b", Zone: "ship"}, {Name: "c", Zone: "port"}, {Name: "d", Zone: "ship"},
 		{Name: "e", Zone: "ship"}, {Name: "f", Zone: "ship"},
 	} {

@@ -6,18 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
-
-const pinsPath = "/flotilla/v1/pins"
 
 func pinCommand() *cobra.Command {
 	c := &cobra.Command{
@@ -35,15 +32,15 @@ may pin for a zone that has no node yet.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(pinAddCommand(), plainListCommand("List the pins", pinsPath, printPins), pinRemoveCommand(), pinStatusCommand())
+	c.AddCommand(pinAddCommand(), plainListCommand("List the pins", (*client.Client).Pins, printPins), pinRemoveCommand(), pinStatusCommand())
 	return c
 }
 
 // pinChangeCommand is what adding a pin and taking it back have in common. send
 // has the mesh do it.
-func pinChangeCommand(verb, short string, send func(ctx context.Context, r *remote, p node.Pin, done *node.PinChange) error) *cobra.Command {
+func pinChangeCommand(verb, short string, send func(*client.Client, context.Context, admin.Pin) (admin.PinChange, error)) *cobra.Command {
 	var r remote
-	var p node.Pin
+	var p admin.Pin
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   verb + " --zone ZONE --repo PATTERN [--tag PATTERN]",
@@ -63,8 +60,8 @@ func pinChangeCommand(verb, short string, send func(ctx context.Context, r *remo
 			if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
 				p.Repo, p.Tag = name, tag
 			}
-			var done node.PinChange
-			if err := send(c.Context(), &r, p, &done); err != nil {
+			done, err := send(r.client(), c.Context(), p)
+			if err != nil {
 				return err
 			}
 			if err := show(c, asJSON, done, quiet); err != nil {
@@ -83,27 +80,17 @@ func pinChangeCommand(verb, short string, send func(ctx context.Context, r *remo
 }
 
 func pinAddCommand() *cobra.Command {
-	c := pinChangeCommand("add", "Keep images in a zone", func(ctx context.Context, r *remote, p node.Pin, done *node.PinChange) error {
-		return r.send(ctx, http.MethodPost, pinsPath, p, done)
-	})
+	c := pinChangeCommand("add", "Keep images in a zone", (*client.Client).AddPin)
 	c.Example = `  flotilla pin add --zone ship --repo 'base/**'
   flotilla pin add --zone shop-7 --repo pos/terminal --tag 'v2.*'`
 	return c
 }
 
 func pinRemoveCommand() *cobra.Command {
-	return pinChangeCommand("remove", "Remove a pin; use the same --zone, --repo and --tag as when it was added", func(ctx context.Context, r *remote, p node.Pin, done *node.PinChange) error {
-		query := url.Values{"zone": {p.Zone}, "repo": {p.Repo}, "tag": {p.Tag}}
-		return r.fetch(ctx, http.MethodDelete, pinsPath+"?"+query.Encode(), done)
-	})
+	return pinChangeCommand("remove", "Remove a pin; use the same --zone, --repo and --tag as when it was added", (*client.Client).RemovePin)
 }
 
-// pinList is the answer to a request for the pins.
-type pinList struct {
-	Pins []node.Pin `json:"pins"`
-}
-
-func printPins(out io.Writer, list pinList) error {
+func printPins(out io.Writer, list admin.PinList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ZONE\tREPOSITORIES\tTAGS")
 	for _, p := range list.Pins {
@@ -123,8 +110,8 @@ how much is missing in the zone, and how long it will take to arrive. The comman
 fails (exit code 1) if any pin is incomplete.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			var s node.PinsStatus
-			if err := r.look(c.Context(), pinsPath+"/status", &s); err != nil {
+			s, err := r.client().PinStatus(c.Context())
+			if err != nil {
 				return err
 			}
 			if err := show(c, asJSON, s, printPinsStatus); err != nil {
@@ -139,7 +126,7 @@ fails (exit code 1) if any pin is incomplete.`,
 }
 
 // allHold is nil where every pin holds.
-func allHold(s node.PinsStatus) error {
+func allHold(s admin.PinsStatus) error {
 	broken := 0
 	for _, p := range s.Pins {
 		if !p.Holds {
@@ -152,7 +139,7 @@ func allHold(s node.PinsStatus) error {
 	return nil
 }
 
-func printPinsStatus(out io.Writer, s node.PinsStatus) error {
+func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ZONE\tREPOSITORIES\tTAGS\tCOMPLETE\tIMAGES\tBLOBS\tSIZE\tMISSING\tTIME LEFT")
 	for _, p := range s.Pins {
@@ -184,7 +171,7 @@ func printPinsStatus(out io.Writer, s node.PinsStatus) error {
 			fmt.Fprintf(out, "%s: no image matches\n", p.Pin)
 		}
 	}
-	named := node.Pin{}
+	named := admin.Pin{}
 	for _, f := range s.Failures { // the pin's own line says why the first node failed
 		if f.Pin == named {
 			fmt.Fprintf(out, "%s: %s could not copy blobs: %s\n", f.Pin, f.Node, f.Why)

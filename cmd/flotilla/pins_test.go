@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // TestPinCommands adds pins to a node, looks at them and takes them back.
@@ -57,16 +57,16 @@ func TestPinCommands(t *testing.T) {
 
 // TestPrintPinsStatus: people see at a glance what is missing, and how long it takes.
 func TestPrintPinsStatus(t *testing.T) {
-	pin := node.Pin{Zone: "ship", Repo: "base/**"}
-	s := node.PinsStatus{
-		Pins: []node.PinStatus{
+	pin := admin.Pin{Zone: "ship", Repo: "base/**"}
+	s := admin.PinsStatus{
+		Pins: []admin.PinStatus{
 			{Pin: pin, Holds: true, Images: 3, Blobs: 9, Bytes: 50 << 20},
 			{Pin: pin, Why: "blobs are missing", Images: 3, Blobs: 9, Bytes: 50 << 20, MissingBlobs: 2, MissingBytes: 4 << 20, TimeToGo: 90 * time.Second},
 			{Pin: pin, Why: "blobs are missing", Blobs: 1, Bytes: 7, MissingBlobs: 1, MissingBytes: 7, TimeToGo: time.Millisecond},
 			{Pin: pin, Why: "blobs are missing", Blobs: 1, Bytes: 7, MissingBlobs: 1, MissingBytes: 7},
-			{Pin: node.Pin{Zone: "ship", Repo: "zzz"}, Holds: true},
+			{Pin: admin.Pin{Zone: "ship", Repo: "zzz"}, Holds: true},
 		},
-		Failures: []node.PinFailure{{Pin: pin, Node: "n1", Why: "blobs are missing"}, {Pin: pin, Node: "n2", Why: "the disk is full"}},
+		Failures: []admin.PinFailure{{Pin: pin, Node: "n1", Why: "blobs are missing"}, {Pin: pin, Node: "n2", Why: "the disk is full"}},
 		Silent:   []string{"n7"}, Degraded: true,
 	}
 	var out bytes.Buffer

@@ -6,13 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
-	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
@@ -28,8 +26,6 @@ func policyCommand() *cobra.Command {
 		applyCommand("Replace the access policy: who may do what, immutable tags, limits"))
 	return c
 }
-
-const policyPath = "/flotilla/v1/policy"
 
 // maxPolicy bounds the file that apply reads; nodes take no larger one.
 const maxPolicy = 256 << 10
@@ -77,13 +73,8 @@ Without that line, the document replaces any revision.
 			if err != nil {
 				return err
 			}
-			r.ifMatch = revisionOf(document)
-			query := url.Values{}
-			if dryRun {
-				query.Set("dry-run", "")
-			}
-			var done auth.Applied
-			if err := r.sendBytes(c.Context(), http.MethodPut, policyPath+"?"+query.Encode(), document, &done); err != nil {
+			done, err := r.client().ApplyPolicy(c.Context(), document, dryRun)
+			if err != nil {
 				return err
 			}
 			if err := show(c, asJSON, done, printApplied); err != nil {
@@ -103,23 +94,9 @@ Without that line, the document replaces any revision.
 	return c
 }
 
-func printApplied(out io.Writer, done auth.Applied) error {
+func printApplied(out io.Writer, done admin.Applied) error {
 	_, err := io.WriteString(out, cmp.Or(done.Changes, "nothing changes\n"))
 	return err
-}
-
-// revisionOf returns the revision that a comment above the document names, or "".
-func revisionOf(document []byte) string {
-	for line := range strings.Lines(string(document)) {
-		line = strings.TrimSpace(line)
-		if revision, ok := strings.CutPrefix(line, auth.RevisionComment); ok && strings.HasPrefix(revision, `"`) {
-			return strings.TrimSpace(revision)
-		}
-		if line != "" && line[0] != '#' {
-			break
-		}
-	}
-	return ""
 }
 
 func readDocument(c *cobra.Command, file string) ([]byte, error) {
@@ -148,12 +125,7 @@ func getCommand(short string) *cobra.Command {
 		Long: `Print the access policy as flotilla policy apply takes it. The first line names the
 revision, so that changes of others are not lost. As JSON, the policy has no such line.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			body, err := r.call(c.Context(), http.MethodGet, policyPath, nil)
-			if err != nil {
-				return err
-			}
-			defer body.Close()
-			text, err := io.ReadAll(io.LimitReader(body, maxAnswer))
+			text, err := r.client().Policy(c.Context())
 			if err != nil {
 				return err
 			}
@@ -193,7 +165,13 @@ func revokeCommand(name, short string) *cobra.Command {
 		Long: `Revoke all tokens that the registry has issued, and end all logins to web pages.
 Clients that keep a password log in again by themselves.`,
 		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error { return r.drop(c, "/flotilla/v1/tokens", asJSON) },
+		RunE: func(c *cobra.Command, _ []string) error {
+			done, err := r.client().RevokeTokens(c.Context())
+			if err != nil {
+				return err
+			}
+			return reportDone(c, asJSON, done)
+		},
 	}
 	r.flags(c)
 	jsonFlag(c, &asJSON)

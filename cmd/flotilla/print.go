@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,6 +10,8 @@ import (
 	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -25,8 +28,8 @@ func show[T any](c *cobra.Command, asJSON bool, answer T, print func(io.Writer, 
 	return print(c.OutOrStdout(), answer)
 }
 
-// plainListCommand is a "list" command that shows the answer at one path.
-func plainListCommand[T any](short, path string, print func(io.Writer, T) error) *cobra.Command {
+// plainListCommand is a "list" command that shows the result of one method of the client.
+func plainListCommand[T any](short string, fetch func(*client.Client, context.Context) (T, error), print func(io.Writer, T) error) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
@@ -34,8 +37,8 @@ func plainListCommand[T any](short, path string, print func(io.Writer, T) error)
 		Short: short,
 		Args:  noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			var list T
-			if err := r.look(c.Context(), path, &list); err != nil {
+			list, err := fetch(r.client(), c.Context())
+			if err != nil {
 				return err
 			}
 			return show(c, asJSON, list, print)
@@ -82,7 +85,7 @@ func short(d digest.Digest) string {
 }
 
 // placed is a node with its zone.
-func placed(n node.NodeName) string {
+func placed(n admin.NodeName) string {
 	if n.Zone == "" {
 		return n.Name
 	}

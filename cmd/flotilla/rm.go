@@ -15,8 +15,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 func rmCommand() *cobra.Command {
@@ -69,7 +70,7 @@ type removal struct {
 	Manifests []digest.Digest `json:"manifests,omitempty"` // that go with an index, each after those that name it
 
 	image   imageName
-	outline node.ImageOutline
+	outline admin.ImageOutline
 	left    int // tags that stay on the image, or manifests that stay of an index
 }
 
@@ -83,7 +84,7 @@ func byDigest(repo string, d digest.Digest) imageName {
 }
 
 // needs returns an error that names the indexes which stay and list a manifest.
-func (g going) needs(repo string, o node.ImageOutline) error {
+func (g going) needs(repo string, o admin.ImageOutline) error {
 	var names []string
 	for _, index := range o.Indexes {
 		if g[byDigest(repo, index.Digest)] {
@@ -264,7 +265,7 @@ func (r *remote) removeUnneeded(ctx context.Context, repo string, all []digest.D
 		if err == nil {
 			err = r.removeImage(ctx, byDigest(repo, d))
 		}
-		if no := (refused{}); err != nil && (!errors.As(err, &no) || no.status != http.StatusNotFound) {
+		if err != nil && client.StatusCode(err) != http.StatusNotFound {
 			var rest []string
 			for _, d := range all[n:] {
 				rest = append(rest, repo+"@"+short(d))
@@ -277,7 +278,7 @@ func (r *remote) removeUnneeded(ctx context.Context, repo string, all []digest.D
 }
 
 func (r *remote) removeImage(ctx context.Context, i imageName) error {
-	return r.ask(ctx, http.MethodDelete, tagsPath+"?"+i.query().Encode(), nil)
+	return r.client().DeleteManifest(ctx, i.repo, i.ref.String())
 }
 
 func printRemoved(out io.Writer, done []removal) error {

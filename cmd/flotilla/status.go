@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 func statusCommand() *cobra.Command {
@@ -23,7 +23,7 @@ func statusCommand() *cobra.Command {
 The command fails (exit code 1) if that node is not healthy. A healthy node serves
 pulls, knows a leader for pushes, and has free disk space.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.status(c.Context())
+			s, err := r.client().Status(c.Context())
 			if err != nil {
 				return err
 			}
@@ -41,7 +41,7 @@ pulls, knows a leader for pushes, and has free disk space.`,
 	return c
 }
 
-func printStatus(out io.Writer, s node.Status) error {
+func printStatus(out io.Writer, s admin.Status) error {
 	mesh := s.Cluster.ID
 	if mesh == "" {
 		mesh = "none yet"
@@ -92,7 +92,7 @@ func printStatus(out io.Writer, s node.Status) error {
 }
 
 // wholeLayers says why layers crossed a link whole.
-func wholeLayers(z node.ZoneTraffic) string {
+func wholeLayers(z admin.ZoneTraffic) string {
 	layers, why := z.Whole()
 	if layers == 0 {
 		return ""
@@ -102,7 +102,7 @@ func wholeLayers(z node.ZoneTraffic) string {
 
 // copiesOf says how many copies each blob has, and how many until enough members can
 // have one.
-func copiesOf(s node.Status) string {
+func copiesOf(s admin.Status) string {
 	owners := 0
 	for _, m := range s.Members {
 		if m.Weight > 0 && m.Standing == "in" {
@@ -118,9 +118,9 @@ func copiesOf(s node.Status) string {
 
 // diskOf says how much the node's disk has left, and which member has least, if it is
 // another one.
-func diskOf(s node.Status) string {
+func diskOf(s admin.Status) string {
 	text := fmt.Sprintf("%s free of %s", size(int64(s.Disk.Free)), size(int64(s.Disk.Total)))
-	least, known := node.MemberStatus{}, 0
+	least, known := admin.MemberStatus{}, 0
 	for _, m := range s.Members {
 		if m.Disk.Total == 0 {
 			continue
@@ -136,7 +136,7 @@ func diskOf(s node.Status) string {
 }
 
 // printTransfers says who takes what from whom.
-func printTransfers(out io.Writer, s node.Status) error {
+func printTransfers(out io.Writer, s admin.Status) error {
 	if len(s.Transfers) == 0 {
 		return nil
 	}

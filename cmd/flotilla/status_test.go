@@ -6,31 +6,31 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // TestPrintStatus holds what people read to what there is to know: how members
 // stand, what is wrong, and what to do about it.
 func TestPrintStatus(t *testing.T) {
-	s := node.Status{
-		Node:    node.NodeStatus{ID: "1", Name: "a", Zone: "z", Version: "v1"},
-		Cluster: node.ClusterStatus{ID: "mesh", Replicas: 2},
+	s := admin.Status{
+		Node:    admin.NodeStatus{ID: "1", Name: "a", Zone: "z", Version: "v1"},
+		Cluster: admin.ClusterStatus{ID: "mesh", Replicas: 2},
 		Health:  "ok",
-		Disk:    node.DiskStatus{Free: 150 << 10, Total: 9 << 30},
+		Disk:    admin.DiskStatus{Free: 150 << 10, Total: 9 << 30},
 		Notes:   []string{"1 of 4 members down", "2 of 9 blobs have too few copies"},
-		Votes:   node.VotesStatus{Summary: "3 (1 down): pushes stop if one more is lost"},
-		Members: []node.MemberStatus{
-			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: node.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
-			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: node.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &node.Failing{Blobs: 2, Why: "the disk is full"}},
+		Votes:   admin.VotesStatus{Summary: "3 (1 down): pushes stop if one more is lost"},
+		Members: []admin.MemberStatus{
+			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: admin.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
+			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: admin.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &admin.Failing{Blobs: 2, Why: "the disk is full"}},
 			{ID: "3", Name: "c", Zone: "z", Role: "voter", State: "down", Standing: "out", Weight: 5, Address: "c:1"},
 			{ID: "4", Name: "d", Zone: "z", Role: "replica", State: "up", Standing: "out", Weight: 5, Address: "d:1"},
 		},
-		Transfers: []node.TransferStatus{
-			{Digest: digest.FromString("x"), From: node.NodeName{Name: "a", Zone: "z"}, To: node.NodeName{Name: "b", Zone: "y"}, Received: 1 << 20, Size: 64 << 20, Rate: 1 << 20},
-			{Digest: digest.FromString("y"), From: node.NodeName{Name: "5"}, To: node.NodeName{Name: "b", Zone: "y"}, Size: 5, Repair: true},
+		Transfers: []admin.TransferStatus{
+			{Digest: digest.FromString("x"), From: admin.NodeName{Name: "a", Zone: "z"}, To: admin.NodeName{Name: "b", Zone: "y"}, Received: 1 << 20, Size: 64 << 20, Rate: 1 << 20},
+			{Digest: digest.FromString("y"), From: admin.NodeName{Name: "5"}, To: admin.NodeName{Name: "b", Zone: "y"}, Size: 5, Repair: true},
 		},
 		TransfersTotal: 5,
-		Zones: []node.ZoneTraffic{
+		Zones: []admin.ZoneTraffic{
 			{From: "y", To: "z", Pull: 3 << 20, Push: 1 << 19, Repair: 1 << 40, Rebalance: 1, Saved: 5 << 30,
 				Deltas: map[string]int64{"made": 9, "fast": 3, "unknown_encoder": 2, "no_base": 5}},
 			{From: "z", To: "y", Push: 100 << 20},

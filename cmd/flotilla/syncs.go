@@ -5,18 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
-
-const syncsPath = "/flotilla/v1/syncs"
 
 func syncCommand() *cobra.Command {
 	c := &cobra.Command{
@@ -32,13 +29,13 @@ Syncs are the same on every node, and are called by their repositories.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(syncAddCommand(), plainListCommand("List the syncs", syncsPath, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
+	c.AddCommand(syncAddCommand(), plainListCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
 	return c
 }
 
 func syncAddCommand() *cobra.Command {
 	var r remote
-	var s node.Sync
+	var s admin.Sync
 	var all string
 	var asJSON bool
 	c := &cobra.Command{
@@ -67,8 +64,8 @@ an upstream that lists its repositories, which Docker Hub does not.`,
 			} else if name, tag, found := cutTag(s.Repo); found {
 				s.Repo, s.Tags = name, append(s.Tags, tag)
 			}
-			var done node.SyncChange
-			if err := r.send(c.Context(), http.MethodPost, syncsPath, s, &done); err != nil {
+			done, err := r.client().AddSync(c.Context(), s)
+			if err != nil {
 				return err
 			}
 			return syncChanged(c, asJSON, done)
@@ -85,7 +82,7 @@ an upstream that lists its repositories, which Docker Hub does not.`,
 	return c
 }
 
-func syncChanged(c *cobra.Command, asJSON bool, done node.SyncChange) error {
+func syncChanged(c *cobra.Command, asJSON bool, done admin.SyncChange) error {
 	if err := show(c, asJSON, done, quiet); err != nil {
 		return err
 	}
@@ -101,8 +98,8 @@ func syncRemoveCommand() *cobra.Command {
 		Short: "End a sync; what it copied stays",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			var done node.SyncChange
-			if err := r.fetch(c.Context(), http.MethodDelete, syncsPath+"?"+url.Values{"repo": args}.Encode(), &done); err != nil {
+			done, err := r.client().RemoveSync(c.Context(), args[0])
+			if err != nil {
 				return err
 			}
 			return syncChanged(c, asJSON, done)
@@ -121,11 +118,10 @@ func syncRunCommand() *cobra.Command {
 		Short: "Begin a sync now; flotilla sync status shows how far it is",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			var done struct{}
-			if err := r.fetch(c.Context(), http.MethodPost, syncsPath+"/run?"+url.Values{"repo": args}.Encode(), &done); err != nil {
+			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return show(c, asJSON, done, quiet)
+			return show(c, asJSON, struct{}{}, quiet)
 		},
 	}
 	r.flags(c)
@@ -133,12 +129,7 @@ func syncRunCommand() *cobra.Command {
 	return c
 }
 
-// syncList is the answer to a request for the syncs.
-type syncList struct {
-	Syncs []node.Sync `json:"syncs"`
-}
-
-func printSyncs(out io.Writer, list syncList) error {
+func printSyncs(out io.Writer, list admin.SyncList) error {
 	if len(list.Syncs) == 0 {
 		_, err := fmt.Fprintln(out, "no syncs")
 		return err
@@ -165,8 +156,8 @@ func syncStatusCommand() *cobra.Command {
 that it could not copy. The command fails (exit code 1) if any sync is behind.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			var s node.SyncsStatus
-			if err := r.look(c.Context(), syncsPath+"/status", &s); err != nil {
+			s, err := r.client().SyncStatus(c.Context())
+			if err != nil {
 				return err
 			}
 			if err := show(c, asJSON, s, printSyncsStatus); err != nil {
@@ -181,10 +172,10 @@ that it could not copy. The command fails (exit code 1) if any sync is behind.`,
 }
 
 // noneBehind is nil where no sync has failed to copy something.
-func noneBehind(s node.SyncsStatus) error {
+func noneBehind(s admin.SyncsStatus) error {
 	n := 0
 	for _, one := range s.Syncs {
-		if one.State == node.SyncBehind || one.Failed > 0 {
+		if one.State == admin.SyncBehind || one.Failed > 0 {
 			n++
 		}
 	}
@@ -194,12 +185,12 @@ func noneBehind(s node.SyncsStatus) error {
 	return nil
 }
 
-func printSyncsStatus(out io.Writer, s node.SyncsStatus) error {
+func printSyncsStatus(out io.Writer, s admin.SyncsStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tSTATE\tNODE\tREPOSITORIES\tTAGS\tMOVED\tCOPIED\tFAILED\tLAST SUCCESS\tNEXT")
 	for _, one := range s.Syncs {
 		next := "-"
-		if one.State == node.SyncCurrent || one.State == node.SyncBehind {
+		if one.State == admin.SyncCurrent || one.State == admin.SyncBehind {
 			next = "in " + max(time.Until(one.Next), 0).Round(time.Second).String()
 		}
 		success := "-"
@@ -226,7 +217,7 @@ func part(done, all int) string {
 	return fmt.Sprintf("%d of %d", done, all)
 }
 
-func printSyncNotes(out io.Writer, s node.SyncStatus) {
+func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 	if s.Why != "" {
 		fmt.Fprintf(out, "%s: %s\n", s.Repo, s.Why)
 	}

@@ -5,19 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/textfile"
-	"github.com/flotilla-registry/flotilla/node"
 )
-
-const upstreamsPath = "/flotilla/v1/upstreams"
 
 func upstreamCommand() *cobra.Command {
 	c := &cobra.Command{
@@ -42,7 +38,7 @@ const maxUpstreamPassword = 16 << 10
 
 func upstreamAddCommand() *cobra.Command {
 	var r remote
-	var u node.Upstream
+	var u admin.Upstream
 	var authorities string
 	var stdin, asJSON bool
 	c := &cobra.Command{
@@ -78,8 +74,8 @@ before, and to names that --allow and --deny leave out.`,
 					return err
 				}
 			}
-			var done node.UpstreamChange
-			if err := r.send(c.Context(), http.MethodPost, upstreamsPath, u, &done); err != nil {
+			done, err := r.client().AddUpstream(c.Context(), u)
+			if err != nil {
 				return err
 			}
 			return upstreamChanged(c, asJSON, done, "mirroring "+u.Host+"; flotilla mirror config sets up clients")
@@ -114,8 +110,8 @@ func readSecretText(in io.Reader) (string, error) {
 	return text, nil
 }
 
-func upstreamChanged(c *cobra.Command, asJSON bool, done node.UpstreamChange, said string) error {
-	err := show(c, asJSON, done, func(out io.Writer, _ node.UpstreamChange) error {
+func upstreamChanged(c *cobra.Command, asJSON bool, done admin.UpstreamChange, said string) error {
+	err := show(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
 		_, err := fmt.Fprintln(out, said)
 		return err
 	})
@@ -134,8 +130,8 @@ func upstreamRemoveCommand() *cobra.Command {
 		Short: "Ask a registry no more; what the mesh has of it stays, and is served",
 		Args:  oneArgument("host"),
 		RunE: func(c *cobra.Command, args []string) error {
-			var done node.UpstreamChange
-			if err := r.fetch(c.Context(), http.MethodDelete, upstreamsPath+"?"+url.Values{"host": args}.Encode(), &done); err != nil {
+			done, err := r.client().RemoveUpstream(c.Context(), args[0])
+			if err != nil {
 				return err
 			}
 			return upstreamChanged(c, asJSON, done, "not mirroring "+args[0]+" any more")
@@ -144,11 +140,6 @@ func upstreamRemoveCommand() *cobra.Command {
 	r.flags(c)
 	jsonFlag(c, &asJSON)
 	return c
-}
-
-// upstreamList is the answer to a request for the upstreams.
-type upstreamList struct {
-	Upstreams []node.UpstreamStatus `json:"upstreams"`
 }
 
 func upstreamListCommand() *cobra.Command {
@@ -162,8 +153,8 @@ many pulls it says are left, and the bytes that came from it today (UTC). The co
 fails (exit code 1) unless each that is asked can be reached and lets the mesh in.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			var list upstreamList
-			if err := r.look(c.Context(), upstreamsPath, &list); err != nil {
+			list, err := r.client().Upstreams(c.Context())
+			if err != nil {
 				return err
 			}
 			if err := show(c, asJSON, list, printUpstreams); err != nil {
@@ -178,7 +169,7 @@ fails (exit code 1) unless each that is asked can be reached and lets the mesh i
 }
 
 // allAnswer is nil where every upstream that is asked is reachable.
-func allAnswer(list upstreamList) error {
+func allAnswer(list admin.UpstreamList) error {
 	var silent []string
 	for _, u := range list.Upstreams {
 		if !u.Reachable && !u.Offline && !u.Removed {
@@ -191,7 +182,7 @@ func allAnswer(list upstreamList) error {
 	return nil
 }
 
-func printUpstreams(out io.Writer, list upstreamList) error {
+func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 	if len(list.Upstreams) == 0 {
 		_, err := fmt.Fprintln(out, "no upstreams")
 		return err

@@ -3,11 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
-	"net/http"
-	"strconv"
-	"strings"
 	"sync"
-	"unicode"
 )
 
 // warnings shows what a user should know about the answers of a command. Nil shows nothing.
@@ -22,16 +18,9 @@ func (w *warnings) say(text string) {
 	}
 }
 
-// relay shows the first warning that comes with an answer, such as that of a disconnected node
-// (distribution specification, "Warnings").
-func (w *warnings) relay(h http.Header) {
-	quoted, ok := strings.CutPrefix(h.Get("Warning"), "299 - ")
-	text, err := strconv.Unquote(quoted)
-	if w == nil || !ok || err != nil {
-		return
+// relay shows the first warning that a node sends, and drops later ones.
+func (w *warnings) relay(text string) {
+	if w != nil {
+		w.first.Do(func() { w.say(text) })
 	}
-	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		text = strconv.Quote(text)
-	}
-	w.first.Do(func() { w.say(text) })
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 func whereCommand() *cobra.Command {
@@ -48,8 +48,8 @@ login) or with the mesh's secret.`,
 			if until.zone != "" {
 				return awaitImage(c, &r, until, image, asJSON)
 			}
-			var w node.Whereabouts
-			if err := r.look(c.Context(), until.path(image), &w); err != nil {
+			w, err := r.client().Where(c.Context(), until.query(image))
+			if err != nil {
 				return r.explain(c.Context(), err, image)
 			}
 			return show(c, asJSON, w, printWhere)
@@ -78,7 +78,7 @@ func awaitImage(c *cobra.Command, r *remote, until awaited, image imageName, asJ
 // zonesInLine is how many zones fit side by side. Of more, each gets a line of its own.
 const zonesInLine = 5
 
-func printWhere(out io.Writer, found node.Whereabouts) error {
+func printWhere(out io.Writer, found admin.Whereabouts) error {
 	fmt.Fprintf(out, "%s %s is %s\n", found.Repository, found.Reference, found.Digest)
 	if found.Degraded {
 		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", stale(found.Age))
@@ -130,13 +130,13 @@ func stale(d time.Duration) string {
 }
 
 // heldBy returns a cell for each zone, or one for all where there are many.
-func heldBy(p node.ImagePart, zones []node.ZoneParts) string {
+func heldBy(p admin.ImagePart, zones []admin.ZoneParts) string {
 	switch p.State {
-	case node.PartInLog:
+	case admin.PartInLog:
 		return "every node"
-	case node.PartAbsent:
+	case admin.PartAbsent:
 		return "none: the repository does not have it"
-	case node.PartUnknown:
+	case admin.PartUnknown:
 		return "unknown: the node is disconnected from the mesh"
 	}
 	if len(zones) > zonesInLine {
@@ -166,7 +166,7 @@ func listed(list []string) string {
 }
 
 // sumOf says how much of the image a zone has.
-func sumOf(z node.ZoneParts) string {
+func sumOf(z admin.ZoneParts) string {
 	if z.Blobs == z.Of {
 		return z.Zone + ": complete"
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 func TestParseImage(t *testing.T) {
@@ -53,19 +53,19 @@ func TestParseImage(t *testing.T) {
 func TestPrintWhere(t *testing.T) {
 	sum := func(c string) digest.Digest { return digest.Digest("sha256:" + strings.Repeat(c, 64)) }
 	crowd := strings.Split(strings.Repeat("n ", 10)+"n", " ")
-	w := node.Whereabouts{
+	w := admin.Whereabouts{
 		Repository: "team/app", Reference: "v1", Digest: sum("1"), Degraded: true, Age: 3 * time.Second,
-		Parts: []node.ImagePart{
-			{Kind: "index", Digest: sum("1"), Size: 856, State: node.PartInLog},
-			{Kind: "manifest", Digest: sum("2"), Size: 50 << 10, State: node.PartInLog, Platform: "linux/amd64"},
-			{Kind: "config", Digest: sum("3"), Size: 2048, State: node.PartPlaced, Holders: map[string][]string{"a": crowd, "b": {"n4"}}},
-			{Kind: "layer", Digest: sum("4"), Size: 8 << 20, State: node.PartPlaced, Holders: map[string][]string{"a": {"n1", "n2"}}, Lacking: []string{"n4"}},
-			{Kind: "manifest", Digest: sum("5"), Size: 7, State: node.PartAbsent, Platform: "linux/arm64"},
-			{Kind: "manifest", Digest: sum("6"), Size: 7, State: node.PartUnknown},
+		Parts: []admin.ImagePart{
+			{Kind: "index", Digest: sum("1"), Size: 856, State: admin.PartInLog},
+			{Kind: "manifest", Digest: sum("2"), Size: 50 << 10, State: admin.PartInLog, Platform: "linux/amd64"},
+			{Kind: "config", Digest: sum("3"), Size: 2048, State: admin.PartPlaced, Holders: map[string][]string{"a": crowd, "b": {"n4"}}},
+			{Kind: "layer", Digest: sum("4"), Size: 8 << 20, State: admin.PartPlaced, Holders: map[string][]string{"a": {"n1", "n2"}}, Lacking: []string{"n4"}},
+			{Kind: "manifest", Digest: sum("5"), Size: 7, State: admin.PartAbsent, Platform: "linux/arm64"},
+			{Kind: "manifest", Digest: sum("6"), Size: 7, State: admin.PartUnknown},
 		},
 		More:   true,
-		Zones:  []node.ZoneParts{{Zone: "a", Blobs: 2, Of: 2}, {Zone: "b", Blobs: 1, Of: 2, Missing: 8 << 20}, {Zone: "c", Of: 2, Missing: 8<<20 + 2048, Unsure: true}},
-		Silent: []node.NodeName{{Name: "n5", Zone: "c"}},
+		Zones:  []admin.ZoneParts{{Zone: "a", Blobs: 2, Of: 2}, {Zone: "b", Blobs: 1, Of: 2, Missing: 8 << 20}, {Zone: "c", Of: 2, Missing: 8<<20 + 2048, Unsure: true}},
+		Silent: []admin.NodeName{{Name: "n5", Zone: "c"}},
 	}
 	var out strings.Builder
 	if err := printWhere(&out, w); err != nil {
@@ -99,7 +99,7 @@ func TestWhereAsks(t *testing.T) {
 			http.Error(w, r.URL.String(), http.StatusBadRequest)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(node.Whereabouts{Repository: "team/app"})
+		_ = json.NewEncoder(w).Encode(admin.Whereabouts{Repository: "team/app"})
 	}))
 	defer srv.Close()
 	server := strings.Replace(srv.URL, "://", "://ann:secret@", 1)

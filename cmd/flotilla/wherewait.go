@@ -15,7 +15,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 // How often a command that waits asks: soon at first, and then so seldom that a slow link
@@ -44,15 +45,9 @@ func (a *awaited) flags(c *cobra.Command) {
 	c.Flags().StringVar(&a.platform, "platform", "", "of a multi-platform image, only this platform, such as linux/arm64")
 }
 
-// path returns where a node is asked about the image.
-func (a *awaited) path(i imageName) string {
-	query := i.query()
-	for key, value := range map[string]string{"zone": a.zone, "platform": a.platform} {
-		if value != "" {
-			query.Set(key, value)
-		}
-	}
-	return "/flotilla/v1/where?" + query.Encode()
+// query returns the request for the image, with the zone and platform of the flags.
+func (a *awaited) query(i imageName) client.ImageQuery {
+	return client.ImageQuery{Repo: i.repo, Ref: i.ref.String(), Platform: a.platform, Zone: a.zone}
 }
 
 func (a *awaited) check() error {
@@ -67,22 +62,22 @@ func (a *awaited) check() error {
 
 // run returns nil once the zone holds the image, else why it does not. found is the last
 // answer.
-func (a *awaited) run(ctx context.Context, r *remote, i imageName, bar *progressBar) (found node.Whereabouts, err error) {
-	path := a.path(i)
+func (a *awaited) run(ctx context.Context, r *remote, i imageName, bar *progressBar) (found admin.Whereabouts, err error) {
+	query := a.query(i)
 	end := time.Now().Add(a.wait)
 	var fetched time.Time
 	defer bar.clear()
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		var unfetched error // a client there may still pull the image
 		if a.fetch && time.Since(fetched) >= fetchAgain {
-			if unfetched = r.ask(ctx, http.MethodPost, path, nil); unfetched == nil {
+			if unfetched = r.client().Prefetch(ctx, query); unfetched == nil {
 				fetched = time.Now()
 			} else if !passing(unfetched, found.Repository != "") {
 				return found, unfetched
 			}
 		}
-		var now node.Whereabouts
-		if err = r.look(ctx, path, &now); err == nil {
+		var now admin.Whereabouts
+		if now, err = r.client().Where(ctx, query); err == nil {
 			found = now
 			bar.show(found, a.zone)
 			if err = lacking(found, a.zone); !errors.As(err, new(notYet)) {
@@ -113,8 +108,8 @@ func (a *awaited) run(ctx context.Context, r *remote, i imageName, bar *progress
 
 // idle reports whether a zone lacks blobs and receives none of them, though nothing is known to
 // hinder it.
-func idle(found node.Whereabouts, zone string) bool {
-	return slices.ContainsFunc(found.Zones, func(z node.ZoneParts) bool {
+func idle(found admin.Whereabouts, zone string) bool {
+	return slices.ContainsFunc(found.Zones, func(z admin.ZoneParts) bool {
 		return z.Zone == zone && z.Blobs < z.Of && z.Received == 0 && z.Why == "" && !z.Unsure
 	})
 }
@@ -131,9 +126,8 @@ func (a *awaited) late(i imageName, why error) error {
 // passing reports whether an error may be over at the next attempt. That no node can be
 // reached is one only after a node has answered: else the address is wrong.
 func passing(err error, answered bool) bool {
-	var no refused
-	if errors.As(err, &no) {
-		return no.status == http.StatusServiceUnavailable || no.status == http.StatusTooManyRequests
+	if status := client.StatusCode(err); status != 0 {
+		return status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
 	}
 	var usage usageError
 	return answered && !errors.As(err, &usage)
@@ -146,8 +140,8 @@ func (n notYet) Error() string { return string(n) }
 
 // lacking returns nil if the zone holds all of the image, a notYet if it
 // may later, and another error if it never will.
-func lacking(found node.Whereabouts, zone string) error {
-	at := slices.IndexFunc(found.Zones, func(z node.ZoneParts) bool { return z.Zone == zone })
+func lacking(found admin.Whereabouts, zone string) error {
+	at := slices.IndexFunc(found.Zones, func(z admin.ZoneParts) bool { return z.Zone == zone })
 	if at < 0 {
 		names := make([]string, len(found.Zones))
 		for i, z := range found.Zones {
@@ -157,9 +151,9 @@ func lacking(found node.Whereabouts, zone string) error {
 	}
 	for _, p := range found.Parts {
 		switch {
-		case p.State == node.PartUnknown || found.Degraded:
+		case p.State == admin.PartUnknown || found.Degraded:
 			return notYet("the node that was asked is disconnected from the mesh")
-		case p.State == node.PartAbsent && (p.Kind == "config" || p.Kind == "layer"):
+		case p.State == admin.PartAbsent && (p.Kind == "config" || p.Kind == "layer"):
 			return fmt.Errorf("the repository lacks %s %s: push the image again", p.Kind, short(p.Digest))
 		}
 	}
@@ -197,7 +191,7 @@ func newProgressBar() *progressBar {
 	return &progressBar{to: os.Stderr}
 }
 
-func (b *progressBar) show(found node.Whereabouts, zone string) {
+func (b *progressBar) show(found admin.Whereabouts, zone string) {
 	if b.to == nil {
 		return
 	}
@@ -209,11 +203,11 @@ func (b *progressBar) show(found node.Whereabouts, zone string) {
 }
 
 // line returns how far the zone is, and how long the rest takes at the pace so far.
-func (b *progressBar) line(found node.Whereabouts, z node.ZoneParts, now time.Time) string {
+func (b *progressBar) line(found admin.Whereabouts, z admin.ZoneParts, now time.Time) string {
 	const width = 30
 	total := int64(0)
 	for _, p := range found.Parts {
-		if p.State == node.PartPlaced {
+		if p.State == admin.PartPlaced {
 			total += p.Size
 		}
 	}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // pushImage pushes an image with one random layer.
@@ -80,22 +80,22 @@ func TestWhereWaits(t *testing.T) {
 
 // TestWhereIsComplete: only what may still come is waited for.
 func TestWhereIsComplete(t *testing.T) {
-	part := func(kind, state string) node.ImagePart {
-		return node.ImagePart{Kind: kind, State: state, Digest: digest.FromString(kind), Size: 8 << 20}
+	part := func(kind, state string) admin.ImagePart {
+		return admin.ImagePart{Kind: kind, State: state, Digest: digest.FromString(kind), Size: 8 << 20}
 	}
-	ship := func(z node.ZoneParts) []node.ZoneParts { z.Zone = "ship"; return []node.ZoneParts{z} }
+	ship := func(z admin.ZoneParts) []admin.ZoneParts { z.Zone = "ship"; return []admin.ZoneParts{z} }
 	for _, row := range []struct {
-		found node.Whereabouts
+		found admin.Whereabouts
 		want  string
 		later bool
 	}{
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2})}, "", false},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2}), Parts: []node.ImagePart{part("manifest", node.PartAbsent)}}, "the mesh lacks the image for", false},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2}), Parts: []node.ImagePart{{Kind: "manifest", Platform: "unknown/unknown", State: node.PartAbsent}}}, "", false},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2}), Parts: []node.ImagePart{part("layer", node.PartAbsent)}}, "push the image again", false},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2}), Parts: []node.ImagePart{part("layer", node.PartUnknown)}}, "disconnected", true},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 2, Of: 2}), More: true}, "too many parts", false},
-		{node.Whereabouts{Zones: ship(node.ZoneParts{Blobs: 1, Of: 2, Missing: 3 << 20, Received: 1 << 20, Why: "no member of the zone is up"})}, "1 of 2 blobs missing, 2.0 MiB; no member of the zone is up", true},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2})}, "", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("manifest", admin.PartAbsent)}}, "the mesh lacks the image for", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{{Kind: "manifest", Platform: "unknown/unknown", State: admin.PartAbsent}}}, "", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartAbsent)}}, "push the image again", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartUnknown)}}, "disconnected", true},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), More: true}, "too many parts", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 1, Of: 2, Missing: 3 << 20, Received: 1 << 20, Why: "no member of the zone is up"})}, "1 of 2 blobs missing, 2.0 MiB; no member of the zone is up", true},
 	} {
 		err := lacking(row.found, "ship")
 		_, later := err.(notYet)
@@ -104,10 +104,10 @@ func TestWhereIsComplete(t *testing.T) {
 		}
 	}
 	var bar progressBar
-	found := node.Whereabouts{Parts: []node.ImagePart{part("layer", node.PartPlaced), part("config", node.PartInLog)}}
+	found := admin.Whereabouts{Parts: []admin.ImagePart{part("layer", admin.PartPlaced), part("config", admin.PartInLog)}}
 	now := time.Now()
-	bar.line(found, node.ZoneParts{Zone: "ship", Missing: 8 << 20}, now)
-	got := bar.line(found, node.ZoneParts{Zone: "ship", Missing: 8 << 20, Received: 4 << 20}, now.Add(10*time.Second))
+	bar.line(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20}, now)
+	got := bar.line(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20, Received: 4 << 20}, now.Add(10*time.Second))
 	if want := "ship [###############---------------]  50 %, 4.0 MiB missing, 10s left"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}

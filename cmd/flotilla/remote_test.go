@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -17,13 +18,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // statusServer answers status requests with what next returns, until that is
 // false; then it closes its port.
-func statusServer(t *testing.T, next func() (node.Status, bool)) string {
+func statusServer(t *testing.T, next func() (admin.Status, bool)) string {
 	t.Helper()
 	var srv *httptest.Server
 	srv = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -41,7 +43,7 @@ func statusServer(t *testing.T, next func() (node.Status, bool)) string {
 // TestWatchDrain: the node asked may be the one that leaves, and one that is
 // down never does.
 func TestWatchDrain(t *testing.T) {
-	m := node.MemberStatus{ID: "1", Name: "n1", State: "up", Standing: "draining"}
+	m := admin.MemberStatus{ID: "1", Name: "n1", State: "up", Standing: "draining"}
 	for _, row := range []struct {
 		name  string
 		state string
@@ -57,8 +59,8 @@ func TestWatchDrain(t *testing.T) {
 			t.Parallel()
 			member := m
 			member.State = row.state
-			r := remote{server: statusServer(t, func() (node.Status, bool) {
-				return node.Status{Node: node.NodeStatus{ID: "x"}, Members: []node.MemberStatus{member}}, !row.stops
+			r := remote{server: statusServer(t, func() (admin.Status, bool) {
+				return admin.Status{Node: admin.NodeStatus{ID: "x"}, Members: []admin.MemberStatus{member}}, !row.stops
 			})}
 			var out bytes.Buffer
 			left, err := r.watchDrain(t.Context(), &drainWatch{member: member, asked: row.asked, out: &out, bar: progress.On(nil)})
@@ -77,7 +79,7 @@ func TestWatchDrain(t *testing.T) {
 // none, is asked for, on the command line or in the environment.
 func TestCommandsKnowTLS(t *testing.T) {
 	srv := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(node.Status{Node: node.NodeStatus{ID: "1", Name: "n1"}, Health: "ok"})
+		_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "ok"})
 	}))
 	defer srv.Close()
 	ca := filepath.Join(t.TempDir(), "ca.pem")
@@ -131,7 +133,7 @@ func TestStatusShowsTheToken(t *testing.T) {
 					_, _ = w.Write([]byte(`{"errors":[{"code":"UNAUTHORIZED","message":"log in first"}]}`))
 					return
 				}
-				_ = json.NewEncoder(w).Encode(node.Status{Node: node.NodeStatus{ID: "1"}, Health: "ok"})
+				_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1"}, Health: "ok"})
 			}))
 			defer srv.Close()
 			err := execute(t.Context(), statusCommand(), "--server", srv.URL, "--secret-file", row.secretFile)
@@ -140,6 +142,14 @@ func TestStatusShowsTheToken(t *testing.T) {
 			}
 		})
 	}
+}
+
+// recorder is an HTTP client that answers every request itself.
+type recorder struct{ authorization string }
+
+func (r *recorder) Do(req *http.Request) (*http.Response, error) {
+	r.authorization = req.Header.Get("Authorization")
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}"))}, nil
 }
 
 // TestTokenInPlainText: the operator's token is not made for a request that others could read
@@ -161,12 +171,14 @@ func TestTokenInPlainText(t *testing.T) {
 		{"http://localhost:5000/", false, true},
 		{"http://[::1]:5000/", false, true},
 	} {
-		r, req := remote{secretFile: secret, plaintext: row.plaintext}, httptest.NewRequest(http.MethodGet, row.url, nil)
-		err := r.sign(req)
+		r := remote{server: row.url, secretFile: secret, plaintext: row.plaintext}
+		config, sent := r.clientConfig(), new(recorder)
+		config.HTTPClient = sent
+		err := client.New(config).CollectGarbage(t.Context())
 		if row.signed && err != nil || !row.signed && (!errors.As(err, new(usageError)) || !strings.Contains(err.Error(), "--plaintext")) {
 			t.Errorf("%s: error %v", row.url, err)
 		}
-		if signed := req.Header.Get("Authorization") != ""; signed != row.signed {
+		if signed := sent.authorization != ""; signed != row.signed {
 			t.Errorf("%s: signed %v, want %v", row.url, signed, row.signed)
 		}
 	}
@@ -176,8 +188,8 @@ func TestTokenInPlainText(t *testing.T) {
 // node asked is not healthy.
 func TestStatusFails(t *testing.T) {
 	for _, args := range [][]string{nil, {"--json"}} {
-		url := statusServer(t, func() (node.Status, bool) {
-			return node.Status{Node: node.NodeStatus{ID: "1", Name: "n1"}, Health: "the disk is full"}, true
+		url := statusServer(t, func() (admin.Status, bool) {
+			return admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "the disk is full"}, true
 		})
 		err := execute(t.Context(), statusCommand(), append(args, "--server", url)...)
 		if err == nil || !strings.Contains(err.Error(), "n1 is not healthy: the disk is full") {
@@ -193,7 +205,7 @@ func TestKeepUntaggedAsks(t *testing.T) {
 		if r.Method == http.MethodPut {
 			asked.Store(true)
 		}
-		_ = json.NewEncoder(w).Encode(node.Status{Node: node.NodeStatus{ID: "1"}})
+		_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1"}})
 	}))
 	defer srv.Close()
 	secret := filepath.Join(t.TempDir(), "secret")

@@ -56,7 +56,7 @@ func TestOwnNodeWithTLS(t *testing.T) {
 	}))
 	defer s.Close()
 	r := remote{server: strings.Replace(s.URL, "https", "http", 1), own: true}
-	if got, err := r.status(t.Context()); err != nil || got.Node.Name != "a" {
+	if got, err := r.client().Status(t.Context()); err != nil || got.Node.Name != "a" {
 		t.Errorf("%+v: %v", got.Node, err)
 	}
 }

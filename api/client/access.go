@@ -1,0 +1,75 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+)
+
+const (
+	accountsPath = apiPrefix + "/accounts"
+	policyPath   = apiPrefix + "/policy"
+)
+
+func accountPath(name string) string { return accountsPath + "/" + url.PathEscape(name) }
+
+// Accounts returns all users and robots.
+func (c *Client) Accounts(ctx context.Context) (admin.AccountList, error) {
+	return callJSON[admin.AccountList](ctx, c, request{method: http.MethodGet, path: accountsPath})
+}
+
+// AddAccount adds a user or a robot. A robot's secret is in the result and cannot be read
+// again. The first account of a mesh becomes an administrator, whatever account.Admin says.
+func (c *Client) AddAccount(ctx context.Context, account admin.NewAccount) (admin.MadeAccount, error) {
+	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountsPath, json: account})
+}
+
+// RotateSecret replaces a user's password or a robot's secret, and invalidates its tokens.
+func (c *Client) RotateSecret(ctx context.Context, name string, secret admin.NewSecret) (admin.MadeAccount, error) {
+	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountPath(name) + "/secret", json: secret})
+}
+
+// RemoveAccount removes a user or a robot. A mesh without accounts is open to everyone, so
+// removing the last account fails with status 409 unless allowLast is set.
+func (c *Client) RemoveAccount(ctx context.Context, name string, allowLast bool) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name), query: switchQuery("last", allowLast)})
+}
+
+// RevokeTokens invalidates all tokens that the registry has issued, and all web sessions.
+func (c *Client) RevokeTokens(ctx context.Context) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: apiPrefix + "/tokens"})
+}
+
+// Policy returns the policy document as YAML. Its first line is a comment with the revision.
+func (c *Client) Policy(ctx context.Context) ([]byte, error) {
+	return c.callBytes(ctx, request{method: http.MethodGet, path: policyPath})
+}
+
+// ApplyPolicy applies a policy document in YAML or JSON, and returns the changes. With dryRun
+// nothing is changed. A document that still has the revision comment from Policy fails with
+// status 412 if the policy has changed since.
+func (c *Client) ApplyPolicy(ctx context.Context, document []byte, dryRun bool) (admin.Applied, error) {
+	return callJSON[admin.Applied](ctx, c, request{
+		method: http.MethodPut, path: policyPath, query: switchQuery("dry-run", dryRun),
+		body: bytes.NewReader(document), ifMatch: documentRevision(document),
+	})
+}
+
+// documentRevision returns the revision in the leading comments of a document, or "".
+func documentRevision(document []byte) string {
+	for line := range strings.Lines(string(document)) {
+		line = strings.TrimSpace(line)
+		if revision, ok := strings.CutPrefix(line, auth.RevisionComment); ok && strings.HasPrefix(revision, `"`) {
+			return strings.TrimSpace(revision)
+		}
+		if line != "" && line[0] != '#' {
+			break
+		}
+	}
+	return ""
+}

@@ -1,0 +1,223 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+)
+
+const (
+	apiPrefix      = "/flotilla/v1"
+	defaultTimeout = time.Minute
+
+	// maxResponseSize bounds a buffered response, because the server may not be a flotilla node.
+	maxResponseSize = 16 << 20
+)
+
+// Config describes how to reach a mesh. Only Server is required.
+type Config struct {
+	// Server is the URL of any node, such as https://registry.example. It may have a path
+	// if a proxy serves the mesh under one. An account and password in the URL take
+	// precedence over Account and Password.
+	Server string
+
+	// Account and Password are the credentials of a user or a robot.
+	Account, Password string
+
+	// Token returns an operator token, made from the mesh's secret, and is called for each
+	// request. The token takes precedence over any account. If it cannot be made or sent,
+	// calls that may not need an administrator are tried without it, and all other calls
+	// fail with a *TokenError.
+	Token func() (string, error)
+
+	// AllowPlaintext permits sending credentials over plain HTTP to another machine.
+	AllowPlaintext bool
+
+	// HTTPClient sends the requests. The default is http.DefaultClient.
+	HTTPClient Doer
+
+	// Timeout bounds each request, except for backup and restore. The default is one minute.
+	Timeout time.Duration
+
+	// OnWarning, if set, receives the warning of a successful response, such as that the
+	// node is disconnected and its data may be stale. The text is safe to print.
+	OnWarning func(text string)
+
+	// WrapError, if set, is applied to the errors of sending a request, so that a program
+	// can add advice in terms of its own flags or settings.
+	WrapError func(error) error
+}
+
+// Doer sends HTTP requests. *http.Client implements it.
+type Doer interface {
+	Do(*http.Request) (*http.Response, error)
+}
+
+// Client calls the admin API of one node. It is safe for concurrent use if the functions
+// in its Config are.
+type Client struct{ config Config }
+
+// New returns a client. It does not connect, so an invalid Config shows in the first call.
+func New(config Config) *Client {
+	config.Server = strings.TrimSuffix(config.Server, "/")
+	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
+	if config.HTTPClient == nil {
+		config.HTTPClient = http.DefaultClient
+	}
+	if config.WrapError == nil {
+		config.WrapError = func(err error) error { return err }
+	}
+	return &Client{config}
+}
+
+// request is one call of the API.
+type request struct {
+	method  string
+	path    string // escaped, and relative to Config.Server
+	query   url.Values
+	json    any       // encoded as the body, unless nil
+	body    io.Reader // sent as it is, if json is nil
+	ifMatch string    // value of the If-Match header, if any
+
+	// tokenOptional marks calls that the mesh may allow without an operator token.
+	tokenOptional bool
+}
+
+// callJSON sends a request and decodes the JSON response.
+func callJSON[T any](ctx context.Context, c *Client, r request) (result T, err error) {
+	body, err := c.callBytes(ctx, r)
+	if err == nil && json.Unmarshal(body, &result) != nil {
+		err = c.notFlotillaError()
+	}
+	return result, err
+}
+
+// callNoResult sends a request whose response is an empty JSON object. It decodes the
+// response so that a 200 from some other server does not count as success.
+func (c *Client) callNoResult(ctx context.Context, r request) error {
+	_, err := callJSON[struct{}](ctx, c, r)
+	return err
+}
+
+// callBytes sends a request and reads the whole response within Config.Timeout.
+func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
+	defer cancel()
+	body, err := c.callStream(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	b, err := io.ReadAll(io.LimitReader(body, maxResponseSize+1))
+	if len(b) > maxResponseSize {
+		return nil, fmt.Errorf("%w: the response is larger than %d MiB", c.notFlotillaError(), maxResponseSize>>20)
+	}
+	return b, err
+}
+
+// callStream sends a request with credentials and returns the body of a 2xx response, which
+// the caller closes. It has no timeout of its own.
+func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
+	req, err := c.newHTTPRequest(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	tokenErr, err := c.addCredentials(req, r.tokenOptional)
+	if err != nil {
+		return nil, c.config.WrapError(err)
+	}
+	resp, err := c.send(req)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode/100 != 2 {
+		defer resp.Body.Close()
+		err = c.config.WrapError(responseError(req, resp))
+		if tokenErr != nil && StatusCode(err) == http.StatusUnauthorized {
+			err = fmt.Errorf("%w: %w", err, c.config.WrapError(tokenErr))
+		}
+		return nil, err
+	}
+	if text, ok := parseWarning(resp.Header); ok && c.config.OnWarning != nil {
+		c.config.OnWarning(text)
+	}
+	return resp.Body, nil
+}
+
+// newHTTPRequest builds the HTTP request, without credentials other than those in the URL.
+func (c *Client) newHTTPRequest(ctx context.Context, r request) (*http.Request, error) {
+	if r.json != nil {
+		b, err := json.Marshal(r.json)
+		if err != nil {
+			return nil, err
+		}
+		r.body = bytes.NewReader(b)
+	}
+	target := c.config.Server + r.path
+	if len(r.query) > 0 {
+		target += "?" + r.query.Encode()
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, target, r.body)
+	if err != nil {
+		return nil, c.config.WrapError(invalidServerError(c.config.Server, err))
+	}
+	if r.ifMatch != "" {
+		req.Header.Set("If-Match", r.ifMatch)
+	}
+	return req, nil
+}
+
+// send returns the response to req, whatever its status.
+func (c *Client) send(req *http.Request) (*http.Response, error) {
+	resp, err := c.config.HTTPClient.Do(req)
+	if err == nil {
+		return resp, nil
+	}
+	if errors.As(err, new(*url.Error)) && hasUnescapedPassword(c.config.Server) { // the error would show it
+		err = errors.New("could not connect to the server; " + encodePasswordHint)
+	}
+	return nil, c.config.WrapError(err)
+}
+
+// parseWarning returns the text of the first Warning header (distribution specification,
+// "Warnings"). Text with control characters is quoted.
+func parseWarning(h http.Header) (string, bool) {
+	quoted, ok := strings.CutPrefix(h.Get("Warning"), "299 - ")
+	text, err := strconv.Unquote(quoted)
+	if !ok || err != nil {
+		return "", false
+	}
+	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		text = strconv.Quote(text)
+	}
+	return text, true
+}
+
+// nonEmptyQuery builds a query from the parameters that have a value.
+func nonEmptyQuery(parameters map[string]string) url.Values {
+	query := url.Values{}
+	for name, value := range parameters {
+		if value != "" {
+			query.Set(name, value)
+		}
+	}
+	return query
+}
+
+// switchQuery returns a query with one parameter that has no value, or no query if on is false.
+func switchQuery(name string, on bool) url.Values {
+	if !on {
+		return nil
+	}
+	return url.Values{name: {""}}
+}

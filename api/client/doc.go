@@ -1,0 +1,23 @@
+// Package client is a Go client for the admin API of a flotilla mesh, the routes under
+// /flotilla/v1. The flotilla command uses it for all its requests. Images themselves are
+// pushed and pulled with any OCI client.
+//
+// Create a [Client] with the URL of any node; all nodes serve the same API. Requests and
+// responses are the types of package admin. The package links neither Raft nor a database.
+//
+// A refusal by the node is an [*Error]. The client never retries: a 503 or 429 may
+// succeed later, and [StatusCode] tells them apart from permanent errors.
+//
+// Methods that change a setting of the mesh return a result with the field Everywhere.
+// If it is false, the change is committed, but some live nodes have not applied it yet.
+//
+//	client.go       Config, and how a request is sent
+//	credentials.go  which credentials are sent, and how they are kept out of errors
+//	errors.go       error types
+//	mesh.go         status, members and settings of the mesh
+//	images.go       repositories, tags, history, and where an image is stored
+//	pins.go         pins
+//	mirror.go       upstreams and syncs
+//	access.go       accounts, tokens and the access policy
+//	storage.go      garbage collection, scrubbing, backup and restore
+package client

@@ -1,0 +1,117 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// The calls in this file follow the access policy, and need no administrator. A ref is a
+// tag or a digest.
+
+const (
+	imagesPath = apiPrefix + "/images"
+	tagsPath   = apiPrefix + "/tags"
+	wherePath  = apiPrefix + "/where"
+)
+
+// Images returns all repositories that match a pattern such as team/**, each with its
+// newest tag. The pattern "" matches all repositories that the caller may list.
+func (c *Client) Images(ctx context.Context, pattern string) (admin.ImageList, error) {
+	all := admin.ImageList{Images: []admin.ImageSummary{}}
+	for query := (url.Values{"repo": {pattern}}); ; {
+		page, err := callJSON[admin.ImageList](ctx, c, request{method: http.MethodGet, path: imagesPath, query: query, tokenOptional: true})
+		all.Images = append(all.Images, page.Images...)
+		if err != nil || !page.More || len(page.Images) == 0 {
+			return all, err
+		}
+		query.Set("last", page.Images[len(page.Images)-1].Repository)
+	}
+}
+
+// Tags returns all tags of a repository, sorted by name.
+func (c *Client) Tags(ctx context.Context, repo string) (all admin.TagList, _ error) {
+	for query := (url.Values{"repo": {repo}}); ; {
+		page, err := callJSON[admin.TagList](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
+		all.Repository, all.Tags = page.Repository, append(all.Tags, page.Tags...)
+		if err != nil || !page.More || len(page.Tags) == 0 {
+			return all, err
+		}
+		query.Set("last", page.Tags[len(page.Tags)-1].Tag)
+	}
+}
+
+// Outline returns a manifest's tags, the indexes that list it, and the manifests that it
+// lists. A digest may be shortened.
+func (c *Client) Outline(ctx context.Context, repo, ref string) (admin.ImageOutline, error) {
+	query := url.Values{"repo": {repo}, "ref": {ref}}
+	outline, err := callJSON[admin.ImageOutline](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
+	if err == nil && outline.Digest == "" { // earlier releases ignore ref and list the tags
+		err = fmt.Errorf("%s did not describe %s in %s; it may run an earlier version", displayURL(c.config.Server), ref, repo)
+	}
+	return outline, err
+}
+
+// SetTag points a tag at a manifest of the same repository, and returns that manifest's digest.
+func (c *Client) SetTag(ctx context.Context, repo, ref, tag string) (digest.Digest, error) {
+	query := url.Values{"repo": {repo}, "ref": {ref}, "tag": {tag}}
+	tagged, err := callJSON[admin.Tagged](ctx, c, request{method: http.MethodPut, path: tagsPath, query: query, tokenOptional: true})
+	return tagged.Digest, err
+}
+
+// DeleteManifest removes only the tag if ref is a tag. If ref is a digest, it deletes the
+// manifest with all its tags.
+func (c *Client) DeleteManifest(ctx context.Context, repo, ref string) error {
+	_, err := c.callBytes(ctx, request{method: http.MethodDelete, path: tagsPath, query: url.Values{"repo": {repo}, "ref": {ref}}, tokenOptional: true})
+	return err
+}
+
+// HistoryQuery selects changes of tags. A zero field does not restrict the result.
+type HistoryQuery struct {
+	Repo   string // name or pattern of repositories
+	Tag    string
+	Limit  int    // maximum number of changes; the node has a limit too
+	Before uint64 // only changes with a lower number; use the last number of a page to get the next
+}
+
+// History returns one page of changes to tags, newest first.
+func (c *Client) History(ctx context.Context, q HistoryQuery) (admin.HistoryList, error) {
+	query := nonEmptyQuery(map[string]string{"repo": q.Repo, "tag": q.Tag})
+	if q.Limit > 0 {
+		query.Set("n", strconv.Itoa(q.Limit))
+	}
+	if q.Before > 0 {
+		query.Set("before", strconv.FormatUint(q.Before, 10))
+	}
+	return callJSON[admin.HistoryList](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/history", query: query, tokenOptional: true})
+}
+
+// ImageQuery names an image for Where and Prefetch.
+type ImageQuery struct {
+	Repo     string
+	Ref      string // tag or full digest
+	Platform string // one platform of an index, such as linux/arm64; "" for all
+	Zone     string // required by Prefetch; Where reports download progress only for this zone, if set
+}
+
+func (q ImageQuery) values() url.Values {
+	return nonEmptyQuery(map[string]string{"repo": q.Repo, "ref": q.Ref, "platform": q.Platform, "zone": q.Zone})
+}
+
+// Where returns which nodes and zones hold the manifests and blobs of an image.
+func (c *Client) Where(ctx context.Context, q ImageQuery) (admin.Whereabouts, error) {
+	return callJSON[admin.Whereabouts](ctx, c, request{method: http.MethodGet, path: wherePath, query: q.values(), tokenOptional: true})
+}
+
+// Prefetch makes a zone start to download what it lacks of an image, and may be repeated.
+// Nodes forget the request when they restart; a pin is permanent.
+func (c *Client) Prefetch(ctx context.Context, q ImageQuery) error {
+	_, err := c.callBytes(ctx, request{method: http.MethodPost, path: wherePath, query: q.values(), tokenOptional: true})
+	return err
+}

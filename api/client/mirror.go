@@ -1,0 +1,54 @@
+package client
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const (
+	upstreamsPath = apiPrefix + "/upstreams"
+	syncsPath     = apiPrefix + "/syncs"
+)
+
+// Upstreams returns the mirrored registries with their state, and without passwords.
+func (c *Client) Upstreams(ctx context.Context) (admin.UpstreamList, error) {
+	return callJSON[admin.UpstreamList](ctx, c, request{method: http.MethodGet, path: upstreamsPath, tokenOptional: true})
+}
+
+// AddUpstream starts to mirror a registry, or replaces the settings of the one with that host.
+func (c *Client) AddUpstream(ctx context.Context, upstream admin.Upstream) (admin.UpstreamChange, error) {
+	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPost, path: upstreamsPath, json: upstream})
+}
+
+// RemoveUpstream stops mirroring a registry. The mesh still serves the images that it holds.
+func (c *Client) RemoveUpstream(ctx context.Context, host string) (admin.UpstreamChange, error) {
+	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodDelete, path: upstreamsPath, query: url.Values{"host": {host}}})
+}
+
+// Syncs returns all syncs.
+func (c *Client) Syncs(ctx context.Context) (admin.SyncList, error) {
+	return callJSON[admin.SyncList](ctx, c, request{method: http.MethodGet, path: syncsPath, tokenOptional: true})
+}
+
+// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
+func (c *Client) AddSync(ctx context.Context, sync admin.Sync) (admin.SyncChange, error) {
+	return callJSON[admin.SyncChange](ctx, c, request{method: http.MethodPost, path: syncsPath, json: sync})
+}
+
+// RemoveSync removes the sync with this Repo. The images that it copied stay.
+func (c *Client) RemoveSync(ctx context.Context, repo string) (admin.SyncChange, error) {
+	return callJSON[admin.SyncChange](ctx, c, request{method: http.MethodDelete, path: syncsPath, query: url.Values{"repo": {repo}}})
+}
+
+// RunSync starts the sync with this Repo now, unless it is running. It does not wait for the end.
+func (c *Client) RunSync(ctx context.Context, repo string) error {
+	return c.callNoResult(ctx, request{method: http.MethodPost, path: syncsPath + "/run", query: url.Values{"repo": {repo}}})
+}
+
+// SyncStatus returns the progress of each sync's current or last run.
+func (c *Client) SyncStatus(ctx context.Context) (admin.SyncsStatus, error) {
+	return callJSON[admin.SyncsStatus](ctx, c, request{method: http.MethodGet, path: syncsPath + "/status", tokenOptional: true})
+}
