@@ -1,13 +1,14 @@
-// Package gossip finds the other nodes and says which seem alive.
+// Package gossip discovers the other nodes and detects their failure, using
+// memberlist's implementation of SWIM.
 //
-//	members.go     Members: who is here, joined with the roster into the ring
-//	memberlist.go  starting the library, its transport, and what it calls
-//	rejoin.go      joining addresses, finding lost members, the file of members
-//	meta.go        what a node says of itself
-//	rivals.go      one node at two addresses
-//	log.go         the library's log lines, in this program's words
+//	members.go     Members: combines liveness with the roster into the ring
+//	memberlist.go  memberlist's configuration, transport and delegates
+//	join.go        joins, rejoins after a partition, and the file of known members
+//	meta.go        the metadata that a node announces
+//	conflicts.go   detects one node ID at two addresses
+//	log.go         forwards memberlist's log, and detects blocked UDP
 //
-// Only this package knows memberlist. Nothing that gossip says moves ownership:
-// Raft decides the roster, which the node hands over with SetRoster. No address
-// that gossip names is trusted: the caller's HTTP client proves who answers.
+// No other package imports memberlist. Gossip never changes the ownership of blobs:
+// Raft decides the roster, and the node passes it to SetRoster. Addresses from
+// gossip are not trusted: the caller's HTTP client authenticates each peer.
 package gossip

@@ -11,30 +11,30 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// quiet is how long a line is not repeated at a level that people see: one
-// misconfigured node elsewhere must not fill this one's log.
-const quiet = 5 * time.Minute
+// logRepeatInterval is the minimum time between two warnings of the same kind, so that one
+// misconfigured peer cannot flood the log.
+const logRepeatInterval = 5 * time.Minute
 
-// libraryLog turns memberlist's lines into ours. It is called with memberlist's
-// locks held.
-type libraryLog struct {
+// memberlistLogger forwards memberlist's log lines to slog, and watches probe results for blocked
+// UDP. It is called with memberlist's locks held.
+type memberlistLogger struct {
 	*log.Logger
 	m *Members
 
-	mu   sync.Mutex
-	lost map[string]int // probes by UDP of a node that failed in a row while TCP worked
+	mu          sync.Mutex
+	udpFailures map[string]int // per node: consecutive probes that failed over UDP but succeeded over TCP
 }
 
-func newLibraryLog(m *Members) *libraryLog {
-	l := &libraryLog{m: m, lost: map[string]int{}}
+func newMemberlistLogger(m *Members) *memberlistLogger {
+	l := &memberlistLogger{m: m, udpFailures: map[string]int{}}
 	l.Logger = log.New(l, "", 0)
 	return l
 }
 
-// Write implements io.Writer for log.Logger, one line at a time.
-func (l *libraryLog) Write(b []byte) (int, error) {
-	if l.m.over() {
-		return len(b), nil // its goroutines outlive Close by a moment
+// Write implements io.Writer. Each call receives one log line.
+func (l *memberlistLogger) Write(b []byte) (int, error) {
+	if l.m.isClosed() {
+		return len(b), nil // memberlist's goroutines may log shortly after Close
 	}
 	line := strings.TrimSpace(string(b))
 	level, text := slog.LevelDebug, line
@@ -46,25 +46,25 @@ func (l *libraryLog) Write(b []byte) (int, error) {
 		}
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
-	if id, ok := blockedUDP(text); ok {
-		l.udp(id)
+	if id, ok := parseBlockedUDP(text); ok {
+		l.handleTCPOnlyAck(id)
 		return len(b), nil
 	}
-	// A node that restarts meets rumours of its former self. That is no news, nor is a
-	// probe that fails: if the node is down, members agree on that and say so.
+	// These lines are routine. A restarted node refutes rumours about its previous incarnation, and
+	// if failed probes mean that a node is down, that is logged separately.
 	if strings.HasPrefix(text, "Refuting ") || strings.HasPrefix(text, "Conflicting address ") || strings.HasPrefix(text, "Failed fallback TCP ping") {
 		level = slog.LevelDebug
 	}
-	if level > slog.LevelDebug && !l.m.rare.Allow(kind(text)) {
+	if level > slog.LevelDebug && !l.m.logLimit.Allow(messageKind(text)) {
 		level = slog.LevelDebug
 	}
 	l.m.log.Log(context.Background(), level, "gossip: "+text)
 	return len(b), nil
 }
 
-// blockedUDP finds the one line that names a fault which people can mend. A
-// test with a real blocked port holds it against memberlist's wording.
-func blockedUDP(text string) (id string, ok bool) {
+// parseBlockedUDP extracts the node ID from memberlist's warning that a probe succeeded only over
+// TCP, which an operator can fix. A test with a blocked port checks the library's wording.
+func parseBlockedUDP(text string) (id string, ok bool) {
 	rest, ok := strings.CutPrefix(text, "Was able to connect to ")
 	if !ok {
 		return "", false
@@ -73,27 +73,28 @@ func blockedUDP(text string) (id string, ok bool) {
 	return id, ok
 }
 
-// blockedAfter is how many probes in a row fail by UDP alone where it is blocked. A
-// short cut of the network does that to one or two: TCP sends again what was lost.
-const blockedAfter = 3
+// blockedUDPThreshold is the number of consecutive TCP-only probes after which UDP is reported as
+// blocked. A short outage causes one or two, because TCP retransmits.
+const blockedUDPThreshold = 3
 
 // AckPayload implements memberlist.PingDelegate.
-func (l *libraryLog) AckPayload() []byte { return nil }
+func (l *memberlistLogger) AckPayload() []byte { return nil }
 
-// NotifyPingComplete hears of a probe by UDP that was answered.
-func (l *libraryLog) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
-	l.m.answered(n.Name)
+// NotifyPingComplete implements memberlist.PingDelegate. It is called when a UDP probe is acked.
+func (l *memberlistLogger) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
+	l.m.handleProbeAck(n.Name)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.lost, n.Name)
+	delete(l.udpFailures, n.Name)
 }
 
-// udp hears of a node that answered a probe by TCP alone.
-func (l *libraryLog) udp(id string) {
-	l.m.answered(id)
+// handleTCPOnlyAck records that a node answered a probe only over TCP, and warns if that keeps
+// happening.
+func (l *memberlistLogger) handleTCPOnlyAck(id string) {
+	l.m.handleProbeAck(id)
 	l.mu.Lock()
-	l.lost[id]++
-	blocked := l.lost[id] >= blockedAfter
+	l.udpFailures[id]++
+	blocked := l.udpFailures[id] >= blockedUDPThreshold
 	l.mu.Unlock()
 	if !blocked {
 		return
@@ -104,15 +105,15 @@ func (l *libraryLog) udp(id string) {
 		other, address = e.Name, e.Gossip
 	}
 	l.m.mu.Unlock()
-	if l.m.rare.Allow("udp " + id) {
+	if l.m.logLimit.Allow("udp " + id) {
 		l.m.log.Warn("UDP between "+self+" and "+other+" seems blocked: TCP works, so the mesh does, but failures are noticed late and wrongly; open the gossip port for UDP both ways",
 			"node", other, "address", address)
 	}
 }
 
-// kind is the part of a line before its particulars, which keeps the number of
-// kinds small.
-func kind(text string) string {
+// messageKind returns the fixed prefix of a log line, before any variable details. It keeps the
+// number of rate limiter keys small.
+func messageKind(text string) string {
 	if i := strings.IndexAny(text, ":0123456789'\"("); i > 0 {
 		return text[:i]
 	}

@@ -15,20 +15,20 @@ import (
 // blocked, however often the network is cut for a moment.
 func TestShortCut(t *testing.T) {
 	var said bytes.Buffer
-	l := newLibraryLog(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), rare: loglimit.New(quiet)})
+	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), logLimit: loglimit.New(logRepeatInterval)})
 	lost := func(times int) {
 		for range times {
 			l.Print("[WARN] memberlist: Was able to connect to x over TCP but UDP probes failed, network may be misconfigured")
 		}
 	}
 	for range 3 {
-		lost(blockedAfter - 1)
+		lost(blockedUDPThreshold - 1)
 		l.NotifyPingComplete(&memberlist.Node{Name: "x"}, 0, nil)
 	}
 	if said.Len() > 0 {
 		t.Errorf("said %s", said.String())
 	}
-	if lost(blockedAfter); !strings.Contains(said.String(), "seems blocked") {
+	if lost(blockedUDPThreshold); !strings.Contains(said.String(), "seems blocked") {
 		t.Errorf("said %q where UDP is blocked", said.String())
 	}
 }
@@ -36,7 +36,7 @@ func TestShortCut(t *testing.T) {
 // TestFailedProbe: a thin link that is full loses a probe now and then.
 func TestFailedProbe(t *testing.T) {
 	var said bytes.Buffer
-	l := newLibraryLog(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), rare: loglimit.New(quiet)})
+	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), logLimit: loglimit.New(logRepeatInterval)})
 	l.Print("[ERR] memberlist: Failed fallback TCP ping: timeout 2s: read tcp 10.0.0.1:36922->10.0.0.2:5002: i/o timeout")
 	if said.Len() > 0 {
 		t.Errorf("said %s", said.String())
@@ -45,8 +45,8 @@ func TestFailedProbe(t *testing.T) {
 
 func TestLibraryLog(t *testing.T) {
 	var out bytes.Buffer
-	m := &Members{log: slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo})), rare: loglimit.New(quiet), entries: map[string]*entry{}}
-	l := newLibraryLog(m)
+	m := &Members{log: slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo})), logLimit: loglimit.New(logRepeatInterval), entries: map[string]*peerState{}}
+	l := newMemberlistLogger(m)
 	for _, row := range []struct {
 		line string
 		seen int // lines that people see

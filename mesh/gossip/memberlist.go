@@ -15,77 +15,78 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// ErrAdvertise is why Start fails where Config.Advertise is of no use.
+// ErrAdvertise is returned by Start if Config.Advertise is not a usable address.
 var ErrAdvertise = errors.New("other nodes cannot use this address")
 
-// label is bound into every packet and stream: other programs that use the
-// same library are told apart before any decryption.
-const label = "flotilla/1"
+// packetLabel marks every packet and stream, so that traffic from other programs that use memberlist
+// is rejected before decryption.
+const packetLabel = "flotilla/1"
 
-// gossip opens the sockets and starts memberlist. ctx bounds the look-up of
-// names, life every connection made later.
-func (m *Members) gossip(ctx, life context.Context, cfg Config) error {
-	bind, err := resolve(ctx, cfg.Bind)
+// startGossip opens the sockets and starts memberlist. ctx bounds DNS lookups, and lifetime bounds
+// all later dials.
+func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
+	bind, err := resolveHostPort(ctx, cfg.Bind)
 	if err != nil {
 		return fmt.Errorf("listen for gossip: %w", err)
 	}
 	host := bind[0].Addr().String()
 	if strings.HasPrefix(cfg.Bind, ":") {
-		host = "" // lets the kernel choose, on machines without IPv6 too
+		host = "" // a wildcard bind that also works without IPv6
 	}
-	logger := newLibraryLog(m)
+	logger := newMemberlistLogger(m)
 	tcp, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{host}, BindPort: int(bind[0].Port()), Logger: logger.Logger,
 	})
 	if err != nil {
 		return fmt.Errorf("listen for gossip on %s: %w", cfg.Bind, err)
 	}
-	m.net = newTransport(tcp, life)
-	err = m.create(ctx, cfg, bind[0].Addr(), logger)
+	m.transport = newTransport(tcp, lifetime)
+	err = m.createMemberlist(ctx, cfg, bind[0].Addr(), logger)
 	if err != nil {
-		_ = m.net.Shutdown()
+		_ = m.transport.Shutdown()
 	}
 	return err
 }
 
-func (m *Members) create(ctx context.Context, cfg Config, bind netip.Addr, logger *libraryLog) error {
-	reach, err := advertised(ctx, cfg.Advertise, netip.AddrPortFrom(bind, uint16(m.net.GetAutoBindPort())))
+func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.Addr, logger *memberlistLogger) error {
+	advertise, err := advertiseAddr(ctx, cfg.Advertise, netip.AddrPortFrom(bind, uint16(m.transport.GetAutoBindPort())))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAdvertise, err)
 	}
-	m.self = reach.String()
+	m.selfAddr = advertise.String()
 	t := cfg.Timing
 	conf := memberlist.DefaultLANConfig()
-	conf.Name, conf.Transport, conf.Logger = cfg.ID, m.net, logger.Logger
-	conf.BindAddr, conf.BindPort = bind.String(), m.net.GetAutoBindPort()
-	conf.AdvertiseAddr, conf.AdvertisePort = reach.Addr().String(), int(reach.Port())
-	conf.Label = label
-	if conf.Keyring, err = keyring(cfg.Keys); err != nil {
+	conf.Name, conf.Transport, conf.Logger = cfg.ID, m.transport, logger.Logger
+	conf.BindAddr, conf.BindPort = bind.String(), m.transport.GetAutoBindPort()
+	conf.AdvertiseAddr, conf.AdvertisePort = advertise.Addr().String(), int(advertise.Port())
+	conf.Label = packetLabel
+	if conf.Keyring, err = newKeyring(cfg.Keys); err != nil {
 		return err
 	}
 	conf.GossipVerifyIncoming, conf.GossipVerifyOutgoing = true, true
 	conf.TCPTimeout, conf.ProbeInterval, conf.ProbeTimeout = t.Stream, t.Probe, t.ProbeWait
 	conf.GossipInterval, conf.PushPullInterval, conf.SuspicionMult = t.Gossip, t.PushPull, t.Suspicion
-	// A node that comes back at another address is believed once its old self
-	// is down: who it is, the handshake of the peer port proves.
+	// Accept a node's new address as soon as the old one is declared dead. That is safe, because the
+	// TLS handshake on the peer port proves the node's identity.
 	conf.DeadNodeReclaimTime = time.Nanosecond
-	conf.Delegate, conf.Events, conf.Merge, conf.Conflict = callbacks{m}, callbacks{m}, callbacks{m}, callbacks{m}
+	conf.Delegate, conf.Events, conf.Merge, conf.Conflict = delegate{m}, delegate{m}, delegate{m}, delegate{m}
 	conf.Ping = logger
 	m.list, err = memberlist.Create(conf)
 	return err
 }
 
-// keyring takes no key that would turn encryption off, or make it weaker.
-func keyring(keys [][]byte) (*memberlist.Keyring, error) {
+// newKeyring returns a keyring for AES-256. It rejects missing or short keys, with which memberlist
+// would disable or weaken encryption.
+func newKeyring(keys [][]byte) (*memberlist.Keyring, error) {
 	if len(keys) == 0 || slices.ContainsFunc(keys, func(key []byte) bool { return len(key) != 32 }) {
 		return nil, errors.New("gossip needs keys, each 32 bytes long")
 	}
 	return memberlist.NewKeyring(keys, keys[0])
 }
 
-// resolve returns the addresses that hostport stands for: an IP, a name with
-// one or several records, or no host at all, which is every local address.
-func resolve(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
+// resolveHostPort returns all addresses of hostport. The host may be an IP address, a DNS name, or
+// empty for the wildcard address.
+func resolveHostPort(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
 	host, service, err := net.SplitHostPort(hostport)
 	if err != nil {
 		return nil, err
@@ -97,7 +98,7 @@ func resolve(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
 	if host == "" {
 		host = "::"
 	}
-	if strings.Contains(host, "%") { // the look-up would drop the zone and mean another address
+	if strings.Contains(host, "%") { // the lookup would drop the IPv6 zone and yield a different address
 		return nil, fmt.Errorf("%s: link-local addresses with a zone do not work here", host)
 	}
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
@@ -111,8 +112,9 @@ func resolve(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
 	return addrs, nil
 }
 
-// advertised works out the address that others reach bound at.
-func advertised(ctx context.Context, host string, bound netip.AddrPort) (netip.AddrPort, error) {
+// advertiseAddr returns the address to announce: host if it is set, and otherwise the bound address.
+// The port defaults to the bound one.
+func advertiseAddr(ctx context.Context, host string, bound netip.AddrPort) (netip.AddrPort, error) {
 	if host == "" {
 		if bound.Addr().IsUnspecified() {
 			return bound, errors.New("listening on every address: the one that other nodes reach must be given")
@@ -122,34 +124,33 @@ func advertised(ctx context.Context, host string, bound netip.AddrPort) (netip.A
 	if _, _, err := net.SplitHostPort(host); err != nil {
 		host = net.JoinHostPort(host, strconv.Itoa(int(bound.Port())))
 	}
-	addrs, err := resolve(ctx, host)
+	addrs, err := resolveHostPort(ctx, host)
 	if err != nil {
 		return bound, err
 	}
 	return addrs[0], nil
 }
 
-// transport is memberlist's own over UDP and TCP, with dialled connections that
-// end with Shutdown, and with the last error of each address kept: memberlist
-// returns it as text only.
+// transport extends memberlist's NetTransport in two ways. Shutdown also closes dialled connections,
+// and the last dial error of each address is kept, because memberlist returns errors only as text.
 type transport struct {
 	*memberlist.NetTransport
 	dial func(addr string, timeout time.Duration) (net.Conn, error)
 
-	mu     sync.Mutex
-	open   map[net.Conn]struct{}
-	failed map[string]error // by address, maxFailed at most
+	mu         sync.Mutex
+	conns      map[net.Conn]struct{}
+	dialErrors map[string]error // last dial error by address; at most maxDialErrors entries
 }
 
-// maxFailed bounds the addresses that were that could not be dialled: members move.
-const maxFailed = 1024
+// maxDialErrors bounds transport.dialErrors, which would otherwise grow as members change addresses.
+const maxDialErrors = 1024
 
-func newTransport(t *memberlist.NetTransport, life context.Context) *transport {
+func newTransport(t *memberlist.NetTransport, lifetime context.Context) *transport {
 	return &transport{
-		NetTransport: t, open: map[net.Conn]struct{}{}, failed: map[string]error{},
+		NetTransport: t, conns: map[net.Conn]struct{}{}, dialErrors: map[string]error{},
 		dial: func(addr string, timeout time.Duration) (net.Conn, error) {
 			dialer := net.Dialer{Timeout: timeout}
-			return dialer.DialContext(life, "tcp", addr)
+			return dialer.DialContext(lifetime, "tcp", addr)
 		},
 	}
 }
@@ -160,29 +161,28 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err != nil {
-		if len(t.failed) >= maxFailed {
-			clear(t.failed)
+		if len(t.dialErrors) >= maxDialErrors {
+			clear(t.dialErrors)
 		}
-		t.failed[a.Addr] = err
+		t.dialErrors[a.Addr] = err
 		return nil, err
 	}
-	delete(t.failed, a.Addr)
-	t.open[conn] = struct{}{}
-	return &dialled{Conn: conn, t: t}, nil
+	delete(t.dialErrors, a.Addr)
+	t.conns[conn] = struct{}{}
+	return &trackedConn{Conn: conn, t: t}, nil
 }
 
-// dialError returns why addr could not be dialled the last time it was tried,
-// nil if it could.
+// dialError returns the error of the last dial to addr, or nil if it succeeded.
 func (t *transport) dialError(addr string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.failed[addr]
+	return t.dialErrors[addr]
 }
 
-// Shutdown implements memberlist.Transport. The library's listeners end only once
-// what they received is taken, which does not happen where the start failed.
+// Shutdown implements memberlist.Transport. It drains the packet and stream channels, because the
+// listeners block on them if memberlist failed to start and nothing else reads them.
 func (t *transport) Shutdown() error {
-	over := make(chan struct{})
+	done := make(chan struct{})
 	var draining sync.WaitGroup
 	draining.Go(func() {
 		for {
@@ -190,66 +190,67 @@ func (t *transport) Shutdown() error {
 			case <-t.PacketCh():
 			case conn := <-t.StreamCh():
 				_ = conn.Close()
-			case <-over:
+			case <-done:
 				return
 			}
 		}
 	})
 	defer draining.Wait()
-	defer close(over)
+	defer close(done)
 	t.mu.Lock()
-	for conn := range t.open {
+	for conn := range t.conns {
 		_ = conn.Close()
 	}
 	t.mu.Unlock()
 	return t.NetTransport.Shutdown()
 }
 
-type dialled struct {
+// trackedConn is a dialled connection that transport.Shutdown closes if it is still open.
+type trackedConn struct {
 	net.Conn
 	t *transport
 }
 
-func (c *dialled) Close() error {
+func (c *trackedConn) Close() error {
 	c.t.mu.Lock()
-	delete(c.t.open, c.Conn)
+	delete(c.t.conns, c.Conn)
 	c.t.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// callbacks is what memberlist calls, mostly with its own lock held: nothing
-// here waits, and nothing here calls memberlist.
-type callbacks struct{ m *Members }
+// delegate implements memberlist's delegate interfaces. Most methods run with memberlist's lock
+// held, so they must not block or call memberlist.
+type delegate struct{ m *Members }
 
-func (c callbacks) NodeMeta(int) []byte {
+func (c delegate) NodeMeta(int) []byte {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
-	return c.m.encoded
+	return c.m.encodedMeta
 }
 
-func (callbacks) NotifyMsg([]byte)                {}
-func (callbacks) GetBroadcasts(int, int) [][]byte { return nil }
-func (callbacks) LocalState(bool) []byte          { return nil }
-func (callbacks) MergeRemoteState([]byte, bool)   {}
+func (delegate) NotifyMsg([]byte)                {}
+func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
+func (delegate) LocalState(bool) []byte          { return nil }
+func (delegate) MergeRemoteState([]byte, bool)   {}
 
-func (c callbacks) NotifyJoin(n *memberlist.Node)   { c.m.appeared(n) }
-func (c callbacks) NotifyUpdate(n *memberlist.Node) { c.m.appeared(n) }
-func (c callbacks) NotifyLeave(n *memberlist.Node)  { c.m.vanished(n.Name) }
+func (c delegate) NotifyJoin(n *memberlist.Node)   { c.m.handleNodeAlive(n) }
+func (c delegate) NotifyUpdate(n *memberlist.Node) { c.m.handleNodeAlive(n) }
+func (c delegate) NotifyLeave(n *memberlist.Node)  { c.m.handleNodeDown(n.Name) }
 
-// NotifyConflict hears of a node that announces itself at a second address.
-func (c callbacks) NotifyConflict(_, other *memberlist.Node) { c.m.conflict(other) }
+// NotifyConflict is called when a known node is announced at a second address.
+func (c delegate) NotifyConflict(_, other *memberlist.Node) { c.m.handleAddressConflict(other) }
 
-// NotifyMerge refuses to join a mesh that is not ours. A mesh that merely holds
-// a stray of another is not judged by it.
-func (c callbacks) NotifyMerge(nodes []*memberlist.Node) error {
+// NotifyMerge rejects a join with another mesh, with this node itself, or with its clone. One node
+// of our mesh among the nodes is enough to accept, even if strays of another mesh are listed too.
+func (c delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	c.m.mu.Lock()
 	ours := c.m.meta.Cluster
 	c.m.mu.Unlock()
-	theirs, others, copied := "", 0, ""
+	theirs, others, cloneAddr := "", 0, ""
 	for _, n := range nodes {
 		if n.Name == c.m.id {
-			if n.Address() != c.m.self {
-				copied = n.Address()
+			if n.Address() != c.m.selfAddr {
+				cloneAddr = n.Address()
 			}
 			continue
 		}
@@ -265,11 +266,11 @@ func (c callbacks) NotifyMerge(nodes []*memberlist.Node) error {
 			theirs = meta.Cluster
 		}
 	}
-	if others == 0 && copied != "" { // it would announce the address that this process does
-		c.m.copied(copied)
+	if others == 0 && cloneAddr != "" { // this process itself would have announced selfAddr
+		c.m.recordClone(cloneAddr)
 		return ErrCopied
 	}
-	if others == 0 { // the address is this node under another one
+	if others == 0 { // this node dialled itself under another address
 		return ErrOnlySelf
 	}
 	if ours == "" || theirs == "" {
@@ -278,20 +279,21 @@ func (c callbacks) NotifyMerge(nodes []*memberlist.Node) error {
 	return fmt.Errorf("%w (%s)", ErrOtherMesh, theirs)
 }
 
-func peerOf(id, gossip string, m Meta) Peer {
+func newPeer(id, gossip string, m Meta) Peer {
 	return Peer{ID: id, Name: m.Name, Zone: m.Zone, Addr: m.Peer, Gossip: gossip, Cluster: m.Cluster, Level: m.Level, Machine: m.Machine}
 }
 
-func announced(n *memberlist.Node) (Peer, error) {
+func peerFromNode(n *memberlist.Node) (Peer, error) {
 	meta, err := parseMeta(n.Meta)
-	return peerOf(n.Name, n.Address(), meta), err
+	return newPeer(n.Name, n.Address(), meta), err
 }
 
-func (m *Members) appeared(n *memberlist.Node) {
+// handleNodeAlive records a node that joined or changed its metadata.
+func (m *Members) handleNodeAlive(n *memberlist.Node) {
 	if n.Name == m.id {
 		return
 	}
-	p, err := announced(n)
+	p, err := peerFromNode(n)
 	if err != nil {
 		m.log.Warn("ignoring a node whose announcement cannot be read", "node", n.Name, "address", p.Gossip, "error", err)
 		return
@@ -300,46 +302,47 @@ func (m *Members) appeared(n *memberlist.Node) {
 	defer m.mu.Unlock()
 	e, ok := m.entries[n.Name]
 	if !ok {
-		e = &entry{}
+		e = &peerState{}
 		m.entries[n.Name] = e
 	}
-	was := ok && m.present(e)
-	e.Peer, e.alive, e.met, e.claimed = p, true, true, false
-	e.held, e.refuted = p, ""
-	now := m.present(e)
-	if now && !was {
+	wasLive := ok && m.isLivePeer(e)
+	e.Peer, e.alive, e.seen, e.hasPendingAddr = p, true, true, false
+	e.accepted, e.refutedAddr = p, ""
+	isLive := m.isLivePeer(e)
+	if isLive && !wasLive {
 		m.log.Info("node is up", "node", p.Name, "id", p.ID, "zone", p.Zone, "address", p.Gossip)
 	}
-	if !now && !e.strange {
-		e.strange = true
+	if !isLive && !e.warnedForeign {
+		e.warnedForeign = true
 		m.log.Warn("ignoring a node of another mesh that has the same secret",
 			"node", p.Name, "address", p.Gossip, "cluster", p.Cluster)
 	}
-	m.touch()
+	m.publishChange()
 }
 
-func (m *Members) vanished(id string) {
+// handleNodeDown records a node that left or was declared dead.
+func (m *Members) handleNodeDown(id string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e, ok := m.entries[id]
 	if !ok {
 		return
 	}
-	if m.present(e) {
+	if m.isLivePeer(e) {
 		m.log.Info("node is down", "node", e.Name, "id", id, "zone", e.Zone)
 	}
-	e.alive, e.refuted = false, ""
-	if e.claimed {
-		m.rejoinNow()
+	e.alive, e.refutedAddr = false, ""
+	if e.hasPendingAddr {
+		m.triggerRejoin()
 	}
-	m.touch()
+	m.publishChange()
 }
 
-// conflict takes up the newer addresses of a node that restarted elsewhere
-// before gossip noticed that it had gone. memberlist believes it only once its
-// old self is down and then forgets the claim, so vanished tries it at once.
-func (m *Members) conflict(n *memberlist.Node) {
-	p, err := announced(n)
+// handleAddressConflict provisionally adopts the new address of a node that restarted elsewhere
+// before it was declared dead. memberlist rejects that address while the old one is alive and then
+// forgets it, so handleNodeDown triggers a rejoin.
+func (m *Members) handleAddressConflict(n *memberlist.Node) {
+	p, err := peerFromNode(n)
 	if err != nil {
 		return
 	}
@@ -349,23 +352,24 @@ func (m *Members) conflict(n *memberlist.Node) {
 	if !ok {
 		return
 	}
-	m.rival(e, p.Gossip)
-	if e.claimed && e.Peer == p || p.Gossip == e.refuted {
+	m.recordConflict(e, p.Gossip)
+	if e.hasPendingAddr && e.Peer == p || p.Gossip == e.refutedAddr {
 		return
 	}
 	m.log.Warn("node is announced at a new address; if it also runs at the old one, one is a copy of the other's data folder",
 		"node", p.Name, "id", p.ID, "old", e.Gossip, "new", p.Gossip)
-	e.Peer, e.claimed = p, true
-	m.touch()
+	e.Peer, e.hasPendingAddr = p, true
+	m.publishChange()
 }
 
-// answered hears that a node answered a probe, at the address that gossip holds. Then it
-// has not moved: a claim came from a copy of its data folder, or from before a move.
-func (m *Members) answered(id string) {
+// handleProbeAck reverts a provisional address when the node answers a probe at the address that
+// memberlist holds. The node has not moved: the conflicting announcement was stale, or came from a
+// clone.
+func (m *Members) handleProbeAck(id string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if e, ok := m.entries[id]; ok && e.claimed && e.alive {
-		e.Peer, e.claimed, e.refuted = e.held, false, e.Gossip
-		m.touch()
+	if e, ok := m.entries[id]; ok && e.hasPendingAddr && e.alive {
+		e.Peer, e.hasPendingAddr, e.refutedAddr = e.accepted, false, e.Gossip
+		m.publishChange()
 	}
 }

@@ -18,33 +18,33 @@ import (
 	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
-// Config is what Members needs from its node.
+// Config holds the settings for Start.
 type Config struct {
 	ID        string   // this node's UUID
-	Meta      Meta     // what it tells the others
-	Bind      string   // host:port for UDP and TCP; port 0 takes a free one
-	Advertise string   // host, or host:port, that others reach Bind at; needed unless Bind names a host
-	Keys      [][]byte // 32 bytes each, from the secrets: AES-256 for all gossip; the first encrypts, each decrypts
-	Seeds     []string // host:port of members, tried again whenever this node is alone or misses someone
-	StatePath string   // file of the members met so far; made where absent
-	Timing    Timing   // the zero value is LAN
+	Meta      Meta     // metadata that this node announces
+	Bind      string   // host:port for UDP and TCP; port 0 picks a free port
+	Advertise string   // host or host:port at which other nodes reach Bind; required unless Bind names a host
+	Keys      [][]byte // 32-byte AES-256 keys, derived from the secrets; the first encrypts, and any can decrypt
+	Seeds     []string // host:port of members; retried while this node is alone or a member is missing
+	StatePath string   // file that remembers known members across restarts; created if missing
+	Timing    Timing   // the zero value means LAN()
 	Log       *slog.Logger
 }
 
-// Timing sets how fast gossip notices things.
+// Timing holds the intervals and timeouts of failure detection and gossip.
 type Timing struct {
-	Probe     time.Duration // one member is probed this often
-	ProbeWait time.Duration // and given this long to answer by UDP
-	Gossip    time.Duration // news leave this often
-	PushPull  time.Duration // whole state is exchanged this often
-	Suspicion int           // probes (times log of the size) from suspect to down
-	Stream    time.Duration // bound on dialling and on each exchange over TCP
-	Rejoin    time.Duration // lost members and seeds are tried this often
-	Settle    time.Duration // a member not met since the start counts as down only after this
+	Probe     time.Duration // interval between probes, each of one member
+	ProbeWait time.Duration // timeout for the UDP ack of a probe
+	Gossip    time.Duration // interval between gossip broadcasts
+	PushPull  time.Duration // interval between full state syncs
+	Suspicion int           // memberlist's SuspicionMult: probe intervals from suspect to down, scaled by log(nodes)
+	Stream    time.Duration // timeout for a TCP dial, and for each exchange over TCP
+	Rejoin    time.Duration // interval between attempts to reach lost members and seeds
+	Settle    time.Duration // grace period after Start before a member that has not been seen counts as down
 }
 
-// LAN is memberlist's own profile: a silent member is down after 5 to 25
-// seconds, at 150 bytes a second for each node.
+// LAN returns memberlist's default timing. A silent member is down after 5 to 25 seconds, and each
+// node sends about 150 bytes per second.
 func LAN() Timing {
 	return Timing{
 		Probe: time.Second, ProbeWait: 500 * time.Millisecond, Gossip: 200 * time.Millisecond,
@@ -53,10 +53,9 @@ func LAN() Timing {
 	}
 }
 
-// WAN is for members across links that are long or slow: an answer may take two
-// seconds, a silent member is down after 11 to 50 seconds, and half as much is
-// said as in a LAN. Lost members are tried more often: a link comes back as
-// suddenly as it went.
+// WAN returns a timing for slow or long-distance links. An ack may take two seconds, a silent member
+// is down after 11 to 50 seconds, and traffic is half that of LAN. Lost members are retried more
+// often, because such a link can return at any moment.
 func WAN() Timing {
 	return Timing{
 		Probe: 2 * time.Second, ProbeWait: 1500 * time.Millisecond, Gossip: 500 * time.Millisecond,
@@ -65,8 +64,8 @@ func WAN() Timing {
 	}
 }
 
-// Fast is for meshes inside one process, where nothing is lost on the way: a
-// silent member is down after about a second.
+// Fast returns a timing for meshes inside one process, where no packets are lost. A silent member is
+// down after about a second.
 func Fast() Timing {
 	return Timing{
 		Probe: 200 * time.Millisecond, ProbeWait: 150 * time.Millisecond, Gossip: 20 * time.Millisecond,
@@ -75,78 +74,77 @@ func Fast() Timing {
 	}
 }
 
-// Peer is a member as gossip shows it.
+// Peer is a node as announced through gossip.
 type Peer struct {
 	ID      string
 	Name    string
 	Zone    string
 	Addr    string // host:port of its peer port
 	Gossip  string // host:port of its gossip port
-	Cluster string // UUID of its mesh, "" before it belongs to one
+	Cluster string // UUID of its mesh; "" until it joins one
 	Level   uint32
-	Machine string `json:",omitempty"` // see Meta
+	Machine string `json:",omitempty"` // see Meta.Machine
 }
 
-// RosterMember is a member as Raft decided it. One that is draining or out owns
-// nothing; it is still asked for what it holds.
+// RosterMember is a member as recorded by Raft. A member that is draining or out owns no blobs, but
+// is still asked for those it has.
 type RosterMember struct {
 	ID       string
 	Zone     string
 	Weight   uint32
-	Draining bool // its operator takes it out of service
-	Out      bool // it was gone for long
+	Draining bool // an operator is taking it out of service
+	Out      bool // it has been down for a long time
 }
 
-// Members is this node's view of the mesh. Its methods may be used
-// concurrently, and none but Join, UpdateMeta, Leave and Close waits for
-// anything.
+// Members is this node's view of the mesh. It is safe for concurrent use. Only Join, UpdateMeta,
+// Leave and Close can block.
 type Members struct {
-	id     string
-	log    *slog.Logger
-	timing Timing
-	path   string
-	seeds  []string
-	self   string // gossip address that others reach
-	list   *memberlist.Memberlist
-	net    *transport
-	ring   atomic.Pointer[ring.Ring]
-	rare   *loglimit.Limit // of what other nodes can cause
+	id        string
+	log       *slog.Logger
+	timing    Timing
+	statePath string
+	seeds     []string
+	selfAddr  string // this node's advertised gossip address
+	list      *memberlist.Memberlist
+	transport *transport
+	ring      atomic.Pointer[ring.Ring]
+	logLimit  *loglimit.Limit // limits log messages that other nodes can trigger
 
-	// mu is taken inside memberlist's callbacks, which hold its locks: code that
-	// holds mu calls nothing of memberlist.
-	mu       sync.Mutex
-	meta     Meta
-	encoded  []byte
-	entries  map[string]*entry
-	roster   []RosterMember
-	replicas int
-	copy     rivalry // of this node itself, see copied
-	settled  bool
-	changed  chan struct{}
-	closed   bool
+	// mu guards the fields of this group. memberlist holds its own locks during the callbacks that
+	// take mu, so never call memberlist with mu held.
+	mu            sync.Mutex
+	meta          Meta
+	encodedMeta   []byte
+	entries       map[string]*peerState
+	roster        []RosterMember
+	replicas      int
+	cloneConflict addressConflict // a clone of this node; see recordClone
+	graceEnded    bool
+	changed       chan struct{}
+	closed        bool
 
-	life   sync.Mutex // orders UpdateMeta, Leave and Close
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup
-	dirty  chan struct{} // the file may be behind entries
-	kick   chan struct{} // a lost member may be back
+	lifecycleMu sync.Mutex // serializes UpdateMeta, Leave and Close
+	cancel      context.CancelFunc
+	tasks       sync.WaitGroup
+	dirty       chan struct{} // signals that the state file may be out of date
+	rejoinCh    chan struct{} // triggers a rejoin attempt before the next interval
 }
 
-// entry is all that is known of another node.
-type entry struct {
+// peerState is what this node knows about another node.
+type peerState struct {
 	Peer
-	alive   bool // as gossip shows it, of whatever mesh
-	met     bool // seen since this process started; else from the file
-	claimed bool // its addresses are newer than what gossip holds, see conflict
-	strange bool // of another mesh, and that was logged
+	alive          bool // memberlist reports it alive, whichever mesh it belongs to
+	seen           bool // seen since Start, not just loaded from the state file
+	hasPendingAddr bool // Peer has a new address that memberlist has not accepted yet; see handleAddressConflict
+	warnedForeign  bool // the warning that it belongs to another mesh has been logged
 
-	held    Peer   // as gossip holds it
-	refuted string // a second gossip address that is ignored, see answered
-	rivalry rivalry
+	accepted    Peer   // the announcement that memberlist currently holds
+	refutedAddr string // a conflicting gossip address that is ignored; see handleProbeAck
+	conflict    addressConflict
 }
 
-// Start listens and gossips until Close. It joins no node by itself, but tries
-// at once those that the file knows. ctx bounds the look-up of names only.
+// Start listens for gossip and runs until Close. It immediately tries to rejoin the members in the
+// state file; use Join for other addresses. ctx bounds only DNS lookups.
 func Start(ctx context.Context, cfg Config) (*Members, error) {
 	if cfg.Timing == (Timing{}) {
 		cfg.Timing = LAN()
@@ -156,40 +154,40 @@ func Start(ctx context.Context, cfg Config) (*Members, error) {
 		return nil, fmt.Errorf("announce node: %w", err)
 	}
 	m := &Members{
-		id: cfg.ID, log: cfg.Log, timing: cfg.Timing, path: cfg.StatePath, seeds: cfg.Seeds,
-		meta: cfg.Meta, encoded: encoded, entries: map[string]*entry{}, replicas: 1,
-		changed: make(chan struct{}), dirty: make(chan struct{}, 1), kick: make(chan struct{}, 1),
-		rare: loglimit.New(quiet),
+		id: cfg.ID, log: cfg.Log, timing: cfg.Timing, statePath: cfg.StatePath, seeds: cfg.Seeds,
+		meta: cfg.Meta, encodedMeta: encoded, entries: map[string]*peerState{}, replicas: 1,
+		changed: make(chan struct{}), dirty: make(chan struct{}, 1), rejoinCh: make(chan struct{}, 1),
+		logLimit: loglimit.New(logRepeatInterval),
 	}
-	m.rebuild()
-	if err := m.load(); err != nil {
+	m.rebuildRing()
+	if err := m.loadKnownMembers(); err != nil {
 		return nil, err
 	}
 	background, cancel := context.WithCancel(context.Background())
 	m.cancel = cancel
-	if err := m.gossip(ctx, background, cfg); err != nil {
+	if err := m.startGossip(ctx, background, cfg); err != nil {
 		cancel()
 		return nil, err
 	}
-	m.tasks.Go(func() { m.tend(background) })
-	m.tasks.Go(func() { m.rejoin(background) })
+	m.tasks.Go(func() { m.maintainState(background) })
+	m.tasks.Go(func() { m.rejoinLoop(background) })
 	return m, nil
 }
 
 // ID returns this node's UUID.
 func (m *Members) ID() string { return m.id }
 
-// Address returns the gossip address that others reach this node at.
-func (m *Members) Address() string { return m.self }
+// Address returns this node's advertised gossip address.
+func (m *Members) Address() string { return m.selfAddr }
 
-// Peers returns the nodes that seem alive and of this mesh, or of none yet, this node
-// included, by name.
+// Peers returns the live nodes that belong to this mesh or to none yet, sorted by name. It includes
+// this node.
 func (m *Members) Peers() []Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	peers := []Peer{peerOf(m.id, m.self, m.meta)}
+	peers := []Peer{newPeer(m.id, m.selfAddr, m.meta)}
 	for _, e := range m.entries {
-		if m.present(e) {
+		if m.isLivePeer(e) {
 			peers = append(peers, e.Peer)
 		}
 	}
@@ -199,8 +197,7 @@ func (m *Members) Peers() []Peer {
 	return peers
 }
 
-// Addr returns the last known address of a node's peer port, whether or not it
-// is up.
+// Addr returns the last known address of a node's peer port, even if the node is down.
 func (m *Members) Addr(id string) (string, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -214,8 +211,7 @@ func (m *Members) Addr(id string) (string, bool) {
 	return e.Addr, true
 }
 
-// Machine returns what a node last said of its machine in Meta, whether or not
-// it is up.
+// Machine returns the Meta.Machine that a node last announced, even if the node is down.
 func (m *Members) Machine(id string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -225,150 +221,150 @@ func (m *Members) Machine(id string) string {
 	return ""
 }
 
-// Alive returns the members of the roster that gossip shows alive, and this
-// node.
+// Alive returns the IDs of this node and of the roster members that gossip reports alive.
 func (m *Members) Alive() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	alive := []string{m.id}
 	for _, r := range m.roster {
-		if e, ok := m.entries[r.ID]; ok && m.present(e) {
+		if e, ok := m.entries[r.ID]; ok && m.isLivePeer(e) {
 			alive = append(alive, r.ID)
 		}
 	}
 	return alive
 }
 
-// Down reports whether a node seems down. A member that this process has not
-// met yet is given the time that a start needs.
+// Down reports whether a node appears to be down. A member that has not been seen since Start counts
+// as up until Timing.Settle has passed.
 func (m *Members) Down(id string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.down(id)
+	return m.isDown(id)
 }
 
-// Ring returns which node owns what, as of the last SetRoster, and which seem down.
+// Ring returns the placement ring for the last SetRoster, with the current liveness of each node.
 func (m *Members) Ring() *ring.Ring { return m.ring.Load() }
 
-// SetRoster says which nodes belong to the mesh, and how many copies it keeps.
+// SetRoster sets the members of the mesh and the number of copies per blob.
 func (m *Members) SetRoster(roster []RosterMember, replicas int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.roster, m.replicas = slices.Clone(roster), replicas
 	if slices.ContainsFunc(roster, func(r RosterMember) bool { return r.ID == m.id }) {
-		// A removed member is not looked for any more.
-		maps.DeleteFunc(m.entries, func(id string, e *entry) bool { return !e.alive && !m.enrolled(id) })
+		// Forget dead nodes that were removed, so that rejoinLoop stops trying them.
+		maps.DeleteFunc(m.entries, func(id string, e *peerState) bool { return !e.alive && !m.isInRoster(id) })
 	}
-	m.touch()
+	m.publishChange()
 }
 
-// Changed returns a channel that is closed at the next change of Peers, Alive,
-// Addr or Ring. Take it before looking, so that no change falls in between.
+// Changed returns a channel that is closed at the next change of Peers, Alive, Addr or Ring. Get the
+// channel before reading these, so that no change is missed.
 func (m *Members) Changed() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.changed
 }
 
-// UpdateMeta changes what this node tells the others. It returns once the news
-// is on its way, or with ctx's error: then it leaves with the next exchange.
+// UpdateMeta changes the metadata that this node announces. It returns when the update has been
+// broadcast, or with ctx's error; in that case the next state sync carries the update.
 func (m *Members) UpdateMeta(ctx context.Context, meta Meta) error {
 	encoded, err := meta.encode()
 	if err != nil {
 		return fmt.Errorf("announce node: %w", err)
 	}
-	m.life.Lock()
-	defer m.life.Unlock()
-	if m.over() {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.isClosed() {
 		return errClosed
 	}
 	m.mu.Lock()
-	m.meta, m.encoded = meta, encoded
-	m.touch()
+	m.meta, m.encodedMeta = meta, encoded
+	m.publishChange()
 	m.mu.Unlock()
-	// memberlist counts the time itself; the wait for others is no more than
-	// the wait for a packet to leave.
-	if err := m.list.UpdateNode(m.patience(ctx)); err != nil {
+	// memberlist takes a timeout instead of a context. It waits only for a packet to be sent, not
+	// for acks.
+	if err := m.list.UpdateNode(m.broadcastTimeout(ctx)); err != nil {
 		m.log.Debug("announcing a change is slow", "error", err)
 		return ctx.Err()
 	}
 	return nil
 }
 
-// Leave says goodbye, so that others see this node down at once rather than
-// after several probes. Voters, ring and ownership stay as they are.
+// Leave broadcasts a graceful leave, so that other nodes see this node as down without waiting for
+// failed probes. It does not change the voters or the ownership of blobs.
 func (m *Members) Leave(ctx context.Context) error {
-	m.life.Lock()
-	defer m.life.Unlock()
-	if m.over() {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.isClosed() {
 		return errClosed
 	}
-	if err := m.list.Leave(m.patience(ctx)); err != nil {
+	if err := m.list.Leave(m.broadcastTimeout(ctx)); err != nil {
 		return fmt.Errorf("leave gossip: %w", err)
 	}
 	return nil
 }
 
-// Close stops gossip without a word, as a crash would, and waits for all of it.
+// Close stops gossip without announcing it, as a crash would, and waits for all goroutines.
 func (m *Members) Close() error {
-	m.life.Lock()
-	defer m.life.Unlock()
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
 	m.mu.Lock()
-	again := m.closed
+	alreadyClosed := m.closed
 	m.closed = true
 	m.mu.Unlock()
-	if again {
+	if alreadyClosed {
 		return nil
 	}
 	m.cancel()
 	err := m.list.Shutdown()
 	m.tasks.Wait()
-	return errors.Join(err, m.write())
+	return errors.Join(err, m.saveKnownMembers())
 }
 
 var errClosed = errors.New("gossip is closed")
 
-func (m *Members) over() bool {
+func (m *Members) isClosed() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.closed
 }
 
-// patience is the part of ctx that memberlist understands.
-func (m *Members) patience(ctx context.Context) time.Duration {
+// broadcastTimeout converts ctx's deadline into a timeout for memberlist, at most Timing.Stream.
+func (m *Members) broadcastTimeout(ctx context.Context) time.Duration {
 	wait := m.timing.Stream
 	if end, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(end))
 	}
-	return max(wait, time.Millisecond) // 0 would wait without end
+	return max(wait, time.Millisecond) // memberlist treats 0 as no timeout
 }
 
-// The methods below want mu held.
+// The caller of each method below must hold m.mu.
 
-// present reports whether e is alive for us: a node of another mesh is not. It
-// may still gossip with us where both meshes have one secret.
-func (m *Members) present(e *entry) bool {
+// isLivePeer reports whether e is alive and not part of another mesh. Two meshes that share a secret
+// can receive each other's gossip.
+func (m *Members) isLivePeer(e *peerState) bool {
 	return e.alive && (e.Cluster == "" || m.meta.Cluster == "" || e.Cluster == m.meta.Cluster)
 }
 
-func (m *Members) enrolled(id string) bool {
+func (m *Members) isInRoster(id string) bool {
 	return slices.ContainsFunc(m.roster, func(r RosterMember) bool { return r.ID == id })
 }
 
-func (m *Members) down(id string) bool {
+func (m *Members) isDown(id string) bool {
 	if id == m.id {
 		return false
 	}
 	e, ok := m.entries[id]
-	if !ok || !e.met {
-		return m.settled
+	if !ok || !e.seen {
+		return m.graceEnded
 	}
-	return !m.present(e)
+	return !m.isLivePeer(e)
 }
 
-// touch publishes a change of entries, roster or meta.
-func (m *Members) touch() {
-	m.rebuild()
+// publishChange rebuilds the ring, wakes the callers of Changed and schedules a save of the state
+// file. Call it after any change to entries, roster or meta.
+func (m *Members) publishChange() {
+	m.rebuildRing()
 	close(m.changed)
 	m.changed = make(chan struct{})
 	select {
@@ -377,10 +373,10 @@ func (m *Members) touch() {
 	}
 }
 
-func (m *Members) rebuild() {
+func (m *Members) rebuildRing() {
 	nodes := make([]ring.Node, len(m.roster))
 	for i, r := range m.roster {
-		nodes[i] = ring.Node{ID: r.ID, Zone: r.Zone, Weight: r.Weight, Down: m.down(r.ID)}
+		nodes[i] = ring.Node{ID: r.ID, Zone: r.Zone, Weight: r.Weight, Down: m.isDown(r.ID)}
 		if r.Draining || r.Out {
 			nodes[i].Weight = 0
 		}

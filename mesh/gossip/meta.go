@@ -11,18 +11,18 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is what a node says of itself in gossip. Others use it to find the
-// node, never as a proof of its identity.
+// Meta is the metadata that a node announces through gossip. Other nodes use it for discovery, never
+// as proof of identity.
 type Meta struct {
-	Name    string `json:"n"`           // what people call it
+	Name    string `json:"n"`           // human-readable node name
 	Zone    string `json:"z"`           // site or datacenter
 	Peer    string `json:"p"`           // host:port of its peer port
-	Cluster string `json:"c,omitempty"` // UUID of its mesh, "" before it belongs to one
-	Level   uint32 `json:"l,omitempty"` // highest feature level that it understands
-	Machine string `json:"m,omitempty"` // what only this machine can derive; "" where it has no identity
+	Cluster string `json:"c,omitempty"` // UUID of its mesh; "" until it joins one
+	Level   uint32 `json:"l,omitempty"` // highest feature level that it supports
+	Machine string `json:"m,omitempty"` // a value that only this machine can derive; "" if the machine has no identity
 }
 
-// encode checks m as strictly as others will and returns its wire form.
+// encode returns the wire form of m, after applying the same validation as receivers.
 func (m Meta) encode() ([]byte, error) {
 	b, err := json.Marshal(m)
 	if err != nil {
@@ -34,7 +34,8 @@ func (m Meta) encode() ([]byte, error) {
 	return b, nil
 }
 
-// parseMeta reads what a peer said. Unknown fields are a newer release's.
+// parseMeta decodes and validates a node's metadata. It ignores unknown fields, which newer releases
+// may add.
 func parseMeta(b []byte) (Meta, error) {
 	if len(b) > memberlist.MetaMaxSize {
 		return Meta{}, fmt.Errorf("name, zone and address take %d bytes together, of %d", len(b), memberlist.MetaMaxSize)

@@ -11,272 +11,273 @@ import (
 )
 
 const (
-	// StepEvery is how often a node says how far its download is.
+	// StepEvery is the interval at which a downloading node reports its progress.
 	StepEvery = 250 * time.Millisecond
-	// stepSilence is how long a node that says nothing still counts as one that
-	// fills: as long as a source may be silent.
-	stepSilence = 5 * time.Second
-	// chainMemory is how long the head remembers the nodes that have finished. A node that asks
-	// later finds the blob at the owners.
-	chainMemory = 10 * time.Minute
-	// maxChains and maxInChain bound what a ledger holds; what was heard of last
-	// stays.
-	maxChains  = 256
-	maxInChain = 1024
-	// maxLeft bounds the neighbours that a node is not named again for a while.
-	maxLeft = 16
+	// silenceTimeout is how long a node still counts as downloading after its last report. It equals
+	// the idle timeout of a download's source.
+	silenceTimeout = 5 * time.Second
+	// chainTTL is how long the head remembers finished nodes. A node that asks later gets the blob
+	// from its owners.
+	chainTTL = 10 * time.Minute
+	// maxChains and maxChainNodes bound the ledger's memory. The least recently updated entry is
+	// evicted.
+	maxChains     = 256
+	maxChainNodes = 1024
+	// maxAvoided bounds the number of parents that one node avoids.
+	maxAvoided = 16
 )
 
-// Step is what a node says to the head of its zone about its download of one
-// blob, at each change of its source and four times a second between.
+// Step is a node's progress report for one blob. The node sends it to the zone head every StepEvery,
+// and whenever its source changes.
 type Step struct {
 	Node  string `json:"node"`
-	Place int64  `json:"place,omitempty"` // in the chain, 0 for a newcomer
-	At    int64  `json:"at"`              // bytes it has
-	From  string `json:"from,omitempty"`  // the node of its zone that it takes from
-	Left  string `json:"left,omitempty"`  // the neighbour that did not serve it
-	Early bool   `json:"early,omitempty"` // which is alive and lacks the next byte
-	Ask   bool   `json:"ask,omitempty"`   // it has no source now
-	Done  bool   `json:"done,omitempty"`  // it has all bytes
-	Idle  bool   `json:"idle,omitempty"`  // its source outside the zone is alive and sends nothing now: it computes
+	Place int64  `json:"place,omitempty"` // position in the chain; 0 in the first report
+	At    int64  `json:"at"`              // bytes downloaded
+	From  string `json:"from,omitempty"`  // current parent; "" if the node has no source in the zone
+	Left  string `json:"left,omitempty"`  // a parent that the node gave up on
+	Early bool   `json:"early,omitempty"` // the node in Left is alive, but does not have the next byte yet
+	Ask   bool   `json:"ask,omitempty"`   // the node has no source and asks for a parent
+	Done  bool   `json:"done,omitempty"`  // the node has the whole blob
+	Idle  bool   `json:"idle,omitempty"`  // the source outside the zone is alive, but is computing and sends nothing
 
-	Tried string  `json:"tried,omitempty"` // whom it tried, as it was told
-	Speed float64 `json:"speed,omitempty"` // how fast that was, bytes a second
+	Tried string  `json:"tried,omitempty"` // the node tested in a speed trial; see Turn.Try
+	Speed float64 `json:"speed,omitempty"` // result of the speed trial, in bytes per second
 
-	Doubts []string `json:"doubts,omitempty"` // nodes that sent it wrong bytes of the blob
+	Doubts []string `json:"doubts,omitempty"` // nodes that sent corrupt data for this blob
 }
 
-// Turn is the head's answer. From is the neighbour to take from: where the
-// node asked, "" has it look outside the zone, since nobody here has more, or
-// wait and ask again, since another node looks outside; where it only
-// reported, "" leaves things as they are. Stay says that its neighbour's silence is no
-// reason to leave: nobody here has more, and more will come.
+// Turn is the zone head's reply to a Step. From is the parent to download from.
+//
+// If the Step had Ask set, an empty From means that no node in the zone is ahead. The node should
+// then fetch from outside the zone or, if Wait is set, ask again later because another node does
+// that. For other Steps, an empty From means no change.
+//
+// Stay tells the node to keep a silent parent: no node in the zone is ahead, and more data will
+// come.
 type Turn struct {
 	Place int64  `json:"place"`
 	From  string `json:"from,omitempty"`
 	Wait  bool   `json:"wait,omitempty"`
 	Stay  bool   `json:"stay,omitempty"`
-	Try   string `json:"try,omitempty"` // see chain.trial
+	Try   string `json:"try,omitempty"` // a node to run a speed trial against; see chain.startTrial
 }
 
-// Ledger is what the head of a zone knows of which node fills what from which. It
-// lives in memory alone: the nodes' next steps build it again at another head. Its
-// methods may be used concurrently.
+// Ledger is the zone head's record of which node downloads which blob from which parent. It exists
+// only in memory; a new head rebuilds it from the next reports. It is safe for concurrent use.
 type Ledger struct {
 	self string
 
-	mu     sync.Mutex
-	chains map[digest.Digest]*chain
-	slow   map[string]time.Time // nodes that held up others, and until when that counts
-	vain   map[string]time.Time // nodes that tried without success, and until when that counts
-	last   int64                // the place given last, or the head's own
-	first  int64                // the head's own place: before all that it gives
+	mu           sync.Mutex
+	chains       map[digest.Digest]*chain
+	slowUntil    map[string]time.Time // nodes that slowed down others, with the expiry of that mark
+	failedTrials map[string]time.Time // nodes whose speed trial found no faster source, with the expiry of that mark
+	lastPlace    int64                // the last position assigned, initially headPlace
+	headPlace    int64                // the head's own position, before all that it assigns
 }
 
-// chain is the chain of one blob: the nodes that fill it or have it.
+// chain holds the nodes that are downloading one blob or have finished it.
 type chain struct {
-	touched time.Time
-	nodes   map[string]*follower
-	slow    map[string]time.Time // the ledger's
-	vain    map[string]time.Time // the ledger's
+	lastUsed     time.Time
+	nodes        map[string]*follower
+	slowUntil    map[string]time.Time // shared with the Ledger
+	failedTrials map[string]time.Time // shared with the Ledger
 }
 
-// follower is one of a chain: it follows another's copy, or has followed one.
+// follower is the state of one node in a chain.
 type follower struct {
-	node  string
-	place int64
-	at    int64
-	from  string
-	done  bool
-	seen  time.Time            // when it last said something
-	lost  bool                 // another could not get the blob from it since then
-	left  map[string]time.Time // until when it is not to take from these
-	above string               // whom the neighbour that it left took from
-	gave  int                  // how often it was named
-	held  int                  // steps in a row that a slow neighbour held it up
-	tries int                  // how often it was sent to another for that
-	trial time.Time            // when it was last to try another source
-	past  string               // the neighbour that it left for a faster one, not yet proved slow
-	waits bool                 // until another has brought more into the zone
-	idle  bool                 // see Step
-	turn  time.Time            // when it last began to look outside the zone
+	node              string
+	place             int64
+	offset            int64
+	parent            string
+	done              bool
+	lastSeen          time.Time            // time of its last report
+	unreachable       bool                 // another node has failed to download from it since its last report
+	avoidUntil        map[string]time.Time // nodes that must not be its parent, with the expiry of each entry
+	formerGrandparent string               // the parent of the parent that it just left
+	timesAssigned     int                  // how often it has been assigned as a parent
+	slowReports       int                  // consecutive reports in which its parent looked slow
+	slowLinkMoves     int                  // how often it has been moved because of a slow link
+	lastTrial         time.Time            // when it was last told to run a speed trial
+	bypassed          string               // the parent that it bypassed; confirmBypass decides whether that one is slow
+	isWaiting         bool                 // it waits for another node to fetch more from outside the zone
+	isSourceIdle      bool                 // see Step.Idle
+	fetchStarted      time.Time            // when it last began to fetch from outside the zone
 
-	gained  time.Time // when it last had more than before
-	rate    float64   // bytes a second, when it last filled
-	gauged  time.Time // when rate was taken
-	gaugeAt int64     // and where
-	moved   time.Time // when the head last gave it another neighbour
+	lastProgress time.Time // when offset last grew
+	rate         float64   // last measured download rate, in bytes per second
+	sampleTime   time.Time // when rate was measured
+	sampleOffset int64     // offset when rate was measured
+	lastMoved    time.Time // when the head last changed its parent
 }
 
-// New returns the empty ledger of the node self.
+// New returns an empty ledger for the zone head self.
 func New(self string, now time.Time) *Ledger {
-	return &Ledger{self: self, chains: map[digest.Digest]*chain{}, slow: map[string]time.Time{}, vain: map[string]time.Time{}, first: now.UnixNano(), last: now.UnixNano()}
+	return &Ledger{self: self, chains: map[digest.Digest]*chain{}, slowUntil: map[string]time.Time{}, failedTrials: map[string]time.Time{}, headPlace: now.UnixNano(), lastPlace: now.UnixNano()}
 }
 
-// Step takes down what s says and answers it. head is what this node itself
-// has of the blob now, as a step of its own.
+// Step records the report s for the blob d, and returns the reply. head describes this node's own
+// progress on d.
 func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := l.chain(d, now)
+	n := l.getOrCreateChain(d, now)
 	if f := n.nodes[s.Node]; f != nil && f.done && f.place == s.Place && !s.Ask && !s.Done {
-		return Turn{Place: f.place} // the step before the last, which overtook it
+		return Turn{Place: f.place} // a delayed report that arrived after the final one
 	}
 	if s.Node != l.self {
-		n.put(head, cmp.Or(head.Place, l.first), now)
+		n.recordStep(head, cmp.Or(head.Place, l.headPlace), now)
 	}
-	f := n.put(s, l.place(s, now), now)
+	f := n.recordStep(s, l.assignPlace(s, now), now)
 	t := Turn{Place: f.place}
-	f.waits = false
+	f.isWaiting = false
 	switch {
 	case s.Done:
 	case s.Ask:
-		t.From = named(n.neighbour(f, n.takers(f, 0, now), l.self, l.usual(s.Node, d, now), now))
-		f.waits = t.From == "" && n.broughtIn(f, now)
-		if t.From == "" && !f.waits && now.Sub(f.turn) >= stepSilence {
-			f.turn = now
+		t.From = assignAsParent(n.chooseParent(f, n.countChildren(f, 0, now), l.self, l.usualParent(s.Node, d, now), now))
+		f.isWaiting = t.From == "" && n.shouldWaitForFetcher(f, now)
+		if t.From == "" && !f.isWaiting && now.Sub(f.fetchStarted) >= silenceTimeout {
+			f.fetchStarted = now
 		}
-		f.from, t.Wait = t.From, f.waits
+		f.parent, t.Wait = t.From, f.isWaiting
 	default:
-		if t.From = named(n.moves(f, s, l.self, now)); t.From != "" {
-			f.from, f.moved = t.From, now
+		if t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now)); t.From != "" {
+			f.parent, f.lastMoved = t.From, now
 		} else {
-			t.Try, t.Stay = n.trial(f, now), n.idles(f, now)
+			t.Try, t.Stay = n.startTrial(f, now), n.isZoneStalled(f, now)
 		}
 	}
 	return t
 }
 
-// place returns where the node that says s stands in the chain: a new one last.
-func (l *Ledger) place(s Step, now time.Time) int64 {
+// assignPlace returns the chain position of the node that sent s. A new node goes last.
+func (l *Ledger) assignPlace(s Step, now time.Time) int64 {
 	switch {
 	case s.Place != 0:
 		return s.Place
 	case s.Node == l.self:
-		return l.first
+		return l.headPlace
 	}
-	l.last = max(l.last+1, now.UnixNano())
-	return l.last
+	l.lastPlace = max(l.lastPlace+1, now.UnixNano())
+	return l.lastPlace
 }
 
-// chain returns the chain of d, for which the one that was idle longest makes
-// room.
-func (l *Ledger) chain(d digest.Digest, now time.Time) *chain {
+// getOrCreateChain returns the chain of d. Before it creates one, it drops expired entries and, at
+// the limit, the least recently used chain.
+func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 	n := l.chains[d]
 	if n == nil {
-		maps.DeleteFunc(l.chains, func(_ digest.Digest, n *chain) bool { return now.Sub(n.touched) > chainMemory })
+		maps.DeleteFunc(l.chains, func(_ digest.Digest, n *chain) bool { return now.Sub(n.lastUsed) > chainTTL })
 		if len(l.chains) >= maxChains {
-			var idle digest.Digest
+			var oldest digest.Digest
 			for d, n := range l.chains {
-				if idle == "" || n.touched.Before(l.chains[idle].touched) {
-					idle = d
+				if oldest == "" || n.lastUsed.Before(l.chains[oldest].lastUsed) {
+					oldest = d
 				}
 			}
-			delete(l.chains, idle)
+			delete(l.chains, oldest)
 		}
-		for _, m := range []map[string]time.Time{l.slow, l.vain} {
+		for _, m := range []map[string]time.Time{l.slowUntil, l.failedTrials} {
 			maps.DeleteFunc(m, func(_ string, until time.Time) bool { return !now.Before(until) })
 		}
-		n = &chain{nodes: map[string]*follower{}, slow: l.slow, vain: l.vain}
+		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil, failedTrials: l.failedTrials}
 		l.chains[d] = n
 	}
-	n.touched = now
+	n.lastUsed = now
 	return n
 }
 
-// usual returns whom node takes most of its other blobs from: the same neighbour
-// for all layers of an image keeps the order of the chains, and so all links in
-// use.
-func (l *Ledger) usual(node string, but digest.Digest, now time.Time) string {
-	usual, chains := "", map[string]int{}
+// usualParent returns the parent that node uses for most of its other blobs. Using one parent for
+// all layers of an image gives their chains the same order, which keeps every link busy.
+func (l *Ledger) usualParent(node string, except digest.Digest, now time.Time) string {
+	usual, counts := "", map[string]int{}
 	for d, n := range l.chains {
 		f := n.nodes[node]
-		if d == but || f == nil || f.from == "" || now.Sub(f.seen) >= stepSilence {
+		if d == except || f == nil || f.parent == "" || now.Sub(f.lastSeen) >= silenceTimeout {
 			continue
 		}
-		chains[f.from]++
-		if c := cmp.Compare(chains[f.from], chains[usual]); c > 0 || c == 0 && f.from < usual {
-			usual = f.from
+		counts[f.parent]++
+		if c := cmp.Compare(counts[f.parent], counts[usual]); c > 0 || c == 0 && f.parent < usual {
+			usual = f.parent
 		}
 	}
 	return usual
 }
 
-// put takes down what s says.
-func (n *chain) put(s Step, place int64, now time.Time) *follower {
+// recordStep updates the sender's state from s, and returns that state.
+func (n *chain) recordStep(s Step, place int64, now time.Time) *follower {
 	f := n.nodes[s.Node]
 	if f == nil {
-		if len(n.nodes) >= maxInChain {
-			oldest := slices.MinFunc(slices.Collect(maps.Values(n.nodes)), func(a, b *follower) int { return a.seen.Compare(b.seen) })
+		if len(n.nodes) >= maxChainNodes {
+			oldest := slices.MinFunc(slices.Collect(maps.Values(n.nodes)), func(a, b *follower) int { return a.lastSeen.Compare(b.lastSeen) })
 			delete(n.nodes, oldest.node)
 		}
 		f = &follower{node: s.Node}
 		n.nodes[s.Node] = f
 	}
-	if f.place != place { // another download than the last one
+	if f.place != place { // the node has started a new download
 		*f = follower{node: s.Node, place: place}
 	}
-	if s.At > f.at || f.gained.IsZero() {
-		f.gained = now
+	if s.At > f.offset || f.lastProgress.IsZero() {
+		f.lastProgress = now
 	}
-	f.at, f.from, f.done, f.idle, f.seen, f.lost = s.At, s.From, s.Done, s.Idle, now, false
-	f.gauge(now)
-	for _, doubted := range s.Doubts {
-		if n.nodes[doubted] != nil {
-			f.leave(doubted, now.Add(stepSilence))
+	f.offset, f.parent, f.done, f.isSourceIdle, f.lastSeen, f.unreachable = s.At, s.From, s.Done, s.Idle, now, false
+	f.updateRate(now)
+	for _, suspect := range s.Doubts {
+		if n.nodes[suspect] != nil {
+			f.avoid(suspect, now.Add(silenceTimeout))
 		}
 	}
-	f.above = ""
+	f.formerGrandparent = ""
 	switch left := n.nodes[s.Left]; {
 	case left == nil:
 	case s.Early && !left.done:
-		f.leave(s.Left, now.Add(StepEvery))
-	default: // who fell silent had perhaps nothing to give, and will later
-		f.leave(s.Left, now.Add(stepSilence))
-		left.lost, left.idle, f.above = true, false, left.from
+		f.avoid(s.Left, now.Add(StepEvery))
+	default: // a silent parent may just have had no data yet, so the penalty is short
+		f.avoid(s.Left, now.Add(silenceTimeout))
+		left.unreachable, left.isSourceIdle, f.formerGrandparent = true, false, left.parent
 	}
 	return f
 }
 
-// leave remembers that f is not to be sent to node until then.
-func (f *follower) leave(node string, until time.Time) {
-	if f.left == nil || len(f.left) >= maxLeft {
-		f.left = map[string]time.Time{}
+// avoid excludes node as a parent of f until the given time.
+func (f *follower) avoid(node string, until time.Time) {
+	if f.avoidUntil == nil || len(f.avoidUntil) >= maxAvoided {
+		f.avoidUntil = map[string]time.Time{}
 	}
-	f.left[node] = until
+	f.avoidUntil[node] = until
 }
 
-// avoids reports whether f is not to be sent to node now.
-func (f *follower) avoids(node string, now time.Time) bool { return now.Before(f.left[node]) }
+// isAvoiding reports whether node is currently excluded as a parent of f.
+func (f *follower) isAvoiding(node string, now time.Time) bool { return now.Before(f.avoidUntil[node]) }
 
-// named takes down that f is named to a node, and returns its name. Nobody
-// has none.
-func named(f *follower) string {
+// assignAsParent counts an assignment of f as a parent and returns its node ID, or "" if f is nil.
+func assignAsParent(f *follower) string {
 	if f == nil {
 		return ""
 	}
-	f.gave++
+	f.timesAssigned++
 	return f.node
 }
 
-// gauge takes f's rate over times long enough to tell one.
-func (f *follower) gauge(now time.Time) {
-	since := now.Sub(f.gauged)
+// updateRate measures f's download rate, unless the last sample is too recent to give a reliable
+// value.
+func (f *follower) updateRate(now time.Time) {
+	since := now.Sub(f.sampleTime)
 	switch {
-	case f.gauged.IsZero():
+	case f.sampleTime.IsZero():
 	case since < StepEvery*2/3 || f.done:
 		return
 	default:
-		f.rate = float64(f.at-f.gaugeAt) / since.Seconds()
+		f.rate = float64(f.offset-f.sampleOffset) / since.Seconds()
 	}
-	f.gauged, f.gaugeAt = now, f.at
+	f.sampleTime, f.sampleOffset = now, f.offset
 }
 
-// active reports whether f takes bytes, or has them all, as far as is known.
-func (f *follower) active(now time.Time) bool {
-	memory := stepSilence
+// isActive reports whether f is believed to be downloading, or to have the whole blob.
+func (f *follower) isActive(now time.Time) bool {
+	memory := silenceTimeout
 	if f.done {
-		memory = chainMemory
+		memory = chainTTL
 	}
-	return !f.lost && now.Sub(f.seen) < memory
+	return !f.unreachable && now.Sub(f.lastSeen) < memory
 }

@@ -115,7 +115,7 @@ func TestNeighbours(t *testing.T) {
 		}, ""},
 		{"nobody who fell silent", func(c *crowd) string {
 			c.ask("a")
-			c.now = c.now.Add(stepSilence)
+			c.now = c.now.Add(silenceTimeout)
 			return c.ask("b")
 		}, "h"},
 		{"nobody who did not serve", func(c *crowd) string {
@@ -147,13 +147,13 @@ func TestNeighbours(t *testing.T) {
 		}, `true "" false`},
 		{"again whom it left, after a while", func(c *crowd) string {
 			c.say("blob", Step{Node: "b", At: 50, Left: "a", Ask: true})
-			c.now = c.now.Add(stepSilence)
+			c.now = c.now.Add(silenceTimeout)
 			c.say("blob", Step{Node: "a", At: 51})
 			return c.say("blob", Step{Node: "b", At: 50, Ask: true})
 		}, "a"},
 		{"nobody who finished long ago", func(c *crowd) string {
 			c.say("blob", Step{Node: "a", At: 9, From: "h", Done: true})
-			for range 2 * chainMemory / time.Minute {
+			for range 2 * chainTTL / time.Minute {
 				c.now = c.now.Add(time.Minute)
 				c.say("blob", Step{Node: "b", At: 1, From: "x"})
 			}
@@ -177,7 +177,7 @@ func TestNeighbours(t *testing.T) {
 		}, "a"},
 		{"a slow one as any other after a while", func(c *crowd) string {
 			c.past(24 << 20)
-			c.now = c.now.Add(slowMemory)
+			c.now = c.now.Add(slowTTL)
 			c.say("other", Step{Node: "a", Ask: true})
 			c.say("other", Step{Node: "b", Ask: true})
 			return c.say("other", Step{Node: "c", Ask: true})
@@ -203,7 +203,7 @@ func TestNeighbours(t *testing.T) {
 		}, "d"},
 		{"not past one that has just passed another itself", func(c *crowd) string {
 			c.chain4(4 << 20)
-			for range slowSteps {
+			for range minSlowReports {
 				c.say("blob", Step{Node: "c", At: 3 << 20, From: "b"})
 			}
 			c.say("blob", Step{Node: "d", At: 2 << 20, From: "c"})
@@ -239,7 +239,7 @@ func TestNeighbours(t *testing.T) {
 }
 
 func (c *crowd) waits(node string) bool {
-	return c.chains[digest.FromString("blob")].nodes[node].waits
+	return c.chains[digest.FromString("blob")].nodes[node].isWaiting
 }
 
 // TestTurnsOutside: nodes that no one outside serves look there one at a time,
@@ -289,7 +289,7 @@ func TestIdleSource(t *testing.T) {
 		}
 	}
 	c.head.Idle = false
-	c.now = c.now.Add(stepSilence)
+	c.now = c.now.Add(silenceTimeout)
 	if turn := c.hear("blob", steps[0]); turn.Stay {
 		t.Error("a node is to stay though the source outside is silent")
 	}
@@ -383,7 +383,7 @@ func TestNobodyIsNamedInACircle(t *testing.T) {
 			w.nodes = append(w.nodes, &filler{id: fmt.Sprint("n", i)})
 		}
 		for i, h := range w.heads {
-			w.nodes = append(w.nodes, &filler{id: h.self, head: i + 1, place: h.first})
+			w.nodes = append(w.nodes, &filler{id: h.self, head: i + 1, place: h.headPlace})
 		}
 		for range 400 {
 			w.act()
@@ -496,19 +496,19 @@ func TestLedgerIsBounded(t *testing.T) {
 	if n := len(c.chains); n != maxChains {
 		t.Errorf("%d chains, want %d", n, maxChains)
 	}
-	for i := range 2 * maxInChain {
+	for i := range 2 * maxChainNodes {
 		c.ask(fmt.Sprint("n", i))
 	}
-	if n := len(c.chains[digest.FromString("blob")].nodes); n != maxInChain {
-		t.Errorf("%d nodes in the chain, want %d", n, maxInChain)
+	if n := len(c.chains[digest.FromString("blob")].nodes); n != maxChainNodes {
+		t.Errorf("%d nodes in the chain, want %d", n, maxChainNodes)
 	}
-	for i := range 2 * maxLeft {
+	for i := range 2 * maxAvoided {
 		c.say("blob", Step{Node: "b", Left: fmt.Sprint("n", i), Ask: true})
 	}
-	if n := len(c.chains[digest.FromString("blob")].nodes["b"].left); n > maxLeft {
-		t.Errorf("%d nodes that one has left, want at most %d", n, maxLeft)
+	if n := len(c.chains[digest.FromString("blob")].nodes["b"].avoidUntil); n > maxAvoided {
+		t.Errorf("%d nodes that one has left, want at most %d", n, maxAvoided)
 	}
-	c.now = c.now.Add(chainMemory + time.Minute)
+	c.now = c.now.Add(chainTTL + time.Minute)
 	c.say("new", Step{Node: "a", Ask: true})
 	if n := len(c.chains); n != 1 {
 		t.Errorf("%d chains after a long time, want the new one", n)

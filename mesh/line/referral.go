@@ -6,10 +6,9 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Refer names a node of this zone for s.Node, which is of another one and takes
-// from s.From, where that gives to a node here too. A node that takes from outside is
-// in no chain, and the nodes of this zone need not make room for it: links
-// between zones are slow.
+// Refer suggests an idle node of this zone to s.Node, which is in another zone, if its source s.From
+// also serves a local node. The remote node joins no chain, and local nodes are not moved for it,
+// because links between zones are slow.
 func (l *Ledger) Refer(d digest.Digest, s Step, now time.Time) Turn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -17,11 +16,11 @@ func (l *Ledger) Refer(d digest.Digest, s Step, now time.Time) Turn {
 	if n == nil {
 		return Turn{}
 	}
-	// A node that has hardly more than it may be no faster.
-	f := &follower{node: s.Node, from: s.From, at: s.At + slowGap}
-	takers := n.takers(f, 0, now)
-	if takers[f.from] == 0 {
+	// Require a lead of slowGap: a node that is barely ahead may be no faster.
+	f := &follower{node: s.Node, parent: s.From, offset: s.At + slowGap}
+	children := n.countChildren(f, 0, now)
+	if children[f.parent] == 0 {
 		return Turn{}
 	}
-	return Turn{From: named(n.idle(f, takers, l.self, now))}
+	return Turn{From: assignAsParent(n.chooseIdleParent(f, children, l.self, now))}
 }

@@ -20,7 +20,7 @@ func TestRefer(t *testing.T) {
 		{"the end of the chain", func(c *crowd) { c.chain3(9 * mib) }, "h", mib, "c"},
 		{"its source is the end of the chain", func(c *crowd) { c.chain3(9 * mib) }, "c", mib, ""},
 		{"the end of the chain has hardly more", func(c *crowd) { c.chain3(9 * mib) }, "h", 8 * mib, ""},
-		{"the end of the chain is slow", func(c *crowd) { c.chain3(9 * mib); c.slow["c"] = c.now.Add(time.Minute) }, "h", mib, ""},
+		{"the end of the chain is slow", func(c *crowd) { c.chain3(9 * mib); c.slowUntil["c"] = c.now.Add(time.Minute) }, "h", mib, ""},
 		{"all here have finished", func(c *crowd) {
 			c.chain3(9 * mib)
 			for node, from := range map[string]string{"a": "h", "b": "a", "c": "b"} {

@@ -1,16 +1,16 @@
-// Package ring says which nodes should hold a blob, and which to ask for it.
-// Only it knows how blobs are spread over the nodes; all of it is in ring.go.
+// Package ring places blobs on nodes: it computes which nodes own a blob, and in which
+// order to ask nodes for it.
 //
-// It is a pure function of the digest and the list of nodes: no I/O, no clock,
-// so every node computes the same answer and nothing is looked up.
+// Placement is a pure function of the digest and the list of nodes. It uses no I/O and
+// no clock, so every node computes the same result without a lookup.
 //
-// The method is weighted rendezvous hashing (Thaler and Ravishankar 1998;
-// weights after Schindelhauer and Schomaker 2005): each node draws a score for
-// the digest, and the smallest scores own it. A node that joins takes its share
-// from all others evenly, one that leaves gives its share to all evenly, and
-// nothing else moves; so the previous owners of a blob are simply its next
-// ranks, which is where a reader looks next.
+// The method is weighted rendezvous hashing (Thaler and Ravishankar 1998; weights
+// after Schindelhauer and Schomaker 2005). Each node gets a pseudo-random score for the
+// digest, and the nodes with the lowest scores own the blob. A new node takes its share
+// evenly from all others, a removed node's share is spread evenly, and no other blob
+// moves. The previous owners of a blob are therefore next in rank, where readers look
+// after the owners.
 //
-// The golden vectors of the tests are a promise: a change of the function
-// moves every blob of every mesh.
+// The golden vectors in the tests must not change: a different function would move
+// every blob of every mesh.
 package ring

@@ -14,45 +14,45 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Node is a member of the mesh as placement sees it.
+// Node is a member of the mesh, with the attributes that matter for placement.
 type Node struct {
-	ID     string // UUID; the only field that decides where its blobs lie, with Weight
+	ID     string // UUID; together with Weight, it determines the node's score for a blob
 	Zone   string // site or datacenter
-	Weight uint32 // share of the blobs it owns; 0 owns none
-	Down   bool   // seen down by gossip: it still owns, but is asked last
-	Leaves bool   // it hands over all it holds: no copy there counts for long
-	Out    bool   // it was away for long: others do what it did
+	Weight uint32 // relative share of the blobs that it owns; 0 owns none
+	Down   bool   // gossip reports it down; it still owns its blobs, but is asked last
+	Leaves bool   // it is draining, so its copies are temporary
+	Out    bool   // it has been down for a long time, and other nodes have taken over its blobs
 }
 
 // Source is a node to ask for a blob.
 type Source struct {
 	Node
-	Gateway bool // the one node of this zone that may be asked to fetch the blob itself
+	Gateway bool // it is the zone head, the only node that may be asked to fetch a blob that it lacks
 }
 
-// Ring is an immutable list of nodes. Its methods may be used concurrently.
+// Ring is an immutable set of nodes that maps digests to owners. It is safe for concurrent use.
 type Ring struct {
-	nodes    []seeded
+	nodes    []seededNode
 	replicas int
 }
 
-type seeded struct {
+type seededNode struct {
 	Node
 	seed uint64
 }
 
-type scored struct {
+type scoredNode struct {
 	Node
 	score float64
 }
 
-// New returns the ring of nodes, whose order does not matter, that keeps
-// replicas copies of each blob.
+// New returns a ring that places replicas copies of each blob. The order of nodes does not affect
+// placement.
 func New(nodes []Node, replicas int) *Ring {
-	r := &Ring{nodes: make([]seeded, len(nodes)), replicas: max(replicas, 1)}
+	r := &Ring{nodes: make([]seededNode, len(nodes)), replicas: max(replicas, 1)}
 	for i, n := range nodes {
 		sum := sha256.Sum256([]byte(n.ID))
-		r.nodes[i] = seeded{Node: n, seed: binary.BigEndian.Uint64(sum[:8])}
+		r.nodes[i] = seededNode{Node: n, seed: binary.BigEndian.Uint64(sum[:8])}
 	}
 	return r
 }
@@ -60,8 +60,8 @@ func New(nodes []Node, replicas int) *Ring {
 // Replicas returns how many copies of each blob the ring keeps.
 func (r *Ring) Replicas() int { return r.replicas }
 
-// Fingerprint names all that decides which node owns what: two rings with the same one
-// agree about the owners of every blob, whichever nodes seem down to them.
+// Fingerprint returns a hash of everything that determines ownership. Rings with equal fingerprints
+// agree on the owners of every blob, even if they disagree on which nodes are down.
 func (r *Ring) Fingerprint() string {
 	lines := []string{strconv.Itoa(r.replicas)}
 	for _, n := range r.nodes {
@@ -93,12 +93,12 @@ func (r *Ring) Node(id string) (Node, bool) {
 	return Node{}, false
 }
 
-// Rank returns every node that may own d, best first. The first Replicas of
-// them are its owners, in at least two zones where there are two; the others
-// are where its copies were, or will be, when members come and go.
+// Rank returns all nodes that can own d, best first. The first Replicas are the owners, and span at
+// least two zones if the mesh has two. The following nodes are the likely past and future owners
+// when membership changes.
 func (r *Ring) Rank(d digest.Digest) []Node {
-	ranked := r.order(d, func(n Node) uint32 { return n.Weight })
-	r.spread(ranked)
+	ranked := r.sortByScore(d, func(n Node) uint32 { return n.Weight })
+	r.spreadAcrossZones(ranked)
 	return ranked
 }
 
@@ -108,11 +108,10 @@ func (r *Ring) Owners(d digest.Digest) []Node {
 	return ranked[:min(r.replicas, len(ranked))]
 }
 
-// Gateway returns the nodes of zone, best first, in the order in which they
-// fetch d on behalf of their zone. It ignores weight: a node that owns nothing
-// serves its site all the same.
+// Gateway returns the nodes of zone in order of preference for fetching d on the zone's behalf. It
+// ignores weights, so a node that owns nothing still serves its zone.
 func (r *Ring) Gateway(d digest.Digest, zone string) []Node {
-	return r.order(d, func(n Node) uint32 {
+	return r.sortByScore(d, func(n Node) uint32 {
 		if n.Zone != zone {
 			return 0
 		}
@@ -120,9 +119,8 @@ func (r *Ring) Gateway(d digest.Digest, zone string) []Node {
 	})
 }
 
-// Head returns the nodes of zone, best first, in the order in which they lead
-// those of the zone that want d: its owners, which hold it or should, then the
-// others as gateways.
+// Head returns the nodes of zone in order of preference as the zone head for d: first the owners,
+// then the other nodes in Gateway order.
 func (r *Ring) Head(d digest.Digest, zone string) []Node {
 	nodes := slices.DeleteFunc(r.Owners(d), func(n Node) bool { return n.Zone != zone })
 	owners := nodes[:len(nodes):len(nodes)]
@@ -134,9 +132,8 @@ func (r *Ring) Head(d digest.Digest, zone string) []Node {
 	return nodes
 }
 
-// Keeper returns the node of zone that keeps d where the zone pins it: the first
-// that leads it and neither leaves nor is out. Where it owns d, the zone has what
-// it needs.
+// Keeper returns the node that stores d for zone if d is pinned there: the first node of Head that
+// is neither draining nor out. If that node owns d, the zone needs no extra copy.
 func (r *Ring) Keeper(d digest.Digest, zone string) (Node, bool) {
 	for _, n := range r.Head(d, zone) {
 		if !n.Leaves && !n.Out {
@@ -146,10 +143,9 @@ func (r *Ring) Keeper(d digest.Digest, zone string) (Node, bool) {
 	return Node{}, false
 }
 
-// Sources returns all nodes but self, which is in zone, in the order in which
-// self asks them for d: its zone's head, unless that is self; the owners,
-// those of its own zone first; the next ranks; then those that own nothing.
-// Nodes that seem down come after all others, in the same order.
+// Sources returns all other nodes in the order in which self, a node in zone, asks them for d: the
+// zone head, the owners in the zone, the other owners, the lower ranks, and the nodes that own
+// nothing. Nodes that are down come last, in the same order.
 func (r *Ring) Sources(d digest.Digest, self, zone string) []Source {
 	sources := make([]Source, 0, len(r.nodes))
 	seen := map[string]bool{self: true}
@@ -167,14 +163,14 @@ func (r *Ring) Sources(d digest.Digest, self, zone string) []Source {
 	owners := slices.Clone(ranked[:min(r.replicas, len(ranked))])
 	add(false, slices.DeleteFunc(owners, func(n Node) bool { return n.Zone != zone }))
 	add(false, ranked)
-	add(false, r.order(d, func(Node) uint32 { return 1 }))
+	add(false, r.sortByScore(d, func(Node) uint32 { return 1 }))
 	down := slices.DeleteFunc(slices.Clone(sources), func(s Source) bool { return !s.Down })
 	return append(slices.DeleteFunc(sources, func(s Source) bool { return s.Down }), down...)
 }
 
-// spread moves the best node of another zone to the last owner's place when
-// all owners are of one zone. Nothing else changes its order.
-func (r *Ring) spread(ranked []Node) {
+// spreadAcrossZones ensures that the owners span two zones. If they are all in one, it moves the
+// best node of another zone to the last owner's position. The other nodes keep their order.
+func (r *Ring) spreadAcrossZones(ranked []Node) {
 	last := r.replicas - 1
 	if last < 1 || len(ranked) <= last {
 		return
@@ -193,17 +189,17 @@ func (r *Ring) spread(ranked []Node) {
 	ranked[last] = best
 }
 
-// order returns the nodes of weight above 0 by their score for d. Equal scores
-// are a matter of 2^-53 and fall to the id.
-func (r *Ring) order(d digest.Digest, weight func(Node) uint32) []Node {
-	k := key(d)
-	scores := make([]scored, 0, len(r.nodes))
+// sortByScore returns the nodes with a positive weight, sorted by their score for d. Ties have a
+// probability of 2^-53, and are broken by ID.
+func (r *Ring) sortByScore(d digest.Digest, weight func(Node) uint32) []Node {
+	k := digestKey(d)
+	scores := make([]scoredNode, 0, len(r.nodes))
 	for _, n := range r.nodes {
 		if w := weight(n.Node); w > 0 {
-			scores = append(scores, scored{Node: n.Node, score: score(mix(k^n.seed), w)})
+			scores = append(scores, scoredNode{Node: n.Node, score: weightedScore(splitMix64(k^n.seed), w)})
 		}
 	}
-	slices.SortFunc(scores, func(a, b scored) int {
+	slices.SortFunc(scores, func(a, b scoredNode) int {
 		return cmp.Or(cmp.Compare(a.score, b.score), cmp.Compare(a.ID, b.ID))
 	})
 	nodes := make([]Node, len(scores))
@@ -213,9 +209,9 @@ func (r *Ring) order(d digest.Digest, weight func(Node) uint32) []Node {
 	return nodes
 }
 
-// key takes the first 8 bytes of the digest, which are uniform already. What is
-// not hexadecimal is no digest; it is hashed rather than refused.
-func key(d digest.Digest) uint64 {
+// digestKey returns the first 8 bytes of the digest, which are already uniformly distributed. A
+// malformed digest is hashed instead.
+func digestKey(d digest.Digest) uint64 {
 	var b [8]byte
 	if _, sum, _ := strings.Cut(string(d), ":"); len(sum) >= 16 {
 		if _, err := hex.Decode(b[:], []byte(sum[:16])); err == nil {
@@ -226,18 +222,17 @@ func key(d digest.Digest) uint64 {
 	return binary.BigEndian.Uint64(sum[:8])
 }
 
-// mix is the finalizer of SplitMix64 (Steele, Lea and Flood 2014).
-func mix(x uint64) uint64 {
+// splitMix64 is the finalizer of SplitMix64 (Steele, Lea and Flood 2014).
+func splitMix64(x uint64) uint64 {
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return x ^ x>>31
 }
 
-// score draws an exponential variate of rate weight from h: the smallest of
-// several is a given node's with a chance of its share of the weight. The
-// logarithm may differ in its last bit between processors; two scores so near
-// each other are as rare as equal ones.
-func score(h uint64, weight uint32) float64 {
+// weightedScore turns the hash h into an exponential variate with rate weight, so a node has the
+// lowest score with a probability proportional to its weight. The logarithm's last bit may differ
+// between processors, but scores that close are as rare as ties.
+func weightedScore(h uint64, weight uint32) float64 {
 	u := (float64(h>>11) + 0.5) / (1 << 53) // strictly between 0 and 1
 	return -math.Log(u) / float64(weight)
 }

@@ -67,11 +67,11 @@ func TestGolden(t *testing.T) {
 		if got := short(r.Gateway(d, "north")) + "/" + short(r.Gateway(d, "south")); got != row.gateway {
 			t.Errorf("gateways of %q: %s, want %s", row.content, got, row.gateway)
 		}
-		h := mix(key(d) ^ r.nodes[0].seed)
+		h := splitMix64(digestKey(d) ^ r.nodes[0].seed)
 		if h != row.mixed {
 			t.Errorf("mix of %q: %#x, want %#x", row.content, h, row.mixed)
 		}
-		if got := score(h, 100); math.Abs(got-row.scoreOfFirstNum) > 1e-12 {
+		if got := weightedScore(h, 100); math.Abs(got-row.scoreOfFirstNum) > 1e-12 {
 			t.Errorf("score of %q: %v, want %v", row.content, got, row.scoreOfFirstNum)
 		}
 	}

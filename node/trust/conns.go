@@ -5,44 +5,45 @@ import (
 	"time"
 )
 
-// lastWord is how long a request of a node that was a member may still take: it
-// may be the request that ended the membership, which still gets its answer.
-const lastWord = time.Second
+// removalGracePeriod is how long a removed member's connections stay open, so that the request that
+// removed it still gets its response.
+const removalGracePeriod = time.Second
 
-// peerConn is a connection under the TLS of the peer port, accepted or dialled.
+// peerConn is the TCP connection underneath TLS between two nodes.
 type peerConn struct {
 	net.Conn
-	trust  *Trust
-	served bool   // accepted here
-	id     string // the node at the other end, once it is proven
+	trust   *Trust
+	inbound bool   // accepted by this node, not dialled
+	peerID  string // ID of the remote node, set after the handshake
 }
 
-// keep records an HTTP connection as long as it is open, so that it ends with the
-// membership of the node at its other end. It fails where that node was a member at
-// the handshake and is none any more. Raft's streams are not recorded: metadata
-// ends them, and a leader its own last of all, so that the removed member still
-// receives the entry that removed it.
-func (t *Trust) keep(c *peerConn, who Identity) error {
+// trackConn registers an HTTP connection, so that it is closed when the remote node stops being a
+// member. It fails if the node was removed since the handshake.
+//
+// Raft streams are not tracked. Package metadata closes them, and the leader closes its own last, so
+// that the removed member still receives the entry that removes it.
+func (t *Trust) trackConn(c *peerConn, peer Identity) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, known := t.keyOf(who.ID); who.Member && !known {
+	if _, known := t.pinnedKey(peer.ID); peer.Member && !known {
 		return ErrNotMember
 	}
-	c.id = who.ID
-	t.open[c] = struct{}{}
+	c.peerID = peer.ID
+	t.conns[c] = struct{}{}
 	return nil
 }
 
-// endConnections ends the connections between this node and id. New requests over
-// them are refused from now on; answers under way have lastWord. t.mu is held.
-func (t *Trust) endConnections(id string) {
-	for c := range t.open {
-		if c.id != id {
+// closeConnsOf closes the tracked connections to and from the node id. Inbound ones get
+// removalGracePeriod to finish their responses; new requests on them are already refused. The caller
+// holds t.mu.
+func (t *Trust) closeConnsOf(id string) {
+	for c := range t.conns {
+		if c.peerID != id {
 			continue
 		}
-		delete(t.open, c)
-		if c.served {
-			time.AfterFunc(lastWord, func() { _ = c.Conn.Close() })
+		delete(t.conns, c)
+		if c.inbound {
+			time.AfterFunc(removalGracePeriod, func() { _ = c.Conn.Close() })
 		} else {
 			_ = c.Conn.Close()
 		}
@@ -52,10 +53,10 @@ func (t *Trust) endConnections(id string) {
 // Close implements net.Conn.
 func (c *peerConn) Close() error {
 	c.trust.mu.Lock()
-	delete(c.trust.open, c)
+	delete(c.trust.conns, c)
 	c.trust.mu.Unlock()
-	if c.served && c.id != "" && c.trust.Left != nil {
-		c.trust.Left(c.id)
+	if c.inbound && c.peerID != "" && c.trust.Left != nil {
+		c.trust.Left(c.peerID)
 	}
 	return c.Conn.Close()
 }

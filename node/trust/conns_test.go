@@ -75,7 +75,7 @@ func ask(t *testing.T, conn net.Conn, path string) int {
 // membership was known; a member's connections stay.
 func TestConnectionsEndWithMembership(t *testing.T) {
 	mine := metadata.Cluster{ID: NewID(), Epoch: 1}
-	secret := make([]byte, minSecret)
+	secret := make([]byte, minSecretBytes)
 	for _, row := range []struct {
 		name string
 		know func(here *Trust, members ...metadata.Member)
@@ -133,7 +133,7 @@ func TestConnectionsEndWithMembership(t *testing.T) {
 func openConnections(t *Trust) int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return len(t.open)
+	return len(t.conns)
 }
 
 // servePeer serves the peer port of a node that is no more than its trust, and
@@ -179,7 +179,7 @@ func TestSilentHandshake(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	here := stranger(t, make([]byte, minSecret), NewID(), metadata.Cluster{ID: NewID(), Epoch: 1})
+	here := stranger(t, make([]byte, minSecretBytes), NewID(), metadata.Cluster{ID: NewID(), Epoch: 1})
 	d := &Dialer{Trust: here, Resolve: func(string) (string, bool) { return ln.Addr().String(), true }}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()

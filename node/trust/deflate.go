@@ -6,29 +6,28 @@ import (
 	"net"
 )
 
-// deflated is a connection whose bytes are compressed both ways, in one stream
-// each, so that what was sent before shortens what follows. Entries of the Raft
-// log name the same digests, repositories and media types again and again, and a
-// link to another zone carries them once for each node there.
+// deflateConn compresses a connection with one DEFLATE stream in each direction, so that later
+// messages can refer to earlier ones. Raft entries repeat the same digests, repositories and media
+// types, and a link to another zone carries each entry once per node there.
 //
-// Each Write is flushed: its bytes can be read at the other end at once. Like
-// those of TLS, a stream that failed once, be it at a deadline, is of no more use.
-type deflated struct {
+// Every Write is flushed. As with TLS, the connection is unusable after any error, including a
+// timeout.
+type deflateConn struct {
 	net.Conn
 	r io.Reader
 	w *flate.Writer
 }
 
-func newDeflated(conn net.Conn) *deflated {
-	w, _ := flate.NewWriter(conn, flate.DefaultCompression) // fails for an unknown level alone
-	return &deflated{Conn: conn, r: flate.NewReader(conn), w: w}
+func newDeflateConn(conn net.Conn) *deflateConn {
+	w, _ := flate.NewWriter(conn, flate.DefaultCompression) // fails only for an invalid level
+	return &deflateConn{Conn: conn, r: flate.NewReader(conn), w: w}
 }
 
 // Read implements net.Conn.
-func (c *deflated) Read(p []byte) (int, error) { return c.r.Read(p) }
+func (c *deflateConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
 // Write implements net.Conn.
-func (c *deflated) Write(p []byte) (int, error) {
+func (c *deflateConn) Write(p []byte) (int, error) {
 	n, err := c.w.Write(p)
 	if err == nil {
 		err = c.w.Flush()

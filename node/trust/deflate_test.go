@@ -71,7 +71,7 @@ func connected(t *testing.T) (near, far net.Conn) {
 func TestDeflated(t *testing.T) {
 	near, far := connected(t)
 	wire := &metered{Conn: near}
-	from, to := newDeflated(wire), newDeflated(far)
+	from, to := newDeflateConn(wire), newDeflateConn(far)
 	plain := 0
 	for i, m := range manifests(200) {
 		if _, err := from.Write(m); err != nil {
@@ -92,7 +92,7 @@ func TestDeflated(t *testing.T) {
 // a version that does not know of it.
 func TestRaftProtocols(t *testing.T) {
 	mine := metadata.Cluster{ID: NewID(), Epoch: 1}
-	here, there := stranger(t, make([]byte, minSecret), NewID(), mine), stranger(t, make([]byte, minSecret), NewID(), mine)
+	here, there := stranger(t, make([]byte, minSecretBytes), NewID(), mine), stranger(t, make([]byte, minSecretBytes), NewID(), mine)
 	members := []metadata.Member{{ID: here.ID(), Key: here.Public()}, {ID: there.ID(), Key: there.Public()}}
 	here.SetMembers(members)
 	there.SetMembers(members)
@@ -130,7 +130,7 @@ func TestRaftProtocols(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, is := conn.(*deflated); is != row.compressed {
+			if _, is := conn.(*deflateConn); is != row.compressed {
 				t.Errorf("compressed: %v", is)
 			}
 			const said = "an entry"

@@ -12,21 +12,21 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// RequestHeader names the client's request that a request between nodes is part of.
+// RequestHeader carries the ID of the client request that caused a request between nodes.
 const RequestHeader = "X-Request-Id"
 
-// Dialer opens proven connections to nodes by their ids.
+// Dialer opens mutually authenticated TLS connections to nodes by ID.
 type Dialer struct {
 	Trust   *Trust
-	Resolve func(id string) (addr string, ok bool) // the current address of a node's peer port
+	Resolve func(id string) (addr string, ok bool) // returns the current address of a node's peer port
 
-	// Missed is called when no connection to a node could be opened: another node
-	// may have its address. nil is not called.
+	// Missed, if set, is called when Dial fails to connect, which may mean that the node's address
+	// is stale.
 	Missed func(id string)
 }
 
-// Dial proves that the node with this id answers. strict demands that it is a member
-// too, which a node that asks to join cannot know yet.
+// Dial connects to the node with this id and verifies its identity. If strict is set, the node must
+// also be a known member. A joining node dials without strict, because it knows no members yet.
 func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.Conn, error) {
 	addr, ok := d.Resolve(id)
 	if !ok {
@@ -51,7 +51,8 @@ func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.C
 	return conn, err
 }
 
-// DialAddr connects to the node at addr, whatever its id; check may refuse it.
+// DialAddr connects to whichever node listens at addr. check can reject that node during the
+// handshake.
 func (d *Dialer) DialAddr(ctx context.Context, addr, proto string, check func(Identity, string) error) (net.Conn, error) {
 	conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
 	if err != nil {
@@ -59,40 +60,39 @@ func (d *Dialer) DialAddr(ctx context.Context, addr, proto string, check func(Id
 	}
 	protos := []string{proto}
 	if proto == ProtoRaftDeflated {
-		protos = append(protos, ProtoRaft) // for nodes of versions that do not compress
+		protos = append(protos, ProtoRaft) // fallback for older nodes without compression
 	}
 	var peer Identity
-	kept := &peerConn{Conn: conn, trust: d.Trust}
-	tc := tls.Client(kept, d.Trust.Config(protos, func(who Identity, proto string) error {
+	raw := &peerConn{Conn: conn, trust: d.Trust}
+	tc := tls.Client(raw, d.Trust.Config(protos, func(who Identity, proto string) error {
 		peer = who
 		return check(who, proto)
 	}))
-	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	err = tc.HandshakeContext(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
-		// The connection opened, so packets pass; those of a handshake are larger.
+		// The TCP handshake succeeded, and TLS handshake packets are larger.
 		err = fmt.Errorf("%w: small packets pass, large ones may not: check the MTU", err)
 	}
 	if err == nil && proto == ProtoHTTP {
-		err = d.Trust.keep(kept, peer)
+		err = d.Trust.trackConn(raw, peer)
 	}
 	if err != nil {
-		_ = kept.Close()
+		_ = raw.Close()
 		return nil, fmt.Errorf("greet peer at %s: %w", addr, err)
 	}
 	if tc.ConnectionState().NegotiatedProtocol == ProtoRaftDeflated {
-		return newDeflated(tc), nil
+		return newDeflateConn(tc), nil
 	}
 	return tc, nil
 }
 
-// Client returns an HTTP client for URLs of the form https://ID/path. It
-// speaks HTTP/1.1: one connection per transfer is faster for bulk bytes than
-// streams that share one.
+// Client returns an HTTP client for URLs of the form https://ID/path. It uses HTTP/1.1, because one
+// connection per transfer moves bulk data faster than multiplexed streams.
 func (d *Dialer) Client(strict bool) *http.Client {
 	return &http.Client{
-		Transport: tagged{&http.Transport{
+		Transport: requestIDTransport{&http.Transport{
 			DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
 				id, _, err := net.SplitHostPort(hostport)
 				if err != nil {
@@ -111,12 +111,12 @@ func (d *Dialer) Client(strict bool) *http.Client {
 	}
 }
 
-// tagged sends the request id of the context along, so that one client request
-// has one name in the logs of all nodes.
-type tagged struct{ *http.Transport }
+// requestIDTransport forwards the context's request ID, so that a client request has the same ID in
+// the logs of all nodes.
+type requestIDTransport struct{ *http.Transport }
 
 // RoundTrip implements http.RoundTripper.
-func (t tagged) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t requestIDTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if id := oci.RequestID(r.Context()); id != "" {
 		r = r.Clone(r.Context())
 		r.Header.Set(RequestHeader, id)

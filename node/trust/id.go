@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// NewID returns a random UUID (RFC 9562, version 4), the form of all ids of nodes
-// and meshes.
+// NewID returns a random UUID (RFC 9562, version 4), for use as a node or mesh ID.
 func NewID() string {
 	var b [16]byte
 	rand.Read(b[:])
@@ -14,7 +13,7 @@ func NewID() string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// ValidID reports whether s has the layout that NewID makes.
+// ValidID reports whether s is a lower-case UUID, as NewID returns.
 func ValidID(s string) bool {
 	if len(s) != 36 {
 		return false

@@ -15,125 +15,125 @@ import (
 )
 
 const (
-	handshakeTime = 10 * time.Second
-	// maxHandshakes bounds the handshakes under way, and maxFromOne those with one
-	// address, so that one that is silent does not shut others out. There are many,
-	// since a node opens a connection for each download of a burst, and the nodes
-	// of a site may share an address.
-	maxHandshakes = 256
-	maxFromOne    = maxHandshakes / 2
+	handshakeTimeout = 10 * time.Second
+	// maxHandshakes bounds the concurrent TLS handshakes. maxHandshakesPerHost keeps one stalled
+	// host from taking all of them. The limits are high because a node opens one connection per
+	// download, and the nodes of a site may share an IP address.
+	maxHandshakes        = 256
+	maxHandshakesPerHost = maxHandshakes / 2
 )
 
-var errTooMany = errors.New("too many handshakes with this address at once")
+var errTooManyHandshakes = errors.New("too many handshakes with this address at once")
 
-// Port is the one listener for everything between nodes. It proves each connection,
-// then hands it on by the protocol that was negotiated.
+// Port is the peer port: one listener for Raft and HTTP between nodes. It authenticates each
+// connection, and routes it by the protocol negotiated with ALPN.
 type Port struct {
-	ln    net.Listener
-	trust *Trust
-	call  func(ctx context.Context, conn net.Conn)
-	log   *slog.Logger
-	warn  *loglimit.Limit // of refusals, which any machine can cause
-	raft  *handoff
-	http  *handoff
-	done  sync.WaitGroup
+	ln         net.Listener
+	trust      *Trust
+	handleCall func(ctx context.Context, conn net.Conn)
+	log        *slog.Logger
+	logLimit   *loglimit.Limit // limits warnings about rejected connections, which any host can cause
+	raft       *chanListener
+	http       *chanListener
+	running    sync.WaitGroup
 
-	mu       sync.Mutex     // guards the fields below
-	greeting map[string]int // handshakes under way, by address
+	mu         sync.Mutex     // guards the fields below
+	handshakes map[string]int // number of running handshakes per remote host
 }
 
-// NewPort accepts the connections of ln until Close. call answers a connection of
-// ProtoCall, which proves nothing; it must end with ctx, and close the connection.
+// NewPort accepts connections from ln until Close. call handles ProtoCall connections, which are not
+// authenticated; it must close the connection, and return when ctx ends.
 func NewPort(ln net.Listener, t *Trust, call func(ctx context.Context, conn net.Conn), log *slog.Logger) *Port {
-	p := &Port{ln: ln, trust: t, call: call, log: log, warn: loglimit.New(time.Second), raft: newHandoff(ln.Addr()), http: newHandoff(ln.Addr()), greeting: map[string]int{}}
-	p.done.Go(p.accept)
+	p := &Port{ln: ln, trust: t, handleCall: call, log: log, logLimit: loglimit.New(time.Second), raft: newChanListener(ln.Addr()), http: newChanListener(ln.Addr()), handshakes: map[string]int{}}
+	p.running.Go(p.acceptLoop)
 	return p
 }
 
-// Addr returns the address that the port listens at.
+// Addr returns the listening address.
 func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 
-// Raft returns the members' Raft streams.
+// Raft returns a listener for the Raft streams of members.
 func (p *Port) Raft() net.Listener { return p.raft }
 
-// HTTP returns the connections for an HTTP server. The node at the other end has the
-// secret, and need not be a member: see Trust.PeerOf.
+// HTTP returns a listener for an HTTP server. The remote node of each connection has the secret, but
+// need not be a member: see Trust.PeerOf.
 func (p *Port) HTTP() net.Listener { return p.http }
 
-// Close stops accepting and waits for handshakes under way.
+// Close stops accepting connections and waits for running handshakes.
 func (p *Port) Close() {
 	_ = p.ln.Close()
 	_ = p.raft.Close()
 	_ = p.http.Close()
-	p.done.Wait()
+	p.running.Wait()
 }
 
-func (p *Port) accept() {
+func (p *Port) acceptLoop() {
 	slots := make(chan struct{}, maxHandshakes)
 	for {
 		conn, err := p.ln.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // out of descriptors, most likely: it passes
+		if err != nil { // probably out of file descriptors, which is temporary
 			p.log.Warn("peer port cannot accept", "error", err)
 			time.Sleep(50 * time.Millisecond)
 			continue
 		}
 		host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-		if !p.count(host, 1) {
-			p.refused(conn.RemoteAddr(), errTooMany)
+		if !p.adjustHandshakeCount(host, 1) {
+			p.logRejected(conn.RemoteAddr(), errTooManyHandshakes)
 			_ = conn.Close()
 			continue
 		}
 		slots <- struct{}{}
-		p.done.Go(func() {
+		p.running.Go(func() {
 			defer func() {
-				p.count(host, -1)
+				p.adjustHandshakeCount(host, -1)
 				<-slots
 			}()
-			p.greet(conn)
+			p.handleConn(conn)
 		})
 	}
 }
 
-// count adds a handshake with host, or takes it back, and reports whether that
-// is within bounds.
-func (p *Port) count(host string, n int) bool {
+// adjustHandshakeCount adds n, which is 1 or -1, to the running handshakes of host. It refuses an
+// increase beyond maxHandshakesPerHost and returns false.
+func (p *Port) adjustHandshakeCount(host string, n int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if n > 0 && p.greeting[host] >= maxFromOne {
+	if n > 0 && p.handshakes[host] >= maxHandshakesPerHost {
 		return false
 	}
-	if p.greeting[host] += n; p.greeting[host] == 0 {
-		delete(p.greeting, host)
+	if p.handshakes[host] += n; p.handshakes[host] == 0 {
+		delete(p.handshakes, host)
 	}
 	return true
 }
 
-// refused logs a refusal, as a warning once a second at most. Where the other end
-// hung up, nothing is wrong here: its request may have taken too long. Where it
-// refused this node's certificate, only it knows why; members do so with a joining node
-// until both know of the join.
-func (p *Port) refused(from net.Addr, reason error) {
+// logRejected logs a failed handshake, at most once per second as a warning. Two cases are logged
+// only at debug level. A peer that hung up has probably timed out its request. A peer that rejected
+// our certificate has the reason in its own log, and that is normal until both sides have learned of
+// a join.
+func (p *Port) logRejected(from net.Addr, reason error) {
 	level := slog.LevelDebug
-	var alert *net.OpError // crypto/tls does not export the type of alerts that it receives
+	var alert *net.OpError // crypto/tls does not export the type of received alerts
 	declined := errors.As(reason, &alert) && alert.Op == "remote error" && alert.Err.Error() == "tls: bad certificate"
-	if !declined && !errors.Is(reason, io.EOF) && !errors.Is(reason, syscall.ECONNRESET) && p.warn.Allow("refused") {
+	if !declined && !errors.Is(reason, io.EOF) && !errors.Is(reason, syscall.ECONNRESET) && p.logLimit.Allow("refused") {
 		level = slog.LevelWarn
 	}
 	p.log.Log(context.Background(), level, "connection of a node refused", "from", from.String(), "reason", reason.Error())
 }
 
-// greet does the handshake. A node that has the secret and is no member gets as far
-// as HTTP, where it may only ask to join; a Raft stream is for members.
-func (p *Port) greet(conn net.Conn) {
-	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
+// handleConn performs the TLS handshake and routes conn by protocol. Raft is for members only. A
+// non-member that has the secret may use HTTP, where it can only ask to join.
+func (p *Port) handleConn(conn net.Conn) {
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	var peer Identity
-	kept := &peerConn{Conn: conn, trust: p.trust, served: true}
-	// The order is this node's: a call offers HTTP too, for nodes of a version without calls.
-	tc := tls.Server(kept, p.trust.Config([]string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
+	raw := &peerConn{Conn: conn, trust: p.trust, inbound: true}
+	// The server's order decides. ProtoCall comes first, because callers also offer HTTP for older
+	// nodes.
+	tc := tls.Server(raw, p.trust.Config([]string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
 		if isRaft(proto) && !who.Member {
 			return ErrNotMember
 		}
@@ -142,40 +142,40 @@ func (p *Port) greet(conn net.Conn) {
 	}))
 	err := tc.HandshakeContext(ctx)
 	proto := tc.ConnectionState().NegotiatedProtocol
-	if err == nil && proto != ProtoCall { // a node that was told of the end of a call would call back, without end
-		kept.id = peer.ID
+	if err == nil && proto != ProtoCall { // reporting a closed call to Trust.Left would make both nodes call each other forever
+		raw.peerID = peer.ID
 	}
 	if err == nil && proto == ProtoHTTP {
-		err = p.trust.keep(kept, peer)
+		err = p.trust.trackConn(raw, peer)
 	}
 	switch {
 	case err != nil:
-		p.refused(conn.RemoteAddr(), err)
-		_ = kept.Close()
+		p.logRejected(conn.RemoteAddr(), err)
+		_ = raw.Close()
 	case proto == ProtoCall:
-		p.call(ctx, tc)
+		p.handleCall(ctx, tc)
 	case proto == ProtoRaftDeflated:
-		p.raft.give(newDeflated(tc))
+		p.raft.deliver(newDeflateConn(tc))
 	case proto == ProtoRaft:
-		p.raft.give(tc)
+		p.raft.deliver(tc)
 	default:
-		p.http.give(tc)
+		p.http.deliver(tc)
 	}
 }
 
-// handoff is a net.Listener over connections that the port accepted.
-type handoff struct {
+// chanListener is a net.Listener for connections that the Port has already accepted.
+type chanListener struct {
 	addr  net.Addr
 	conns chan net.Conn
 	stop  chan struct{}
 	once  sync.Once
 }
 
-func newHandoff(addr net.Addr) *handoff {
-	return &handoff{addr: addr, conns: make(chan net.Conn), stop: make(chan struct{})}
+func newChanListener(addr net.Addr) *chanListener {
+	return &chanListener{addr: addr, conns: make(chan net.Conn), stop: make(chan struct{})}
 }
 
-func (h *handoff) give(c net.Conn) {
+func (h *chanListener) deliver(c net.Conn) {
 	select {
 	case h.conns <- c:
 	case <-h.stop:
@@ -184,7 +184,7 @@ func (h *handoff) give(c net.Conn) {
 }
 
 // Accept implements net.Listener.
-func (h *handoff) Accept() (net.Conn, error) {
+func (h *chanListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-h.conns:
 		return c, nil
@@ -194,10 +194,10 @@ func (h *handoff) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (h *handoff) Close() error {
+func (h *chanListener) Close() error {
 	h.once.Do(func() { close(h.stop) })
 	return nil
 }
 
 // Addr implements net.Listener.
-func (h *handoff) Addr() net.Addr { return h.addr }
+func (h *chanListener) Addr() net.Addr { return h.addr }

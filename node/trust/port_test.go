@@ -20,7 +20,7 @@ func TestSilentPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	mine := metadata.Cluster{ID: NewID(), Epoch: 1}
-	here := stranger(t, make([]byte, minSecret), NewID(), mine)
+	here := stranger(t, make([]byte, minSecretBytes), NewID(), mine)
 	port := NewPort(ln, here, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, slog.New(slog.DiscardHandler))
 	defer port.Close()
 	greeting := func(want int) {
@@ -28,7 +28,7 @@ func TestSilentPeers(t *testing.T) {
 		got := -1
 		for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(time.Millisecond) {
 			port.mu.Lock()
-			got = port.greeting["127.0.0.1"]
+			got = port.handshakes["127.0.0.1"]
 			port.mu.Unlock()
 			if got == want {
 				return
@@ -37,7 +37,7 @@ func TestSilentPeers(t *testing.T) {
 		t.Fatalf("%d handshakes from one address, want %d", got, want)
 	}
 	var conns []net.Conn
-	for range 4 * maxFromOne {
+	for range 4 * maxHandshakesPerHost {
 		conn, err := net.Dial("tcp", ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -45,12 +45,12 @@ func TestSilentPeers(t *testing.T) {
 		defer conn.Close()
 		conns = append(conns, conn)
 	}
-	greeting(maxFromOne)
+	greeting(maxHandshakesPerHost)
 	for _, conn := range conns {
 		_ = conn.Close()
 	}
 	greeting(0)
-	there := stranger(t, make([]byte, minSecret), NewID(), mine)
+	there := stranger(t, make([]byte, minSecretBytes), NewID(), mine)
 	d := &Dialer{Trust: there, Resolve: func(string) (string, bool) { return ln.Addr().String(), true }}
 	conn, err := d.Dial(t.Context(), here.ID(), ProtoHTTP, false)
 	if err != nil {
@@ -63,7 +63,7 @@ func TestSilentPeers(t *testing.T) {
 // was a call: it answers each such end with a call of its own.
 func TestCallsEndQuietly(t *testing.T) {
 	mine := metadata.Cluster{ID: NewID(), Epoch: 1}
-	here, caller, asker := stranger(t, make([]byte, minSecret), NewID(), mine), stranger(t, make([]byte, minSecret), NewID(), mine), stranger(t, make([]byte, minSecret), NewID(), mine)
+	here, caller, asker := stranger(t, make([]byte, minSecretBytes), NewID(), mine), stranger(t, make([]byte, minSecretBytes), NewID(), mine), stranger(t, make([]byte, minSecretBytes), NewID(), mine)
 	left := make(chan string, 2)
 	here.Left = func(id string) { left <- id }
 	addr := servePeer(t, here)
@@ -97,7 +97,7 @@ func TestJoinIsNoWarning(t *testing.T) {
 			t.Fatal(err)
 		}
 		mine := metadata.Cluster{ID: NewID(), Epoch: 1}
-		here, there := stranger(t, make([]byte, minSecret), NewID(), mine), stranger(t, make([]byte, minSecret), NewID(), mine)
+		here, there := stranger(t, make([]byte, minSecretBytes), NewID(), mine), stranger(t, make([]byte, minSecretBytes), NewID(), mine)
 		var log bytes.Buffer
 		port := NewPort(ln, here, nil, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 		d := &Dialer{Trust: there, Resolve: func(string) (string, bool) { return ln.Addr().String(), true }}

@@ -10,40 +10,39 @@ import (
 	"fmt"
 )
 
-// Seal encrypts text for the members of the mesh, with a key derived from its secret.
-// use says what the text is for: a sealed text that is copied elsewhere does not open
-// there.
-func (t *Trust) Seal(use, text string) ([]byte, error) {
-	box, err := t.roots[0].sealer()
+// Seal encrypts text with a key derived from the mesh's secret, so that any member can decrypt it.
+// purpose is authenticated as associated data, so the result cannot be unsealed for another one.
+func (t *Trust) Seal(purpose, text string) ([]byte, error) {
+	aead, err := t.keys[0].newSealCipher()
 	if err != nil {
 		return nil, err
 	}
-	nonce := make([]byte, box.NonceSize())
+	nonce := make([]byte, aead.NonceSize())
 	rand.Read(nonce)
-	return box.Seal(nonce, nonce, []byte(text), []byte(use)), nil
+	return aead.Seal(nonce, nonce, []byte(text), []byte(purpose)), nil
 }
 
-// Unseal returns the text that Seal was given at any member. current says that the
-// key is that of the secret in use, not of one that is to be replaced.
-func (t *Trust) Unseal(use string, sealed []byte) (text string, current bool, err error) {
-	for i, r := range t.roots {
-		box, err := r.sealer()
+// Unseal decrypts the result of Seal from any member. current is false if it was sealed with the
+// second secret instead of the primary one.
+func (t *Trust) Unseal(purpose string, sealed []byte) (text string, current bool, err error) {
+	for i, r := range t.keys {
+		aead, err := r.newSealCipher()
 		if err != nil {
 			return "", false, err
 		}
-		n := box.NonceSize()
+		n := aead.NonceSize()
 		if len(sealed) < n {
 			break
 		}
-		if b, err := box.Open(nil, sealed[:n], sealed[n:], []byte(use)); err == nil {
+		if b, err := aead.Open(nil, sealed[:n], sealed[n:], []byte(purpose)); err == nil {
 			return string(b), i == 0, nil
 		}
 	}
 	return "", false, errors.New("it was encrypted with another secret of the mesh")
 }
 
-func (r root) sealer() (cipher.AEAD, error) {
-	key, err := hkdf.Key(sha256.New, r.operator, nil, "flotilla/1 sealed texts", 32)
+func (r derivedKeys) newSealCipher() (cipher.AEAD, error) {
+	key, err := hkdf.Key(sha256.New, r.operatorKey, nil, "flotilla/1 sealed texts", 32)
 	if err != nil {
 		return nil, fmt.Errorf("derive key: %w", err)
 	}

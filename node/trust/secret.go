@@ -15,18 +15,18 @@ import (
 )
 
 const (
-	minSecret  = 32 // random bytes that a secret must hold
-	maxSecrets = 2  // lines of a secret file
+	minSecretBytes = 32 // minimum length of a decoded secret
+	maxSecrets     = 2  // the primary secret, and a second one during rotation
 )
 
-// ReadSecrets returns the secrets in file, one a line, in base64. The first is
-// the one to use; a second is accepted as well, so that a mesh can change its
-// secret one restart at a time. Where the file is absent and create is set, it
-// makes one: the first node of a mesh has no other to take it from.
+// ReadSecrets returns the secrets in file, which has one base64 secret per line. The first is the
+// primary secret. A second one is also accepted from peers, which allows rotation by a rolling
+// restart. If the file is missing and create is set, ReadSecrets generates it, as the first node of
+// a mesh must.
 func ReadSecrets(file string, create bool) ([][]byte, error) {
 	b, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) && create {
-		secret, err := makeSecret(file)
+		secret, err := createSecretFile(file)
 		return [][]byte{secret}, err
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -42,8 +42,8 @@ func ReadSecrets(file string, create bool) ([][]byte, error) {
 	return secrets, nil
 }
 
-// parseSecrets reads what a secret file holds. An error goes on after the name
-// of the file, and repeats nothing of what the file says.
+// parseSecrets decodes the content of a secret file. Its errors are worded to follow the file's
+// name, and never quote the content.
 func parseSecrets(text string) ([][]byte, error) {
 	var secrets [][]byte
 	for i, line := range strings.Split(text, "\n") {
@@ -54,14 +54,14 @@ func parseSecrets(text string) ([][]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("is not base64 in line %d", i+1)
 		}
-		if len(secret) < minSecret {
-			return nil, fmt.Errorf("holds %d bytes in line %d; at least %d random bytes are needed (head -c 32 /dev/urandom | base64)", len(secret), i+1, minSecret)
+		if len(secret) < minSecretBytes {
+			return nil, fmt.Errorf("holds %d bytes in line %d; at least %d random bytes are needed (head -c 32 /dev/urandom | base64)", len(secret), i+1, minSecretBytes)
 		}
 		secrets = append(secrets, secret)
 	}
 	switch {
 	case len(secrets) == 0:
-		return nil, fmt.Errorf("is empty; at least %d random bytes are needed (head -c 32 /dev/urandom | base64)", minSecret)
+		return nil, fmt.Errorf("is empty; at least %d random bytes are needed (head -c 32 /dev/urandom | base64)", minSecretBytes)
 	case len(secrets) > maxSecrets:
 		return nil, fmt.Errorf("holds %d secrets; two at most, the one to use and another that is accepted", len(secrets))
 	case len(secrets) == maxSecrets && bytes.Equal(secrets[0], secrets[1]):
@@ -70,8 +70,8 @@ func parseSecrets(text string) ([][]byte, error) {
 	return secrets, nil
 }
 
-func makeSecret(file string) ([]byte, error) {
-	secret := make([]byte, minSecret)
+func createSecretFile(file string) ([]byte, error) {
+	secret := make([]byte, minSecretBytes)
 	rand.Read(secret)
 	text := base64.StdEncoding.EncodeToString(secret) + "\n"
 	if err := durable.WriteFile(file, []byte(text)); err != nil {

@@ -105,7 +105,7 @@ func TestNeighbouringSecrets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := a.verify(cert); (err == nil) != want {
+			if _, err := a.verifyPeerCert(cert); (err == nil) != want {
 				t.Errorf("a certificate of step %d at step %d: %v, want good %v", j, i, err, want)
 			}
 			if err := a.CheckToken(b.token, now); (err == nil) != want {

@@ -14,17 +14,16 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// An operator's token is made with the mesh's secret: the time at which it expires,
-// and an HMAC over that. The secret itself never crosses the public port, and a
-// token that was intercepted is useless after ten minutes: its life, and the
-// difference that clocks may have.
+// An operator token is an expiry time and its HMAC, under a key derived from the mesh's secret. The
+// secret itself never crosses the public port. An intercepted token is useless after ten minutes:
+// tokenTTL plus maxClockSkew.
 const (
-	tokenLife  = 5 * time.Minute
-	tokenDrift = tokenLife // that clocks may differ by
+	tokenTTL     = 5 * time.Minute
+	maxClockSkew = tokenTTL // tolerated difference between the issuer's clock and this node's
 )
 
-// operatorKey is the part of the secret that tokens are made with.
-func operatorKey(secret []byte) ([]byte, error) {
+// deriveOperatorKey derives the HMAC key for operator tokens from a secret.
+func deriveOperatorKey(secret []byte) ([]byte, error) {
 	key, err := hkdf.Key(sha256.New, secret, nil, "flotilla/1 operator", sha256.Size)
 	if err != nil {
 		return nil, fmt.Errorf("derive operator key: %w", err)
@@ -32,37 +31,36 @@ func operatorKey(secret []byte) ([]byte, error) {
 	return key, nil
 }
 
-// OperatorToken makes a token for the admin calls on the public port of any
-// node, from the file that holds the mesh's secret: the first line of two.
+// OperatorToken returns a token for the admin API on any node's public port. It signs with the
+// primary secret in secretFile.
 func OperatorToken(secretFile string, now time.Time) (string, error) {
 	secrets, err := ReadSecrets(secretFile, false)
 	if err != nil {
 		return "", err
 	}
-	key, err := operatorKey(secrets[0])
+	key, err := deriveOperatorKey(secrets[0])
 	if err != nil {
 		return "", err
 	}
-	until := strconv.FormatInt(now.Add(tokenLife).Unix(), 10)
-	return until + "." + tokenMAC(key, until), nil
+	expiry := strconv.FormatInt(now.Add(tokenTTL).Unix(), 10)
+	return expiry + "." + tokenMAC(key, expiry), nil
 }
 
-func tokenMAC(key []byte, until string) string {
+func tokenMAC(key []byte, expiry string) string {
 	mac := hmac.New(sha256.New, key)
-	mac.Write([]byte(until))
+	mac.Write([]byte(expiry))
 	return base64.RawURLEncoding.EncodeToString(mac.Sum(nil))
 }
 
-// CheckToken returns nil for a token that was made with a secret of this node and
-// is valid at now.
+// CheckToken returns nil if token was signed with one of this node's secrets and is valid at now.
 func (t *Trust) CheckToken(token string, now time.Time) error {
-	until, mac, _ := strings.Cut(token, ".")
-	if !slices.ContainsFunc(t.roots, func(r root) bool { return hmac.Equal([]byte(mac), []byte(tokenMAC(r.operator, until))) }) {
+	expiry, mac, _ := strings.Cut(token, ".")
+	if !slices.ContainsFunc(t.keys, func(r derivedKeys) bool { return hmac.Equal([]byte(mac), []byte(tokenMAC(r.operatorKey, expiry))) }) {
 		return oci.ErrUnauthorized.Because("the token was made with another secret")
 	}
-	unix, err := strconv.ParseInt(until, 10, 64)
-	left := time.Unix(unix, 0).Sub(now)
-	if err != nil || left < -tokenDrift || left > tokenLife+tokenDrift {
+	unix, err := strconv.ParseInt(expiry, 10, 64)
+	remaining := time.Unix(unix, 0).Sub(now)
+	if err != nil || remaining < -maxClockSkew || remaining > tokenTTL+maxClockSkew {
 		return oci.ErrUnauthorized.Because("token expired or not yet valid: compare the clocks of the two machines")
 	}
 	return nil

@@ -11,12 +11,12 @@ import (
 
 func TestOperatorToken(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
-	secret, err := makeSecret(file)
+	secret, err := createSecretFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := filepath.Join(t.TempDir(), "other")
-	if _, err := makeSecret(other); err != nil {
+	if _, err := createSecretFile(other); err != nil {
 		t.Fatal(err)
 	}
 	trust := stranger(t, secret, NewID(), metadata.Cluster{})
@@ -37,7 +37,7 @@ func TestOperatorToken(t *testing.T) {
 		good  bool
 	}{
 		{"at once", ours, now, true},
-		{"just in time", ours, now.Add(tokenLife), true},
+		{"just in time", ours, now.Add(tokenTTL), true},
 		{"another secret", token(other), now, false},
 		{"long ago", ours, now.Add(time.Hour), false},
 		{"from the future", ours, now.Add(-time.Hour), false},

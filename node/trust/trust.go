@@ -22,76 +22,76 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// The protocols of the peer port, chosen by ALPN (RFC 7301).
+// Protocols of the peer port, negotiated with ALPN (RFC 7301).
 const (
 	ProtoRaft         = "flotilla-raft/1"
-	ProtoRaftDeflated = "flotilla-raft-deflate/1" // the same, compressed: between zones
+	ProtoRaftDeflated = "flotilla-raft-deflate/1" // compressed Raft, used between zones
 	ProtoHTTP         = "http/1.1"
-	ProtoCall         = "flotilla-call/1" // between nodes that may have no secret in common
+	ProtoCall         = "flotilla-call/1" // unauthenticated, for nodes that may not share a secret
 )
 
-// isRaft reports whether proto carries a stream of Raft, which is for members.
+// isRaft reports whether proto is one of the Raft protocols, which only members may use.
 func isRaft(proto string) bool { return proto == ProtoRaft || proto == ProtoRaftDeflated }
 
-// Identity is what a handshake proved about the node at the other end.
+// Identity describes the remote node, as authenticated by a TLS handshake.
 type Identity struct {
 	ID      string // UUID
-	Cluster string // "" while it belongs to no mesh
+	Cluster string // UUID of its mesh; "" until it joins one
 	Epoch   metadata.Epoch
 	Key     ed25519.PublicKey
-	Member  bool // Key is the known key of ID in this mesh; otherwise the node has the secret and no more
+	Member  bool // Key is the pinned key of member ID in this mesh; otherwise the node has only proved that it has the secret
 }
 
-// root is what one secret stands for, the same on every node that knows it.
-type root struct {
-	ca       *x509.Certificate
-	caKey    ed25519.PrivateKey
-	gossip   []byte // AES-256 key of memberlist
-	operator []byte // key of operators' tokens
+// derivedKeys holds the CA and the keys derived from one secret. They are the same on every node
+// that has the secret.
+type derivedKeys struct {
+	ca          *x509.Certificate
+	caKey       ed25519.PrivateKey
+	gossipKey   []byte // AES-256 key for memberlist
+	operatorKey []byte // HMAC key for operator tokens
 }
 
-// Trust is what this node has to prove itself to others, and to check them.
+// Trust holds this node's certificate, and the keys with which it authenticates other nodes.
 type Trust struct {
-	// Left is called when a connection has ended that the node with this id had
-	// opened: that node may have stopped. It must return soon; nil is not called.
-	// It and Outlived are set before the first connection.
+	// Left, if set, is called when an inbound connection from the node id closes, which may mean
+	// that the node has stopped. It must return quickly. Set it before the first connection.
 	Left func(id string)
 
-	// Outlived is called when a member turns out to be of a later epoch than this
-	// node. It must return soon; nil is not called.
+	// Outlived, if set, is called when a member presents a later epoch than this node's. It must
+	// return quickly. Set it before the first connection.
 	Outlived func(epoch metadata.Epoch)
 
-	id    string
-	key   ed25519.PrivateKey
-	roots []root // the first made our certificate; what any of them made is accepted
+	id   string
+	key  ed25519.PrivateKey
+	keys []derivedKeys // one per secret; the first signs our certificate, and all are accepted from peers
 
 	mu          sync.RWMutex // guards the fields below
 	cluster     metadata.Cluster
-	known       map[string]ed25519.PublicKey // of the members, by id
-	provisional map[string]ed25519.PublicKey // as another member told them, until this node's own metadata is current
-	cert        *tls.Certificate             // ours, naming cluster
-	open        map[*peerConn]struct{}       // see keep
+	pinned      map[string]ed25519.PublicKey // pinned public keys of the members, by ID
+	provisional map[string]ed25519.PublicKey // member keys received from another member; used until our own metadata has caught up
+	cert        *tls.Certificate             // this node's certificate, issued for cluster
+	conns       map[*peerConn]struct{}       // open HTTP connections; see trackConn
 }
 
-// New derives everything from the secrets for the node with this id and key. The
-// first secret is the one to use, the others are accepted too.
+// New returns the Trust for the node with this id and key. The first secret is the primary one; the
+// others are also accepted from peers.
 func New(secrets [][]byte, id string, key ed25519.PrivateKey) (*Trust, error) {
-	t := &Trust{id: id, key: key, open: map[*peerConn]struct{}{}}
+	t := &Trust{id: id, key: key, conns: map[*peerConn]struct{}{}}
 	for _, secret := range secrets {
-		r, err := newRoot(secret)
+		r, err := deriveKeys(secret)
 		if err != nil {
 			return nil, err
 		}
-		t.roots = append(t.roots, r)
+		t.keys = append(t.keys, r)
 	}
 	return t, t.Enter(metadata.Cluster{})
 }
 
-func newRoot(secret []byte) (r root, err error) {
-	if r.gossip, err = hkdf.Key(sha256.New, secret, nil, "flotilla/1 gossip", 32); err != nil {
+func deriveKeys(secret []byte) (r derivedKeys, err error) {
+	if r.gossipKey, err = hkdf.Key(sha256.New, secret, nil, "flotilla/1 gossip", 32); err != nil {
 		return r, fmt.Errorf("derive gossip key: %w", err)
 	}
-	if r.operator, err = operatorKey(secret); err != nil {
+	if r.operatorKey, err = deriveOperatorKey(secret); err != nil {
 		return r, err
 	}
 	seed, err := hkdf.Key(sha256.New, secret, nil, "flotilla/1 certificate authority", ed25519.SeedSize)
@@ -99,7 +99,7 @@ func newRoot(secret []byte) (r root, err error) {
 		return r, fmt.Errorf("derive authority: %w", err)
 	}
 	r.caKey = ed25519.NewKeyFromSeed(seed)
-	template := certificate("flotilla mesh")
+	template := certTemplate("flotilla mesh")
 	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, r.caKey.Public(), r.caKey)
 	if err != nil {
@@ -111,18 +111,18 @@ func newRoot(secret []byte) (r root, err error) {
 	return r, nil
 }
 
-// GossipKeys are the keys of gossip, the one to encrypt with first.
+// GossipKeys returns the encryption keys for gossip, with the primary key first.
 func (t *Trust) GossipKeys() [][]byte {
-	keys := make([][]byte, len(t.roots))
-	for i, r := range t.roots {
-		keys[i] = r.gossip
+	keys := make([][]byte, len(t.keys))
+	for i, r := range t.keys {
+		keys[i] = r.gossipKey
 	}
 	return keys
 }
 
-// certificate is always valid: a machine without a clock must not lock itself out
-// (RFC 5280, section 4.1.2.5, has the year 9999 for "no well-defined end").
-func certificate(name string) *x509.Certificate {
+// certTemplate returns a template for a certificate that never expires, so that a machine with a
+// wrong clock can still connect. RFC 5280, section 4.1.2.5, reserves the year 9999 for this.
+func certTemplate(name string) *x509.Certificate {
 	return &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		Subject:      pkix.Name{CommonName: name},
@@ -131,12 +131,12 @@ func certificate(name string) *x509.Certificate {
 	}
 }
 
-// Enter makes this node's certificate say that it belongs to cluster.
+// Enter reissues this node's certificate for the given mesh and epoch.
 func (t *Trust) Enter(cluster metadata.Cluster) error {
-	template := certificate(t.id)
+	template := certTemplate(t.id)
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.URIs = []*url.URL{{Scheme: "flotilla", Host: t.id, Path: "/" + cluster.ID + "/" + strconv.FormatUint(uint64(cluster.Epoch), 10)}}
-	der, err := x509.CreateCertificate(rand.Reader, template, t.roots[0].ca, t.key.Public(), t.roots[0].caKey)
+	der, err := x509.CreateCertificate(rand.Reader, template, t.keys[0].ca, t.key.Public(), t.keys[0].caKey)
 	if err != nil {
 		return fmt.Errorf("make node certificate: %w", err)
 	}
@@ -152,45 +152,43 @@ func (t *Trust) ID() string { return t.id }
 // Public returns the public key of this node.
 func (t *Trust) Public() ed25519.PublicKey { return t.key.Public().(ed25519.PublicKey) }
 
-// ClusterID returns the mesh that this node belongs to, or "".
+// ClusterID returns the UUID of this node's mesh, or "" if it has none.
 func (t *Trust) ClusterID() string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.cluster.ID
 }
 
-// SetMembers replaces the known keys by those of members, as this node's own
-// metadata has them. It ends the connections of nodes that are members no longer,
-// and drops their provisional keys.
+// SetMembers replaces the pinned keys with those of members, taken from this node's own metadata.
+// For each node that is no longer a member, it closes the connections and drops the provisional key.
 func (t *Trust) SetMembers(members []metadata.Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	next := keysOf(members)
-	for id := range t.known {
+	next := publicKeysByID(members)
+	for id := range t.pinned {
 		if next[id] == nil {
 			delete(t.provisional, id)
-			t.endConnections(id)
+			t.closeConnsOf(id)
 		}
 	}
-	t.known = next
+	t.pinned = next
 }
 
-// SetProvisional adds the keys of members as another member told them, for a node
-// whose own metadata does not have the members yet. They replace what an earlier
-// call added.
+// SetProvisional pins member keys received from another member, for use until this node's own
+// metadata has them. Each call replaces the previous provisional keys.
 func (t *Trust) SetProvisional(members []metadata.Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	next := keysOf(members)
+	next := publicKeysByID(members)
 	for id := range t.provisional {
-		if next[id] == nil && t.known[id] == nil {
-			t.endConnections(id)
+		if next[id] == nil && t.pinned[id] == nil {
+			t.closeConnsOf(id)
 		}
 	}
 	t.provisional = next
 }
 
-func keysOf(members []metadata.Member) map[string]ed25519.PublicKey {
+func publicKeysByID(members []metadata.Member) map[string]ed25519.PublicKey {
 	keys := make(map[string]ed25519.PublicKey, len(members))
 	for _, m := range members {
 		keys[m.ID] = m.Key
@@ -198,59 +196,60 @@ func keysOf(members []metadata.Member) map[string]ed25519.PublicKey {
 	return keys
 }
 
-// Refusals of a handshake. They stay inside TLS alerts and logs.
+// Reasons for rejecting a handshake. They appear only in TLS alerts and logs.
 var (
-	errNotOurSecret = errors.New("its certificate was made with another secret")
-	errOtherCluster = errors.New("it belongs to another mesh")
-	errOtherEpoch   = errors.New("it belongs to another epoch of this mesh, from before or after a recovery, or another recovery")
-	errPoses        = errors.New("it uses a member's UUID with another key")
-	ErrNotMember    = errors.New("it is not a member of this mesh")
-	ErrOtherNode    = errors.New("another node answers at this address")
-	ErrOwnAddress   = errors.New("this node itself answers at this address")
+	errNotOurSecret  = errors.New("its certificate was made with another secret")
+	errOtherCluster  = errors.New("it belongs to another mesh")
+	errOtherEpoch    = errors.New("it belongs to another epoch of this mesh, from before or after a recovery, or another recovery")
+	errImpersonation = errors.New("it uses a member's UUID with another key")
+	ErrNotMember     = errors.New("it is not a member of this mesh")
+	ErrOtherNode     = errors.New("another node answers at this address")
+	ErrOwnAddress    = errors.New("this node itself answers at this address")
 )
 
-// verify returns the node that presented cert, or why it is refused.
-func (t *Trust) verify(cert *x509.Certificate) (Identity, error) {
-	if !slices.ContainsFunc(t.roots, func(r root) bool { return cert.CheckSignatureFrom(r.ca) == nil }) {
+// verifyPeerCert authenticates the node that presented cert, and returns its identity.
+func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
+	if !slices.ContainsFunc(t.keys, func(r derivedKeys) bool { return cert.CheckSignatureFrom(r.ca) == nil }) {
 		return Identity{}, errNotOurSecret
 	}
-	who, err := ReadIdentity(cert)
+	peer, err := ReadIdentity(cert)
 	if err != nil {
 		return Identity{}, err
 	}
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if who.Cluster != "" && t.cluster.ID != "" {
-		if who.Cluster != t.cluster.ID {
+	if peer.Cluster != "" && t.cluster.ID != "" {
+		if peer.Cluster != t.cluster.ID {
 			return Identity{}, errOtherCluster
 		}
-		if who.Epoch != t.cluster.Epoch {
-			if key := t.known[who.ID]; key != nil && key.Equal(who.Key) && who.Epoch > t.cluster.Epoch && t.Outlived != nil {
-				t.Outlived(who.Epoch)
+		if peer.Epoch != t.cluster.Epoch {
+			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch && t.Outlived != nil {
+				t.Outlived(peer.Epoch)
 			}
 			return Identity{}, errOtherEpoch
 		}
 	}
-	key, known := t.keyOf(who.ID)
-	if known && !bytes.Equal(key, who.Key) {
-		return Identity{}, errPoses
+	key, known := t.pinnedKey(peer.ID)
+	if known && !bytes.Equal(key, peer.Key) {
+		return Identity{}, errImpersonation
 	}
-	who.Member = known && who.Cluster == t.cluster.ID
-	return who, nil
+	peer.Member = known && peer.Cluster == t.cluster.ID
+	return peer, nil
 }
 
-// keyOf returns the only key that may use id, where there is one. t.mu is held.
-func (t *Trust) keyOf(id string) (key ed25519.PublicKey, known bool) {
+// pinnedKey returns the only public key that may use id, if one is known. The caller holds t.mu.
+func (t *Trust) pinnedKey(id string) (key ed25519.PublicKey, known bool) {
 	if id == t.id {
 		return t.Public(), true
 	}
-	if key, known = t.known[id]; !known {
+	if key, known = t.pinned[id]; !known {
 		key, known = t.provisional[id]
 	}
 	return key, known
 }
 
-// ReadIdentity reads what Enter wrote into a certificate. It proves nothing.
+// ReadIdentity parses the identity that Enter wrote into a certificate. It does not verify the
+// certificate.
 func ReadIdentity(cert *x509.Certificate) (Identity, error) {
 	key, ok := cert.PublicKey.(ed25519.PublicKey)
 	if !ok || len(cert.URIs) != 1 || cert.URIs[0].Scheme != "flotilla" || !ValidID(cert.URIs[0].Host) {
@@ -264,21 +263,21 @@ func ReadIdentity(cert *x509.Certificate) (Identity, error) {
 	return Identity{ID: cert.URIs[0].Host, Cluster: cluster, Epoch: metadata.Epoch(n), Key: key}, nil
 }
 
-// PeerOf returns the identity that the handshake of an open connection proved, or
-// why it is refused by now.
+// PeerOf returns the identity of an open connection's peer. It verifies the certificate again, so
+// the result reflects membership changes since the handshake.
 func (t *Trust) PeerOf(cs tls.ConnectionState) (Identity, error) {
 	if len(cs.PeerCertificates) == 0 {
 		return Identity{}, errNotOurSecret
 	}
-	return t.verify(cs.PeerCertificates[0])
+	return t.verifyPeerCert(cs.PeerCertificates[0])
 }
 
-// Config returns the TLS configuration for one side of the peer port. check may
-// refuse, for the protocol that was negotiated, an identity that was proved. Go's
-// own chain verification is off, since it knows neither the authority's rule about
-// time nor the known keys; VerifyConnection runs in its place on every handshake.
+// Config returns the TLS configuration for either side of the peer port. check can reject an
+// authenticated identity for the negotiated protocol. Go's chain verification is disabled, because
+// it would depend on the clock and does not know the pinned keys. VerifyConnection replaces it on
+// every handshake.
 func (t *Trust) Config(protos []string, check func(who Identity, proto string) error) *tls.Config {
-	ours := func() (*tls.Certificate, error) {
+	ownCert := func() (*tls.Certificate, error) {
 		t.mu.RLock()
 		defer t.mu.RUnlock()
 		return t.cert, nil
@@ -289,8 +288,8 @@ func (t *Trust) Config(protos []string, check func(who Identity, proto string) e
 		ClientAuth:             tls.RequireAnyClientCert,
 		InsecureSkipVerify:     true,
 		SessionTicketsDisabled: true,
-		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return ours() },
-		GetClientCertificate:   func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return ours() },
+		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return ownCert() },
+		GetClientCertificate:   func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return ownCert() },
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			who, err := t.PeerOf(cs)
 			if err != nil && cs.NegotiatedProtocol != ProtoCall {

@@ -59,12 +59,12 @@ func TestTrial(t *testing.T) {
 		{"to a faster source", func(c *crowd) Turn {
 			c.follows(slow)
 			c.reports("b", "a")
-			return c.tries("b", "a", trialTimes*slow*1.1)
+			return c.tries("b", "a", trialFactor*slow*1.1)
 		}, Turn{From: "h"}},
 		{"not to one that is hardly faster", func(c *crowd) Turn {
 			c.follows(slow)
 			c.reports("b", "a")
-			return c.tries("b", "a", trialTimes*slow*0.9)
+			return c.tries("b", "a", trialFactor*slow*0.9)
 		}, Turn{}},
 		{"not to one that nobody named", func(c *crowd) Turn {
 			c.follows(slow)
@@ -87,7 +87,7 @@ func TestTrial(t *testing.T) {
 			c.follows(slow)
 			c.reports("b", "a")
 			c.tries("b", "a", 0)
-			c.now = c.now.Add(trialMemory)
+			c.now = c.now.Add(trialInterval)
 			c.say("blob", Step{Node: "a", At: 20 << 20, From: "h"})
 			return c.reports("b", "a")
 		}, Turn{Try: "h"}},

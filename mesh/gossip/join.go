@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// Why a join failed; errors.Is tells them apart, the text is for people.
+// Errors of Join. Match them with errors.Is; their texts are meant for operators.
 var (
 	ErrNoSuchHost  = errors.New("the address does not resolve")
 	ErrUnreachable = errors.New("the port cannot be reached over TCP")
@@ -29,28 +29,27 @@ var (
 	ErrCopied      = errors.New("the node there runs on a copy of this node's data folder")
 )
 
-// Join tries each address once, every record of it, and returns how many
-// members answered. The error, nil if any did, says for each address what is
-// wrong.
+// Join contacts every IP address of addrs once, concurrently, and returns how many members answered.
+// If none did, the error gives the reason for each address.
 func (m *Members) Join(ctx context.Context, addrs []string) (int, error) {
 	var targets []netip.AddrPort
 	var failures []error
 	for _, addr := range addrs {
-		found, err := resolve(ctx, addr)
+		found, err := resolveHostPort(ctx, addr)
 		if err != nil {
 			failures = append(failures, fmt.Errorf("join %s: %w: %w", addr, ErrNoSuchHost, err))
 		}
 		targets = append(targets, found...)
 	}
-	targets = slices.DeleteFunc(targets, func(a netip.AddrPort) bool { return a.String() == m.self })
+	targets = slices.DeleteFunc(targets, func(a netip.AddrPort) bool { return a.String() == m.selfAddr })
 	slices.SortFunc(targets, netip.AddrPort.Compare)
 	targets = slices.Compact(targets)
 	if len(targets) == 0 && len(failures) == 0 {
 		return 0, fmt.Errorf("join %s: %w", strings.Join(addrs, ", "), ErrOnlySelf)
 	}
-	results := make(chan error, len(targets)) // so that an attempt outlives ctx without waiting for a reader
+	results := make(chan error, len(targets)) // buffered, so that attempts can finish after ctx has ended
 	for _, a := range targets {
-		if !m.spawn(func() { results <- m.join(a.String()) }) {
+		if !m.goUnlessClosed(func() { results <- m.joinAddr(a.String()) }) {
 			return 0, errClosed
 		}
 	}
@@ -73,8 +72,9 @@ func (m *Members) Join(ctx context.Context, addrs []string) (int, error) {
 	return 0, errors.Join(failures...)
 }
 
-// spawn runs f in a goroutine that Close waits for, unless it was called.
-func (m *Members) spawn(f func()) bool {
+// goUnlessClosed runs f in a goroutine that Close waits for. After Close it does nothing and returns
+// false.
+func (m *Members) goUnlessClosed(f func()) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.closed {
@@ -83,27 +83,27 @@ func (m *Members) spawn(f func()) bool {
 	return !m.closed
 }
 
-// join exchanges state with one address.
-func (m *Members) join(addr string) error {
+// joinAddr performs a full state sync with one address.
+func (m *Members) joinAddr(addr string) error {
 	_, err := m.list.Join([]string{addr})
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("join %s: %w", addr, m.explain(addr, err))
+	return fmt.Errorf("join %s: %w", addr, m.classifyJoinError(addr, err))
 }
 
-// explain tells the causes apart that memberlist gives as text only. A test
-// holds each phrase against the library as it is.
-func (m *Members) explain(addr string, err error) error {
-	if dial := m.net.dialError(addr); dial != nil {
+// classifyJoinError maps memberlist's text-only error to one of this package's errors. A test checks
+// each phrase against the library.
+func (m *Members) classifyJoinError(addr string, err error) error {
+	if dialErr := m.transport.dialError(addr); dialErr != nil {
 		var timeout net.Error
 		switch {
-		case errors.Is(dial, syscall.ECONNREFUSED):
+		case errors.Is(dialErr, syscall.ECONNREFUSED):
 			return fmt.Errorf("%w: connection refused, nothing listens there", ErrUnreachable)
-		case errors.As(dial, &timeout) && timeout.Timeout():
+		case errors.As(dialErr, &timeout) && timeout.Timeout():
 			return fmt.Errorf("%w: no answer in %s, the host is down or a firewall drops it", ErrUnreachable, m.timing.Stream)
 		}
-		return fmt.Errorf("%w: %w", ErrUnreachable, dial)
+		return fmt.Errorf("%w: %w", ErrUnreachable, dialErr)
 	}
 	text := err.Error()
 	for _, row := range []struct {
@@ -115,7 +115,7 @@ func (m *Members) explain(addr string, err error) error {
 		{ErrOnlySelf.Error(), ErrOnlySelf},
 		{ErrCopied.Error(), ErrCopied},
 		{"remote state is not encrypted", ErrNotGossip},
-		{"EOF", ErrNotGossip}, // a stream with another label is closed without a word
+		{"EOF", ErrNotGossip}, // memberlist silently closes a stream with another label
 		{"connection reset", ErrNotGossip},
 		{"i/o timeout", ErrNotGossip},
 	} {
@@ -123,22 +123,21 @@ func (m *Members) explain(addr string, err error) error {
 			return row.cause
 		}
 	}
-	return errors.New(strings.Join(strings.Fields(text), " ")) // on one line
+	return errors.New(strings.Join(strings.Fields(text), " ")) // collapse to one line
 }
 
-// rejoin looks for lost members until ctx ends: memberlist forgets a member that has
-// been down for a while, so the two halves of a mesh that was cut would never
-// meet again by themselves.
-func (m *Members) rejoin(ctx context.Context) {
+// rejoinLoop retries lost members until ctx ends. memberlist forgets a member that has been dead for
+// a while, so without this loop a partitioned mesh would never heal.
+func (m *Members) rejoinLoop(ctx context.Context) {
 	tick := time.NewTicker(m.timing.Rejoin)
 	defer tick.Stop()
 	for {
-		if lost := m.lost(); len(lost) > 0 {
+		if lost := m.rejoinAddrs(); len(lost) > 0 {
 			n, err := m.Join(ctx, lost)
 			switch {
 			case n > 0:
 				m.log.Debug("rejoined lost members", "answered", n)
-			case (errors.Is(err, ErrSecret) || errors.Is(err, ErrOtherMesh)) && m.rare.Allow("rejoin"):
+			case (errors.Is(err, ErrSecret) || errors.Is(err, ErrOtherMesh)) && m.logLimit.Allow("rejoin"):
 				m.log.Warn("cannot rejoin known members", "error", err)
 			case ctx.Err() == nil:
 				m.log.Debug("lost members do not answer", "error", err)
@@ -148,30 +147,30 @@ func (m *Members) rejoin(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-m.kick:
+		case <-m.rejoinCh:
 		}
 	}
 }
 
-// lost returns the addresses to try: those of members out of sight and, if
-// there are any or no member is in sight, the seeds.
-func (m *Members) lost() []string {
+// rejoinAddrs returns the gossip addresses of lost members. It adds the seeds if a roster member is
+// missing or this node is alone.
+func (m *Members) rejoinAddrs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var addrs []string
-	alone, member := true, m.enrolled(m.id)
+	alone, isMember := true, m.isInRoster(m.id)
 	for id, e := range m.entries {
 		foreign := e.Cluster != "" && m.meta.Cluster != "" && e.Cluster != m.meta.Cluster
 		switch {
-		case m.present(e):
+		case m.isLivePeer(e):
 			alone = false
-		case !foreign && e.Gossip != "" && (!member || m.enrolled(id)):
+		case !foreign && e.Gossip != "" && (!isMember || m.isInRoster(id)):
 			addrs = append(addrs, e.Gossip)
 		}
 	}
 	missing := slices.ContainsFunc(m.roster, func(r RosterMember) bool {
 		e, ok := m.entries[r.ID]
-		return r.ID != m.id && (!ok || !m.present(e))
+		return r.ID != m.id && (!ok || !m.isLivePeer(e))
 	})
 	if alone || missing {
 		addrs = append(addrs, m.seeds...)
@@ -179,17 +178,17 @@ func (m *Members) lost() []string {
 	return addrs
 }
 
-// rejoinNow must be called with mu held.
-func (m *Members) rejoinNow() {
+// triggerRejoin wakes rejoinLoop. The caller holds m.mu.
+func (m *Members) triggerRejoin() {
 	select {
-	case m.kick <- struct{}{}:
+	case m.rejoinCh <- struct{}{}:
 	default:
 	}
 }
 
-// tend keeps the file up to date until ctx ends, and ends the time in which
-// members not met yet are given the benefit of the doubt.
-func (m *Members) tend(ctx context.Context) {
+// maintainState saves the state file after each change until ctx ends. It also ends the startup
+// grace period after Timing.Settle.
+func (m *Members) maintainState(ctx context.Context) {
 	settle := time.NewTimer(m.timing.Settle)
 	defer settle.Stop()
 	for {
@@ -198,21 +197,21 @@ func (m *Members) tend(ctx context.Context) {
 			return
 		case <-settle.C:
 			m.mu.Lock()
-			m.settled = true
-			m.touch()
+			m.graceEnded = true
+			m.publishChange()
 			m.mu.Unlock()
 		case <-m.dirty:
-			if err := m.write(); err != nil {
+			if err := m.saveKnownMembers(); err != nil {
 				m.log.Warn("cannot keep the file of known members", "error", err)
 			}
 		}
 	}
 }
 
-// load reads the file of members. It is a hint: one that cannot be parsed is
-// as good as none, but one that cannot be read is the operator's to mend.
-func (m *Members) load() error {
-	b, err := os.ReadFile(m.path)
+// loadKnownMembers reads the state file. The file is only a hint, so corrupt content is ignored. A
+// read error is returned, because an operator must fix it.
+func (m *Members) loadKnownMembers() error {
+	b, err := os.ReadFile(m.statePath)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -221,19 +220,18 @@ func (m *Members) load() error {
 	}
 	var all []Peer
 	if err := json.Unmarshal(b, &all); err != nil {
-		m.log.Warn("ignoring the file of known members", "path", m.path, "error", err)
+		m.log.Warn("ignoring the file of known members", "path", m.statePath, "error", err)
 	}
 	for _, p := range all {
 		if p.ID != m.id {
-			m.entries[p.ID] = &entry{Peer: p}
+			m.entries[p.ID] = &peerState{Peer: p}
 		}
 	}
 	return nil
 }
 
-// write replaces the file of members, if it would differ. A power cut leaves the
-// old file or the new one.
-func (m *Members) write() error {
+// saveKnownMembers atomically replaces the state file if its content has changed.
+func (m *Members) saveKnownMembers() error {
 	m.mu.Lock()
 	all := make([]Peer, 0, len(m.entries))
 	for _, e := range m.entries {
@@ -245,10 +243,10 @@ func (m *Members) write() error {
 	if err != nil {
 		return err
 	}
-	if old, err := os.ReadFile(m.path); err == nil && bytes.Equal(old, b) {
+	if old, err := os.ReadFile(m.statePath); err == nil && bytes.Equal(old, b) {
 		return nil
 	}
-	if err := durable.WriteFile(m.path, b); err != nil {
+	if err := durable.WriteFile(m.statePath, b); err != nil {
 		return fmt.Errorf("write known members: %w", err)
 	}
 	return nil

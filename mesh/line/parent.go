@@ -1,0 +1,254 @@
+package line
+
+import (
+	"cmp"
+	"time"
+)
+
+const (
+	// slowGap is how many bytes a node must lag behind its parent to count as slow. It exceeds what
+	// buffers can hold.
+	slowGap = 1 << 20
+	// slowFactor is how many times slower than another node a slow node is.
+	slowFactor = 3
+	// minSlowReports is the number of consecutive reports in which a parent must look slow, because
+	// rates fluctuate.
+	minSlowReports = 2
+	// maxSlowLinkMoves limits how often a node is moved away from a parent that has data for it.
+	// After that, the node itself is assumed to be slow.
+	maxSlowLinkMoves = 2
+	// slowTTL is how long a slow node stays the last choice as a parent. The mark applies to all
+	// chains, because an image has many blobs.
+	slowTTL = time.Minute
+)
+
+// countChildren returns the number of downloading children of each node. It ignores f, and children
+// with fewer than minOffset bytes.
+func (n *chain) countChildren(f *follower, minOffset int64, now time.Time) map[string]int {
+	children := map[string]int{}
+	for _, o := range n.nodes {
+		if o != f && !o.done && o.isActive(now) && o.estimatedOffset(now) >= minOffset {
+			children[o.parent]++
+		}
+	}
+	return children
+}
+
+// chooseParent returns the best parent among the nodes strictly ahead of f, or nil. children is the
+// result of countChildren. In order of priority, it prefers a node that is not slow, has fewer
+// children, is not the head, and has been assigned less often, so that no link carries the blob
+// twice while another is idle. Ties go to the usual parent, then to a finished node, then to the
+// node with the most bytes.
+func (n *chain) chooseParent(f *follower, children map[string]int, head, usual string, now time.Time) *follower {
+	descendants := n.descendants(f)
+	var best *follower
+	for _, c := range n.nodes {
+		if !c.canServe(f, descendants, now) {
+			continue
+		}
+		if best == nil || cmp.Or(
+			falseFirst(now.Before(n.slowUntil[c.node]), now.Before(n.slowUntil[best.node])),
+			cmp.Compare(children[c.node], children[best.node]),
+			falseFirst(c.node == head, best.node == head),
+			cmp.Compare(c.timesAssigned, best.timesAssigned),
+			falseFirst(c.node != usual, best.node != usual),
+			falseFirst(!c.done, !best.done),
+			-cmp.Compare(c.offset, best.offset),
+			-cmp.Compare(c.place, best.place),
+		) < 0 {
+			best = c
+		}
+	}
+	return best
+}
+
+// chooseIdleParent returns the result of chooseParent, unless that node is slow, has children, or is
+// f's parent already.
+func (n *chain) chooseIdleParent(f *follower, children map[string]int, head string, now time.Time) *follower {
+	to := n.chooseParent(f, children, head, "", now)
+	if to == nil || to.node == f.parent || now.Before(n.slowUntil[to.node]) || children[to.node] > 0 {
+		return nil
+	}
+	return to
+}
+
+// isFetchingExternally reports whether f is getting the blob from outside the zone: it has made
+// progress or started recently, or its source is alive but idle.
+func (f *follower) isFetchingExternally(now time.Time) bool {
+	return f.parent == "" && !f.isWaiting && !f.done && (f.isSourceIdle || now.Sub(f.fetchStarted) < silenceTimeout || now.Sub(f.lastProgress) < silenceTimeout)
+}
+
+// isZoneStalled reports whether f's lack of progress affects the whole zone: the node that fetches
+// from outside is waiting for its source, and no node is far ahead of f.
+func (n *chain) isZoneStalled(f *follower, now time.Time) bool {
+	idle := false
+	for _, o := range n.nodes {
+		switch {
+		case o == f || !o.isActive(now):
+		case o.done || o.offset-f.offset > slowGap:
+			return false
+		default:
+			idle = idle || o.isSourceIdle && o.isFetchingExternally(now)
+		}
+	}
+	return idle
+}
+
+// shouldWaitForFetcher reports whether f should leave the fetch from outside the zone to another
+// node that has at least as many bytes. A fetcher without progress yields to the node that has
+// waited longest, because that node may reach a source that the fetcher cannot.
+func (n *chain) shouldWaitForFetcher(f *follower, now time.Time) bool {
+	if f.offset == 0 {
+		return false
+	}
+	descendants := n.descendants(f)
+	for _, o := range n.nodes {
+		if o.parent != "" || o.offset < f.offset || o.done || now.Sub(o.lastSeen) >= silenceTimeout || descendants[o.node] {
+			continue
+		}
+		if o.isFetchingExternally(now) || !f.isFetchingExternally(now) && o.fetchStarted.Before(f.fetchStarted) {
+			return true
+		}
+	}
+	return false
+}
+
+// chooseNewParent returns the parent that f should switch to after its report s, or nil to keep the
+// current one.
+func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time) *follower {
+	if to := n.evaluateTrial(f, s, now); to != nil {
+		return to
+	}
+	if to := n.confirmBypass(f, now); to != nil {
+		return to
+	}
+	return n.findBetterParent(f, head, now)
+}
+
+// findBetterParent returns a better parent for f, or nil:
+//   - If f fetches from outside the zone: any node that is ahead of it.
+//   - If f shares its parent: a node without children, or one whose children are behind f
+//     and can move to f next. This pushes a slow node to the end of the chain.
+//   - If f's parent is slow: see bypassSlowParent and bypassSlowLink.
+func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follower {
+	if f.parent == "" {
+		return n.chooseParent(f, n.countChildren(f, 0, now), head, "", now)
+	}
+	parent := n.nodes[f.parent]
+	if parent == nil || now.Sub(f.lastMoved) < 2*StepEvery || f.rate == 0 {
+		return nil
+	}
+	if n.countChildren(f, 0, now)[f.parent] > 0 {
+		if to := n.chooseIdleParent(f, n.countChildren(f, f.offset, now), head, now); to != nil && to.node != head {
+			return to
+		}
+	}
+	if now.Sub(parent.lastMoved) < 2*StepEvery { // the measured rates still reflect the previous source
+		return nil
+	}
+	to := n.bypassSlowParent(f, parent, now)
+	slowLink := to == nil
+	if slowLink {
+		to = n.bypassSlowLink(f, parent, head, now)
+	}
+	if to == nil {
+		f.slowReports = 0
+		return nil
+	}
+	if f.slowReports++; f.slowReports < minSlowReports {
+		return nil
+	}
+	f.slowReports = 0
+	if slowLink {
+		f.slowLinkMoves++
+		f.avoid(parent.node, now.Add(chainTTL))
+	} else {
+		f.bypassed = parent.node
+	}
+	return to
+}
+
+// bypassSlowParent returns f's grandparent if the parent downloads much slower than the grandparent,
+// and f has nearly caught up with the parent. Otherwise it returns nil.
+func (n *chain) bypassSlowParent(f, parent *follower, now time.Time) *follower {
+	grandparent := n.nodes[parent.parent]
+	if parent.done || grandparent == nil || grandparent.done {
+		return nil
+	}
+	if parent.rate == 0 || slowFactor*parent.rate >= grandparent.rate || !grandparent.canServe(f, n.descendants(f), now) {
+		return nil
+	}
+	behind := parent.estimatedOffset(now) - f.estimatedOffset(now)
+	if gap := grandparent.estimatedOffset(now) - parent.estimatedOffset(now); gap < slowGap || gap < 4*behind {
+		return nil
+	}
+	return grandparent
+}
+
+// bypassSlowLink returns an idle parent for f if the current one has data ready, but f receives it
+// much slower than another node downloads. Otherwise it returns nil.
+func (n *chain) bypassSlowLink(f, parent *follower, head string, now time.Time) *follower {
+	if !parent.done && parent.estimatedOffset(now)-f.estimatedOffset(now) < slowGap || f.slowLinkMoves >= maxSlowLinkMoves {
+		return nil
+	}
+	for _, o := range n.nodes {
+		if slowFactor*f.rate < o.rate {
+			return n.chooseIdleParent(f, n.countChildren(f, 0, now), head, now)
+		}
+	}
+	return nil
+}
+
+// estimatedOffset extrapolates f's offset from its last report and its rate.
+func (f *follower) estimatedOffset(now time.Time) int64 {
+	if f.done {
+		return f.offset
+	}
+	return f.offset + int64(f.rate*min(now.Sub(f.lastSeen), 2*StepEvery).Seconds())
+}
+
+// canServe reports whether c may become the parent of f. descendants is the result of
+// chain.descendants for f.
+func (c *follower) canServe(f *follower, descendants map[string]bool, now time.Time) bool {
+	return !f.isAvoiding(c.node, now) && !descendants[c.node] && c.isActive(now) && c.isAheadOf(f, now)
+}
+
+// isAheadOf reports whether f, which has just reported its offset, may wait for data from c. The
+// package comment of mesh proves that this rule cannot deadlock. The parent of a parent that f just
+// left has at least as many bytes as f.
+func (c *follower) isAheadOf(f *follower, now time.Time) bool {
+	return c.done || c.estimatedOffset(now) > f.offset || f.offset == 0 && c.place < f.place || c.node == f.formerGrandparent
+}
+
+// descendants maps f, and every node that downloads from f directly or indirectly, to true. None of
+// them can stay ahead of f.
+func (n *chain) descendants(f *follower) map[string]bool {
+	isDescendant := map[string]bool{f.node: true}
+	for _, o := range n.nodes {
+		var path []string
+		for o != nil && !o.done {
+			if _, known := isDescendant[o.node]; known {
+				break
+			}
+			isDescendant[o.node] = false // provisional; also ends the walk if stale reports form a cycle
+			path, o = append(path, o.node), n.nodes[o.parent]
+		}
+		if o != nil && isDescendant[o.node] {
+			for _, node := range path {
+				isDescendant[node] = true
+			}
+		}
+	}
+	return isDescendant
+}
+
+// falseFirst compares two booleans so that false sorts before true.
+func falseFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}

@@ -1,0 +1,92 @@
+package line
+
+import (
+	"time"
+)
+
+const (
+	// TrialBytes is the size of a speed trial. It is large enough to outlast a connection's first
+	// round trips, and small compared to the possible gain.
+	TrialBytes = 128 << 10
+	// trialFactor is how many times faster than the chain a trial must be to cause a move.
+	trialFactor = 2
+	// trialInterval is the minimum time between two speed trials of one node.
+	trialInterval = 10 * time.Second
+)
+
+// findFirstDownloader returns the ancestor of f that downloads directly from a finished node. It
+// returns nil if there is none within a few hops, or if its rate is not reliable yet.
+func (n *chain) findFirstDownloader(f *follower, now time.Time) *follower {
+	for range maxSlowLinkMoves {
+		first := n.nodes[f.parent]
+		if first == nil || first.done || !first.isActive(now) {
+			return nil
+		}
+		if parent := n.nodes[first.parent]; parent != nil && parent.done {
+			if first.offset < TrialBytes || first.rate == 0 || now.Sub(first.lastMoved) < 4*StepEvery {
+				return nil
+			}
+			return first
+		}
+		f = first
+	}
+	return nil
+}
+
+// startTrial returns a finished node against which f should run a speed trial, or "".
+//
+// A slow node directly behind a finished one delays the whole chain. Reports cannot reveal that,
+// because a finished node has no rate to compare with. So the slow node's child tests the finished
+// node. If that fails, the grandchild tests it too, since both may be slow. In a healthy chain no
+// node moves, because a trial over a saturated link is slower than the chain.
+func (n *chain) startTrial(f *follower, now time.Time) string {
+	first := n.findFirstDownloader(f, now)
+	if first == nil || now.Sub(f.lastTrial) < trialInterval || now.Before(n.failedTrials[f.node]) {
+		return ""
+	}
+	if f.parent != first.node && !now.Before(n.failedTrials[f.parent]) {
+		return ""
+	}
+	if n.countChildren(f, 0, now)[f.parent] > 0 { // sharing a parent halves f's rate
+		return ""
+	}
+	if f.isAvoiding(first.parent, now) || !n.nodes[first.parent].isActive(now) {
+		return ""
+	}
+	f.lastTrial = now
+	return first.parent
+}
+
+// evaluateTrial returns the finished node that f tested, if the trial was fast enough for f to
+// bypass the first downloader. Otherwise it returns nil.
+func (n *chain) evaluateTrial(f *follower, s Step, now time.Time) *follower {
+	if s.Tried == "" {
+		return nil
+	}
+	first := n.findFirstDownloader(f, now)
+	if first == nil || first.parent != s.Tried || s.Speed <= trialFactor*first.rate {
+		n.failedTrials[f.node] = now.Add(trialInterval)
+		return nil
+	}
+	f.bypassed = first.node
+	return n.nodes[s.Tried]
+}
+
+// confirmBypass checks a bypass once f has a new rate. If f became much faster, it marks the
+// bypassed node as slow. Otherwise it returns that node as f's parent again, if it can still serve
+// f.
+func (n *chain) confirmBypass(f *follower, now time.Time) *follower {
+	bypassed := n.nodes[f.bypassed]
+	if bypassed == nil || now.Sub(f.lastMoved) < 2*StepEvery {
+		return nil
+	}
+	f.bypassed = ""
+	if f.rate > trialFactor*bypassed.rate {
+		n.slowUntil[bypassed.node] = now.Add(slowTTL)
+		return nil
+	}
+	if bypassed.node == f.parent || !bypassed.canServe(f, n.descendants(f), now) {
+		return nil
+	}
+	return bypassed
+}
