@@ -31,6 +31,7 @@ type visit struct {
 	action  string      // "" for routes without access control
 	page    bool        // it is a request for a web page, where sessions count
 	subject string      // whom it is about, where the path does not say
+	proxy   string      // address of the trusted proxy that forwarded the request, if any
 	done    []slog.Attr // what a change did, for the audit log
 
 	operator bool // the sender has the mesh's secret
@@ -224,7 +225,7 @@ func (s *server) requireAdmin(h handler) handler {
 				v.name = v.who.Name() // anonymous, and counted as such
 				return s.challenge(w, r, cmp.Or(s.admitted(v, w, r), err))
 			}
-			v.name, v.operator = "operator", true
+			v.name, v.operator = auth.OperatorName, true
 			return h(w, r)
 		}
 		v.allowed = func() error { return s.challenge(w, r, s.Auth.Allow(v.who, "", auth.Admin)) }

@@ -70,6 +70,18 @@ func (s *server) rotateAccount(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, made)
 }
 
+// setAccountAdmin handles /flotilla/v1/accounts/NAME/admin: PUT makes the account an
+// administrator, and DELETE makes it an ordinary account.
+func (s *server) setAccountAdmin(w http.ResponseWriter, r *http.Request) error {
+	v, isAdmin := visitOf(r), r.Method == http.MethodPut
+	account, everywhere, err := s.Auth.SetAdmin(r.Context(), v.name, mux.Vars(r)["account"], isAdmin)
+	if err != nil {
+		return err
+	}
+	v.done = append(v.done, slog.Bool("admin", isAdmin))
+	return writeJSON(w, http.StatusOK, auth.MadeAccount{Account: account, Everywhere: everywhere})
+}
+
 // removeAccount answers DELETE of an account; ?last= says that it may be the
 // last one.
 func (s *server) removeAccount(w http.ResponseWriter, r *http.Request) error {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -55,7 +56,7 @@ type Health interface {
 }
 
 // Config is what the public port is made of. All fields are
-// required but Sites, Web, Latest, Mirror, Metrics and the last four.
+// required but Sites, Web, Latest, Mirror, Metrics and the fields after Log.
 type Config struct {
 	Node    string // this node's name, answered in the header Flotilla-Node
 	Blobs   Blobs
@@ -92,6 +93,14 @@ type Config struct {
 	// AuditPulls about each read; nil takes none.
 	Audit      *slog.Logger
 	AuditPulls bool
+
+	// RedactedMetrics serves GET /metrics to clients that are not administrators, in a mesh
+	// that has accounts. It must name no repositories. If it is nil, all clients get Metrics.
+	RedactedMetrics http.Handler
+
+	// TrustedProxies are the networks whose X-Forwarded-For header is used as the client's
+	// address, in logs and for rate limits.
+	TrustedProxies []netip.Prefix
 
 	// Idle is how long a client may neither send nor take a byte that it
 	// owes or is owed; 0 means a minute.

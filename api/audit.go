@@ -31,6 +31,9 @@ func (s *server) audit(r *http.Request, id string, v *visit, served Served, err 
 		slog.String("account", v.name), slog.String("remote", r.RemoteAddr),
 		slog.String("action", v.action), slog.String("route", served.Route), slog.String("method", r.Method),
 	}
+	if v.proxy != "" {
+		attrs = append(attrs, slog.String("proxy", v.proxy))
+	}
 	vars := mux.Vars(r)
 	for _, what := range []struct{ variable, key string }{
 		{"name", "repository"}, {"reference", "reference"}, {"digest", "reference"}, {"id", "upload"},

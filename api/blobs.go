@@ -101,7 +101,11 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	everywhere, err := s.Catalog.UnlinkBlob(r.Context(), mux.Vars(r)["name"], d)
+	repo := mux.Vars(r)["name"]
+	if err := s.checkNoImmutableParent(r.Context(), repo, d); err != nil {
+		return err
+	}
+	everywhere, err := s.Catalog.UnlinkBlob(r.Context(), repo, d)
 	if err != nil {
 		return err
 	}

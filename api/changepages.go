@@ -120,7 +120,7 @@ func (s *server) shownChanges(r *http.Request, changes []metadata.NameChange) (s
 		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(who, c.Repository, auth.Push) == nil && s.pushes(c.Repository, auth.Push) == nil {
 			now, err := s.Catalog.TagHere(c.Repository, one.Tag())
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
-			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.mayGo(c.Repository, one.Tag()) == nil)
+			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)
 		}
 		shown = append(shown, one)
 	}

@@ -18,6 +18,8 @@
 //	placing.go    the order of a push: bytes first, then the name
 //	mirror.go     requests for repositories of upstreams
 //	declared.go   the upstreams in the document of the access policy
+//	immutable.go  protection of immutable tags and their content from deletion
+//	client_address.go  the client's address behind a trusted proxy
 //	location.go   the Location header
 //	errors.go     the only place where an error becomes a status
 //	audit.go      the audit log

@@ -52,8 +52,28 @@ func (s *server) metrics(w http.ResponseWriter, r *http.Request) error {
 	if s.Metrics == nil {
 		return oci.ErrNotFound
 	}
-	s.Metrics.ServeHTTP(w, r)
+	if s.RedactedMetrics == nil || s.maySeeAllMetrics(w, r) {
+		s.Metrics.ServeHTTP(w, r)
+	} else {
+		s.RedactedMetrics.ServeHTTP(w, r)
+	}
 	return nil
+}
+
+// maySeeAllMetrics reports whether the client may see the names of syncs. Invalid credentials
+// count as none, because a proxy that protects /metrics may pass on its own. A scrape without
+// credentials never waits for the mesh, and is not rate-limited.
+func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
+	if s.Auth.Open() {
+		return true
+	}
+	if !auth.ShowsCredentials(r) {
+		return false
+	}
+	err := s.requireAdmin(func(http.ResponseWriter, *http.Request) error { return nil })(w, r)
+	w.Header().Del("WWW-Authenticate")
+	w.Header().Del("Retry-After")
+	return err == nil
 }
 
 // status answers GET /flotilla/v1/status. An account that may not administer is

@@ -280,7 +280,7 @@ func (s *server) addTag(view *web.Image, r *http.Request) {
 	if tag, err := s.Catalog.TagHere(view.Name, view.Tag); err == nil && tag.Digest.String() == view.Digest {
 		view.Set, view.By = tag.Set, shownTo(r, tag.By)
 	}
-	view.MayDelete = s.Auth.Allow(who, view.Name, auth.Delete) == nil && s.mayGo(view.Name, view.Tag) == nil
+	view.MayDelete = s.Auth.Allow(who, view.Name, auth.Delete) == nil && s.checkTagsMutable(view.Name, view.Tag) == nil
 }
 
 // addRelated adds the other tags on the image, for those who may list them, and what

@@ -119,7 +119,7 @@ func (s *server) outline(w http.ResponseWriter, r *http.Request, repo, ref strin
 		return err
 	}
 	info, _ := s.describe(repo, o.Digest)
-	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutable(repo, o.Tags)}
+	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutableTags(repo, o.Tags)}
 	for _, index := range o.Indexes {
 		out.Indexes = append(out.Indexes, admin.ImageOutline{Digest: index.Digest, Tags: index.Tags})
 	}

@@ -3,7 +3,6 @@ package api
 import (
 	"bytes"
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net/http"
@@ -133,7 +132,7 @@ func (s *server) storeManifest(r *http.Request, m oci.Manifest, body []byte, tag
 	repo := mux.Vars(r)["name"]
 	return s.placeAndName(r, placing{place: place, again: place, name: func(placed time.Time) error {
 		return s.Catalog.PutManifest(as(r), metadata.Put{
-			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.immutable(repo, tags),
+			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.immutableTags(repo, tags),
 		})
 	}})
 }
@@ -158,11 +157,11 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 	was := s.namedBefore(r, repo, ref)
 	switch {
 	case ref.Digest == "":
-		if err = s.mayGo(repo, ref.Tag); err == nil {
+		if err = s.checkTagsMutable(repo, ref.Tag); err == nil {
 			everywhere, err = s.Catalog.DeleteTag(as(r), repo, ref.Tag)
 		}
 	case s.Auth.HasImmutable(repo):
-		everywhere, err = s.deleteTagged(as(r), repo, ref.Digest)
+		everywhere, err = s.deleteUnlessImmutable(as(r), repo, ref.Digest)
 	default:
 		everywhere, err = s.Catalog.DeleteManifest(as(r), repo, ref.Digest)
 	}
@@ -177,44 +176,6 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 		v.done = append(v.done, slog.Any("tags", was.tags))
 	}
 	return everywhere, nil
-}
-
-// deleteTagged deletes a manifest unless one of the tags on it is immutable, be
-// it one that is pushed at the same time.
-func (s *server) deleteTagged(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error) {
-	const tries = 10
-	for range tries {
-		tags, err := s.Catalog.TagsOn(ctx, repo, d)
-		if err == nil {
-			err = s.mayGo(repo, tags...)
-		}
-		if err != nil {
-			return false, err
-		}
-		everywhere, err = s.Catalog.DeleteTagged(ctx, repo, d, tags)
-		if !errors.Is(err, oci.ErrConflict) {
-			return everywhere, err
-		}
-	}
-	return false, oci.ErrConflict.Because("other requests keep changing the tags of this manifest; try again")
-}
-
-// mayGo returns ErrDenied where one of the tags is immutable.
-func (s *server) mayGo(repo string, tags ...string) error {
-	if kept := s.immutable(repo, tags); len(kept) > 0 {
-		return oci.ErrDenied.Because("tag %s is immutable", kept[0])
-	}
-	return nil
-}
-
-// immutable returns those of tags that may neither move nor go.
-func (s *server) immutable(repo string, tags []string) (kept []string) {
-	for _, tag := range tags {
-		if s.Auth.Immutable(repo, tag) {
-			kept = append(kept, tag)
-		}
-	}
-	return kept
 }
 
 // deleted answers a DELETE that has been committed.

@@ -42,6 +42,8 @@ func (s *server) repository(w http.ResponseWriter, r *http.Request, name string)
 		}
 	case !mirrored:
 		return "", err
+	case oci.CheckName(repo) != nil: // the wildcard upstream accepts any text as a host
+		return "", oci.ErrNameInvalid.Because("ns=%.255q does not form a valid repository name with %s", registry, name)
 	}
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
 		w.Header().Set("OCI-Namespace", registry)

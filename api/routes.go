@@ -82,6 +82,7 @@ func (s *server) routes() http.Handler {
 		{"admin", "/flotilla/v1/accounts", methods{"GET": s.requireAdmin(s.listAccounts), "POST": s.requireAdmin(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methods{"DELETE": s.requireAdmin(s.removeAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methods{"POST": s.requireAdmin(s.rotateAccount)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/admin", methods{"PUT": s.requireAdmin(s.setAccountAdmin), "DELETE": s.requireAdmin(s.setAccountAdmin)}},
 		{"admin", "/flotilla/v1/policy", methods{"GET": s.requireAdmin(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
 		{"admin", "/flotilla/v1/pins", methods{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
 		{"status", "/flotilla/v1/pins/status", methods{"GET": s.requireAdminUnlessOpen(s.pinStatus)}},
@@ -150,6 +151,9 @@ func (s *server) endpoint(route string, on methods) http.Handler {
 		ctx = oci.WithPassed(ctx, oci.ParsePassed(r.Header.Get(oci.PassedHeader)))
 		who.page = route == pageRoute
 		r = r.WithContext(ctx)
+		if client, ok := forwardedClient(r, s.TrustedProxies); ok {
+			who.proxy, r.RemoteAddr = r.RemoteAddr, client.String()
+		}
 		w := newResponse(rw, r, s.Idle)
 		r.Body = w.body
 

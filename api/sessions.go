@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
@@ -40,9 +41,18 @@ func (s *server) login(w http.ResponseWriter, r *http.Request) error {
 	return redirect(w, localPath(r.URL.Query().Get("to")))
 }
 
-// logout answers POST /logout.
+// logout handles POST /logout. It clears the cookie even if the session cannot be revoked,
+// so that the next user of this browser is not logged in.
 func (s *server) logout(w http.ResponseWriter, r *http.Request) error {
 	http.SetCookie(w, auth.EndSession(s.secure(r)))
+	who, err := s.Auth.RevokeSession(r)
+	if !who.Anonymous() {
+		v := visitOf(r)
+		v.action, v.name = "logout", who.Name()
+	}
+	if err != nil {
+		return oci.ErrUnavailable.Because("this browser is logged out, but the mesh could not end the session: a copy of its cookie stays valid until it expires, or until the password is changed").Wrap(err)
+	}
 	return redirect(w, "/")
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -67,6 +68,9 @@ type Config struct {
 	Unused time.Duration
 	// MetricsListen is a port for /metrics alone; "" has it on the public port.
 	MetricsListen string
+	// TrustedProxies lists the addresses and CIDR networks of proxies whose X-Forwarded-For header
+	// is used as the client's address.
+	TrustedProxies []string
 	// Drain bounds how long a stop waits for requests under way.
 	Drain time.Duration
 
@@ -74,6 +78,8 @@ type Config struct {
 	machine machine       // the zero value is this one
 	moved   movedError    // why Run started the node again
 	alone   time.Duration // of metadata.Timing, for tests
+
+	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
 	suspicion int  // of mesh.Timing, for tests
 	steady    bool // for tests in which no node fails: a slow one is waited for
@@ -194,8 +200,24 @@ func (c Config) withDefaults() (Config, error) {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	c.Advertise = c.advertisedHost()
-	err := errors.Join(c.check(), c.readSizes())
+	err := errors.Join(c.check(), c.readSizes(), c.parseTrustedProxies())
 	return c, err
+}
+
+// parseTrustedProxies sets trustedProxies. A single address becomes a network of that address.
+func (c *Config) parseTrustedProxies() (err error) {
+	c.trustedProxies = nil
+	for _, text := range entries(c.TrustedProxies) {
+		network, _ := netip.ParsePrefix(text)
+		if addr, notAddr := netip.ParseAddr(text); notAddr == nil {
+			network = netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen())
+		}
+		if !network.IsValid() {
+			err = errors.Join(err, fmt.Errorf("--trusted-proxies %q: must be an IP address, or a network such as 10.0.0.0/8", text))
+		}
+		c.trustedProxies = append(c.trustedProxies, network)
+	}
+	return err
 }
 
 // trim removes blanks around values and empty entries of lists, and ignores the

@@ -21,6 +21,8 @@ func TestConfigRefusals(t *testing.T) {
 		{"a join target without a port", Config{Join: []string{"host"}}, "--join"},
 		{"an IPv6 join target", Config{Join: []string{"[::1]:5002"}}, ""},
 		{"a certificate without a key", Config{TLSCert: "c.pem"}, "--tls-cert"},
+		{"trusted proxies", Config{TrustedProxies: []string{"10.0.0.0/8", " ::1", ""}}, ""},
+		{"a trusted proxy by name", Config{TrustedProxies: []string{"proxy.example"}}, "--trusted-proxies"},
 		{"no copies", Config{Replicas: -1}, "--replicas"},
 		{"a cache beyond the disk", Config{CacheSize: "101%"}, "--cache-size"},
 		{"deltas on some days", Config{Deltas: "sometimes"}, "--deltas"},

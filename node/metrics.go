@@ -21,12 +21,15 @@ type metrics struct {
 	seconds  *prometheus.HistogramVec
 	bytesIn  *prometheus.CounterVec
 	bytesOut *prometheus.CounterVec
+
+	lastSyncs func() []SyncStatus
 }
 
 func newMetrics(n *Node) *metrics {
 	route := []string{"route"}
 	m := &metrics{
-		registry: prometheus.NewRegistry(),
+		registry:  prometheus.NewRegistry(),
+		lastSyncs: n.mirror.LastSyncs,
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "flotilla_http_requests_total", Help: "Requests on the public port.",
 		}, []string{"route", "method", "status"}),
@@ -55,8 +58,18 @@ func (m *metrics) observe(s api.Served) {
 	m.bytesOut.WithLabelValues(s.Route).Add(float64(s.Out))
 }
 
-func (m *metrics) handler() http.Handler {
-	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
+// handler serves all metrics, including the names of syncs.
+func (m *metrics) handler() http.Handler { return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}) }
+
+// redactedHandler serves the metrics without the names of syncs.
+func (m *metrics) redactedHandler() http.Handler {
+	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true})
+}
+
+func (m *metrics) handlerWith(syncs syncCollector) http.Handler {
+	extra := prometheus.NewRegistry()
+	extra.MustRegister(syncs)
+	return promhttp.HandlerFor(prometheus.Gatherers{m.registry, extra}, promhttp.HandlerOpts{})
 }
 
 // parts reads the figures of the node's parts when they are asked for.
@@ -92,7 +105,6 @@ func (p *parts) Collect(ch chan<- prometheus.Metric) {
 	p.healing(count, gauge)
 	p.zones(ch)
 	p.upstreams(ch)
-	p.syncs(ch)
 }
 
 // inbound counts what this node receives now, from each zone of the mesh.

@@ -298,6 +298,9 @@ func (n *Node) servePublic() (err error) {
 		Audit:      audit,
 		AuditPulls: n.cfg.AuditPulls,
 		Metrics:    n.publicMetrics(),
+
+		RedactedMetrics: n.metrics.redactedHandler(),
+		TrustedProxies:  n.cfg.trustedProxies,
 		Observe: func(s api.Served) {
 			n.notice.served(s)
 			n.metrics.observe(s)

@@ -32,9 +32,26 @@ func (n *Node) SyncStatus(ctx context.Context) (SyncsStatus, error) {
 	return status, err
 }
 
-// syncs is how the last run of each sync ended. Every node tells it.
-func (p *parts) syncs(ch chan<- prometheus.Metric) {
-	for _, s := range p.n.mirror.LastSyncs() {
+// redactedSyncName is the label under which all syncs are summed up for clients that may
+// not see their names.
+const redactedSyncName = "(private)"
+
+// syncCollector exports the result of each sync's last run. Every node reports all syncs.
+type syncCollector struct {
+	lastRuns   func() []SyncStatus
+	isRedacted bool // export one summary of all syncs, which names no repository
+}
+
+// Describe implements prometheus.Collector. It describes nothing, because syncs come and go.
+func (syncCollector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c syncCollector) Collect(ch chan<- prometheus.Metric) {
+	runs := c.lastRuns()
+	if c.isRedacted && len(runs) > 0 {
+		runs = []SyncStatus{summarizeSyncs(runs)}
+	}
+	for _, s := range runs {
 		emit := func(name, help string, v float64) {
 			desc := prometheus.NewDesc("flotilla_sync_"+name, help, []string{"sync"}, nil)
 			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, s.Repo)
@@ -44,4 +61,17 @@ func (p *parts) syncs(ch chan<- prometheus.Metric) {
 		}
 		emit("failed_tags", "Tags and repositories that the last run of a sync could not copy. Every node knows it of all syncs.", float64(s.Failed))
 	}
+}
+
+// summarizeSyncs returns the oldest success and the total of failures, so that an alert on
+// the summary fires whenever it would fire for one of the syncs.
+func summarizeSyncs(runs []SyncStatus) SyncStatus {
+	sum := SyncStatus{Sync: Sync{Repo: redactedSyncName}}
+	for _, s := range runs {
+		sum.Failed += s.Failed
+		if !s.Succeeded.IsZero() && (sum.Succeeded.IsZero() || s.Succeeded.Before(sum.Succeeded)) {
+			sum.Succeeded = s.Succeeded
+		}
+	}
+	return sum
 }

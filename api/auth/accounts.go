@@ -19,6 +19,10 @@ import (
 // robotPrefix marks secrets of robots, so that people and scanners know them.
 const robotPrefix = "flr_"
 
+// OperatorName stands for holders of the mesh's secret in the history and the audit log. No
+// new account may have this name. One that already has it keeps working.
+const OperatorName = "operator"
+
 // maxAccountName bounds the name of an account, in bytes.
 const maxAccountName = 64
 
@@ -157,6 +161,9 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 	if err := CheckAccountName(name); err != nil {
 		return Account{}, false, err
 	}
+	if name == OperatorName {
+		return Account{}, false, oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", name)
+	}
 	if !rec.Expires.IsZero() {
 		if err := checkEnd(rec.Expires, a.now()); err != nil {
 			return Account{}, false, err
@@ -258,6 +265,42 @@ func rotatedExpiry(in NewSecret, acc *account, now time.Time) (time.Time, error)
 	return now.Add(acc.expires.Sub(acc.made)), nil
 }
 
+// SetAdmin makes an account of the mesh an administrator, or an ordinary account. A change ends
+// the account's tokens and sessions; its password stays valid. SetAdmin returns ErrNotFound for
+// an unknown account, and ErrConflict if no other usable administrator would remain.
+func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bool) (changed Account, everywhere bool, err error) {
+	var rec accountRecord
+	everywhere, err = a.change(ctx, actor, func(s *state) ([]Change, error) {
+		acc := s.accounts[name]
+		if acc == nil || acc.broken {
+			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
+		}
+		rec = accountRecord{Kind: acc.kind, Admin: isAdmin, Hash: string(acc.hash), Made: acc.made, Expires: acc.expires}
+		if acc.admin == isAdmin {
+			return nil, nil
+		}
+		if !isAdmin && !s.hasOtherAdmin(name, a.now()) {
+			return nil, oci.ErrConflict.Because("%s is the last administrator; make another account an administrator first", name)
+		}
+		// Writing the roster makes concurrent demotions conflict, so they cannot both succeed.
+		return withRoster(s, name, acc.revision, &rec)
+	})
+	if err != nil {
+		return Account{}, false, err
+	}
+	return rec.account(name), everywhere, nil
+}
+
+// hasOtherAdmin reports whether an administrator other than name can log in.
+func (s *state) hasOtherAdmin(name string, now time.Time) bool {
+	for other, acc := range s.accounts {
+		if other != name && acc.admin && acc.usable(now) == nil {
+			return true
+		}
+	}
+	return false
+}
+
 // RemoveAccount removes an account of the mesh; its password and tokens are refused
 // from then on. ErrNotFound if there is none. The last account is removed only with
 // last, since the mesh may then be open to every client: ErrConflict otherwise.
@@ -307,6 +350,9 @@ func (a *Authority) change(ctx context.Context, actor string, decide func(*state
 		changes, err := decide(s)
 		if err != nil {
 			return false, err
+		}
+		if len(changes) == 0 {
+			return true, nil
 		}
 		everywhere, err = a.settings.Change(ctx, actor, changes...)
 		if !errors.Is(err, oci.ErrConflict) {

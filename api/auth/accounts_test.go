@@ -379,3 +379,13 @@ func TestClientCertificates(t *testing.T) {
 		wantErr(t, name+", what accounts may", n.may(shows(name, true, time.Hour), "shared/x", auth.Pull), oci.ErrUnauthorized)
 	}
 }
+
+func TestOperatorNameIsReservedForNewAccounts(t *testing.T) {
+	n := house(t)
+	if _, _, _, err := n.AddRobot(t.Context(), "test", "operator", time.Time{}, false); !errors.Is(err, oci.ErrUnsupported) {
+		t.Errorf("got %v", err)
+	}
+	// An account that an earlier release created keeps working.
+	n.put("auth/account/operator", string(n.list("auth/account/ann")[0].Value))
+	n.wantSession(t, n.beginSession(t, "operator", annPassword), true)
+}

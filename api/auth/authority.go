@@ -101,6 +101,7 @@ type Authority struct {
 	accountRates *rates // requests, by account
 	addressRates *rates // anonymous requests, by address
 	guessRates   *rates // wrong passwords, by address
+	logoutRates  *rates // logouts, by account
 	refusals     refusals
 
 	proof *proof
@@ -128,7 +129,7 @@ func New(cfg Config) (*Authority, error) {
 		looks:    rate.NewLimiter(10, 20),
 		rotating: make(chan struct{}, 1),
 
-		accountRates: newRates(), addressRates: newRates(), guessRates: newRates(),
+		accountRates: newRates(), addressRates: newRates(), guessRates: newRates(), logoutRates: newRates(),
 		proof: newProof(),
 	}
 	if cfg.Htpasswd != "" {
@@ -163,6 +164,7 @@ type state struct {
 	highestCost int
 	roster      uint64 // revision of the roster, 0 where there is none
 	keys        keyring
+	revocations revocationList
 	policy      *policy
 	document    Document
 	revision    uint64 // of the document, 0 where there is none
@@ -176,7 +178,11 @@ func (a *Authority) current() (*state, error) {
 		if err != nil {
 			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read accounts and access policy: %w", err))
 		}
-		return a.read(all), nil
+		s := a.read(all)
+		if s.revocations, err = a.loadRevocations(); err != nil {
+			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read logged-out sessions: %w", err))
+		}
+		return s, nil
 	})
 }
 

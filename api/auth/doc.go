@@ -16,6 +16,8 @@
 //	password.go   checking passwords at a bounded cost
 //	tokens.go     making and checking tokens; keys.go has their keys
 //	session.go    logins to the web pages
+//	session_revocation.go  the list of logged-out sessions
+//	compat.go     released names of types that moved to package admin
 //	scope.go      the scopes that clients ask tokens for
 //	endpoint.go   the token endpoint; challenge.go points clients to it
 //	origin.go     the URL by which a client reaches the registry

@@ -204,5 +204,5 @@ func (a *Authority) ReplaceKeys(ctx context.Context, actor string) (everywhere b
 	if err != nil {
 		return false, fmt.Errorf("encode keys: %w", err)
 	}
-	return a.settings.Change(ctx, actor, Change{Key: keysKey, Value: b})
+	return a.settings.Change(ctx, actor, Change{Key: keysKey, Value: b}, Change{Key: revocationsKey})
 }

@@ -85,10 +85,13 @@ func (a *Authority) guesses(r *http.Request, s *state) *rate.Limiter {
 // believed.
 func clientAddress(r *http.Request) string {
 	ap, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil {
-		return ""
+	addr := ap.Addr()
+	if err != nil { // an address from a trusted proxy has no port
+		if addr, err = netip.ParseAddr(r.RemoteAddr); err != nil {
+			return ""
+		}
 	}
-	addr := ap.Addr().Unmap().WithZone("")
+	addr = addr.Unmap().WithZone("")
 	if addr.Is6() {
 		if p, err := addr.Prefix(64); err == nil {
 			return p.String()

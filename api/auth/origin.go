@@ -60,7 +60,7 @@ func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 func (a *Authority) warnOfProxy(r *http.Request, why string) {
 	a.proxyWarning.Do(func() {
 		a.log.Warn("clients use https through a proxy, but this node sends them to another URL to log in: set --public-url to the https URL that clients use",
-			"reason", why, "host", r.Host, "proxy", r.RemoteAddr)
+			"reason", why, "host", r.Host, "remote", r.RemoteAddr)
 	})
 }
 

@@ -62,24 +62,31 @@ func (a *Authority) SessionOf(r *http.Request) (Principal, error) {
 	if errors.Is(err, http.ErrNoCookie) || a.Open() {
 		return a.Identify(r)
 	}
-	return a.session(r.Context(), c.Value)
+	p, _, err := a.verifySession(r.Context(), c.Value)
+	return p, err
 }
 
-func (a *Authority) session(ctx context.Context, text string) (Principal, error) {
-	v, err := a.verify(ctx, text, sessionType)
+// verifySession checks a session token. It returns the account, and the revocation that would
+// end the session.
+func (a *Authority) verifySession(ctx context.Context, token string) (Principal, revocation, error) {
+	v, err := a.verify(ctx, token, sessionType)
 	if err != nil {
-		return Principal{}, err
+		return Principal{}, revocation{}, err
 	}
 	p := Principal{name: v.subject, generation: v.generation}
 	if p.Anonymous() {
-		return p, oci.ErrUnauthorized.Because("the session names no account")
+		return p, revocation{}, oci.ErrUnauthorized.Because("the session names no account")
 	}
 	s, err := a.current()
 	if err == nil {
 		_, err = a.standing(s, p)
 	}
 	if err != nil {
-		return Principal{}, err
+		return Principal{}, revocation{}, err
 	}
-	return p, nil
+	session := revocation{Account: p.name, ID: v.id, Issued: v.issued.Unix()}
+	if s.revocations.isRevoked(session) {
+		return Principal{}, revocation{}, oci.ErrUnauthorized.Because("the session has ended: log in again")
+	}
+	return p, session, nil
 }

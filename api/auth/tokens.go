@@ -59,6 +59,8 @@ type verified struct {
 	subject    string // "" for an anonymous client
 	generation string
 	grant      grant
+	id         string
+	issued     time.Time
 
 	from, until time.Time // with the leeway
 }
@@ -201,7 +203,7 @@ func (a *Authority) parse(text, kind, mesh string, s *state, now time.Time) (*ve
 		return nil, err
 	}
 	return &verified{
-		subject: c.Subject, generation: c.Generation, grant: grantOf(c.Access),
+		subject: c.Subject, generation: c.Generation, grant: grantOf(c.Access), id: c.ID, issued: c.NotBefore.Time,
 		from: c.NotBefore.Add(-clockLeeway), until: c.ExpiresAt.Add(clockLeeway),
 	}, nil
 }

@@ -155,3 +155,21 @@ func TestMirroredPages(t *testing.T) {
 	r.send(http.DefaultClient, http.MethodPut, "/flotilla/v1/tags?repo=mirrored.example/team/api&ref=v1&tag=mine", map[string]string{"Authorization": "Bearer " + token}, "").
 		want(403, "push to a name of your own")
 }
+
+func TestLogoutInvalidatesCopiesOfTheCookie(t *testing.T) {
+	r := newGuarded(t)
+	b := r.browser()
+	cookie, _, _ := strings.Cut(b.login("root", "rootrootroot", "/", nil).header.Get("Set-Cookie"), ";")
+	saved := map[string]string{"Accept": accepts, "Cookie": cookie}
+	b.send(r.browser().client, http.MethodGet, "/access", saved, "").want(200)
+	b.send(b.client, http.MethodPost, "/logout", map[string]string{"Accept": accepts}, "").leads("/")
+	b.send(r.browser().client, http.MethodGet, "/access", saved, "").leads("/login?to=%2Faccess")
+}
+
+func TestInvalidNamespaceWithWildcardUpstream(t *testing.T) {
+	r, centre := newRegistry(t, nil), newRegistry(t, nil)
+	r.operate(http.MethodPost, "upstreams", map[string]any{"host": "*", "url": centre.url})
+	for _, ns := range []string{"apps/../hr", "<script>", "a//b", ".."} {
+		r.send(http.DefaultClient, http.MethodGet, "/v2/pay/manifests/v1?ns="+url.QueryEscape(ns), nil, "").want(400, "NAME_INVALID")
+	}
+}

@@ -88,6 +88,7 @@ func serveFlags(f *pflag.FlagSet, cfg *node.Config) *logging {
 	f.StringVar(&cfg.TLSKey, "tls-key", "", "private key of the TLS certificate, a PEM file")
 	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of authorities for client certificates; the common name is the account")
 	f.StringVar(&cfg.PublicURL, "public-url", "", "URL that clients use if the nodes are behind a proxy, such as https://registry.example")
+	f.StringSliceVar(&cfg.TrustedProxies, "trusted-proxies", nil, "addresses or networks (10.0.0.0/8) of proxies whose X-Forwarded-For header gives the client's address for logs and rate limits")
 	f.Var(negated{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false serves none")
 	f.Lookup("web").NoOptDefVal = "true"
 	f.StringVar(&cfg.Htpasswd, "htpasswd", "", "htpasswd file with additional accounts for this node, bcrypt only")

@@ -1,0 +1,54 @@
+package api_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// pushIndex stores an index of one child in team-a/app, under tag or else by digest, and returns its body.
+func pushIndex(t *testing.T, n *node, tag, childType, child, note string) string {
+	t.Helper()
+	body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"annotations":{"note":%q},"manifests":[%s]}`, oci.TypeIndex, note, descriptor(childType, child))
+	if tag == "" {
+		tag = digest.FromString(body).String()
+	}
+	n.do(t, "PUT", "/v2/team-a/app/manifests/"+tag, with(alice, oci.TypeIndex), body).want(t, 201, nil)
+	return body
+}
+
+func TestImmutableTagProtectsItsContent(t *testing.T) {
+	t.Parallel()
+	for tag, status := range map[string]int{"v1": 403, "v1-rc1": 202} {
+		n, _ := guarded(t)
+		image, layer := n.stock(t, "team-a/app", "latest")
+		child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
+		inner := pushIndex(t, n, "", oci.TypeImage, child, "inner")
+		pushIndex(t, n, tag, oci.TypeIndex, inner, "outer")
+		n.do(t, "DELETE", "/v2/team-a/app/manifests/latest", as(alice), nil).want(t, 202, nil)
+		for _, path := range []string{
+			"/v2/team-a/app/blobs/" + layer.String(),
+			"/v2/team-a/app/manifests/" + image.String(),
+			"/flotilla/v1/tags?repo=team-a/app&ref=" + digest.FromString(inner).String(),
+		} {
+			n.do(t, "DELETE", path, as(alice), nil).want(t, status, nil)
+		}
+	}
+}
+
+// The metadata lists a limited number of parents, which must not hide an immutable one.
+func TestImmutableParentAmongMany(t *testing.T) {
+	t.Parallel()
+	n, _ := guarded(t)
+	image, _ := n.stock(t, "team-a/app", "latest")
+	child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
+	var last digest.Digest
+	for i := range 110 {
+		last = max(last, digest.FromString(pushIndex(t, n, "", oci.TypeImage, child, fmt.Sprint(i))))
+	}
+	n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&tag=v1&ref="+last.String(), as(alice), nil).want(t, 200, nil)
+	n.do(t, "DELETE", "/v2/team-a/app/manifests/"+image.String(), as(alice), nil).refused(t, 403, "DENIED")
+}
