@@ -73,7 +73,7 @@ func (n *Node) step(change func(*clocks)) error {
 
 // set changes the code by which a process asks for the time.
 func (c clocks) set(pid int) error {
-	begin, size, err := vdso(pid)
+	begin, size, err := awaitVDSO(pid)
 	if err != nil {
 		return err
 	}
@@ -108,20 +108,36 @@ func (c clocks) set(pid int) error {
 	return errors.New("some thread always asks for the time")
 }
 
-// vdso is where a process has it.
-func vdso(pid int) (begin, size uint64, err error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
-	if err != nil {
-		return 0, 0, err
-	}
-	for line := range strings.Lines(string(b)) {
-		var end uint64
-		if strings.Contains(line, "[vdso]") {
-			_, err := fmt.Sscanf(line, "%x-%x", &begin, &end)
-			return begin, end - begin, err
+// execTimeout bounds the wait for a process to finish its execve.
+const execTimeout = 30 * time.Second
+
+// awaitVDSO returns the address range of a process's vDSO. exec.Cmd.Start returns in
+// the middle of the child's execve: the kernel has replaced the address space and closed
+// the close-on-exec files, but it maps the vDSO later.
+func awaitVDSO(pid int) (begin, size uint64, err error) {
+	for deadline := time.Now().Add(execTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
+		if err != nil {
+			return 0, 0, err
+		}
+		if len(maps) == 0 && isZombie(pid) {
+			return 0, 0, errors.New("the process has exited")
+		}
+		for line := range strings.Lines(string(maps)) {
+			var end uint64
+			if strings.Contains(line, "[vdso]") {
+				_, err := fmt.Sscanf(line, "%x-%x", &begin, &end)
+				return begin, end - begin, err
+			}
 		}
 	}
-	return 0, 0, errors.New("the process has no vDSO")
+	return 0, 0, fmt.Errorf("the process has no vDSO after %v", execTimeout)
+}
+
+// isZombie reports whether a process has exited but its parent has not waited for it yet.
+func isZombie(pid int) bool {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	return err == nil && bytes.Contains(status, []byte("\nState:\tZ"))
 }
 
 // function finds one of at least so many bytes in a shared library.

@@ -77,3 +77,33 @@ func TestClocks(t *testing.T) {
 		}
 	}
 }
+
+// One start in about thirty returns before the vDSO is mapped, so the test starts many processes.
+func TestVDSORightAfterStart(t *testing.T) {
+	for range 200 {
+		cmd := exec.Command("sleep", "60")
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		_, _, err := awaitVDSO(cmd.Process.Pid)
+		cmd.Process.Kill()
+		cmd.Wait()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestVDSOOfExitedProcess(t *testing.T) {
+	cmd := exec.Command("true")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	for !isZombie(cmd.Process.Pid) {
+		time.Sleep(time.Millisecond)
+	}
+	if _, _, err := awaitVDSO(cmd.Process.Pid); err == nil || !strings.Contains(err.Error(), "has exited") {
+		t.Errorf("got %v, want an error that the process has exited", err)
+	}
+}
