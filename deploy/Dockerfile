@@ -1,4 +1,4 @@
-# flotilla in an image of one static file, for linux/amd64 and linux/arm64. From the repository's root:
+# flotilla in an image of one static file and root certificates, for linux/amd64 and linux/arm64. From the repository's root:
 #
 #   docker build -f deploy/Dockerfile -t flotilla .
 #   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t flotilla .
@@ -15,6 +15,9 @@ RUN CGO_ENABLED=0 GOOS=${TARGETOS:-linux} GOARCH=${TARGETARCH} go build -trimpat
 
 FROM scratch
 COPY --from=build /out/flotilla /flotilla
+# Root certificates for HTTPS upstreams, and their licence.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+COPY --from=build /usr/share/doc/ca-certificates/copyright /licenses/CA-CERTIFICATES
 # A new volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532

@@ -111,24 +111,34 @@ func (i *image) add(name, bin string) error {
 	return err
 }
 
-// layer is the file system: the binary, a folder for the data that the node's user
-// owns, and the licences.
+// layer returns the image's file system as a tar: the binary, a data folder that the node's
+// user owns, root certificates for HTTPS upstreams, and the licences.
 func (i *image) layer(bin []byte) ([]byte, error) {
 	const user = 65532
-	var out bytes.Buffer
-	t := tar.NewWriter(&out)
-	write := func(h tar.Header, data []byte) error { return writeEntry(t, h, data, i.source.date) }
-	if err := write(tar.Header{Name: "flotilla", Mode: 0o755}, bin); err != nil {
-		return nil, err
-	}
-	if err := write(tar.Header{Name: "data/", Typeflag: tar.TypeDir, Mode: 0o755, Uid: user, Gid: user}, nil); err != nil {
-		return nil, err
-	}
-	if err := write(tar.Header{Name: "licenses/", Typeflag: tar.TypeDir, Mode: 0o755}, nil); err != nil {
-		return nil, err
+	files := []file{
+		{"flotilla", bin, 0o755},
+		{"data/", nil, 0o755},
+		{"etc/", nil, 0o755},
+		{"etc/ssl/", nil, 0o755},
+		{"etc/ssl/certs/", nil, 0o755},
+		{caBundlePath, caBundle(), 0o644},
+		{"licenses/", nil, 0o755},
+		{"licenses/CA-CERTIFICATES", []byte(caBundleNotice), 0o644},
 	}
 	for _, f := range i.source.shared {
-		if err := write(tar.Header{Name: "licenses/" + f.name, Mode: f.mode}, f.data); err != nil {
+		files = append(files, file{"licenses/" + f.name, f.data, f.mode})
+	}
+	var out bytes.Buffer
+	t := tar.NewWriter(&out)
+	for _, f := range files {
+		header := tar.Header{Name: f.name, Mode: f.mode}
+		if strings.HasSuffix(f.name, "/") {
+			header.Typeflag = tar.TypeDir
+		}
+		if f.name == "data/" {
+			header.Uid, header.Gid = user, user
+		}
+		if err := writeEntry(t, header, f.data, i.source.date); err != nil {
 			return nil, err
 		}
 	}

@@ -124,6 +124,8 @@ func (g *stage) write(out string) error {
 		PostInstall: "scripts/postinstall.sh", PreRemove: "scripts/preremove.sh", PostRemove: "scripts/postremove.sh",
 	}
 	info.Depends = []string{map[string]string{"deb": "passwd", "rpm": "shadow-utils"}[g.format]} // the scripts add a user
+	// Only HTTPS upstreams need root certificates, and "dpkg -i" must work on a minimal system.
+	info.Recommends = []string{"ca-certificates"}
 	info.RPM.BuildHost = "flotilla"
 	packager, err := nfpm.Get(g.format)
 	if err != nil {
