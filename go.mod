@@ -13,6 +13,8 @@ require (
 	github.com/hashicorp/raft-wal v0.4.1
 	github.com/klauspost/compress v1.20.5
 	github.com/klauspost/pgzip v1.2.6
+	// Only util/compression/go126flate is linked (24 KB): a frozen copy of Go 1.26's deflate encoder, which deltas
+	// need to rebuild a layer byte for byte. Advisories about other parts of BuildKit do not apply.
 	github.com/moby/buildkit v0.35.2
 	github.com/opencontainers/go-digest v1.0.0
 	github.com/opencontainers/image-spec v1.1.1
@@ -45,6 +47,7 @@ require (
 	github.com/cockroachdb/redact v1.1.5 // indirect
 	github.com/cockroachdb/swiss v0.0.0-20260820225851-333444432258 // indirect
 	github.com/cockroachdb/tokenbucket v0.0.0-20230807174530-cc333fc44b06 // indirect
+	// Only pkg/fileutil is linked, through hashicorp/raft-wal. Advisories about the etcd server or client do not apply.
 	github.com/coreos/etcd v3.3.27+incompatible // indirect
 	github.com/coreos/go-systemd v0.0.0-20191104093116-d3cd4ed1dbcf // indirect
 	github.com/coreos/pkg v0.0.0-20220810130054-c7d1c02cb6cf // indirect
