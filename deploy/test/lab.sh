@@ -3,7 +3,7 @@
 # the same instant through it. Times are given as multiples of what the slowest link needs for the image's bytes; headers
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
-#   lab.sh [RUN...]    the runs named, else all: see the table below, that of the links in links.sh, upgrades.sh, and shops.sh
+#   lab.sh [RUN...]    the runs named, else all: see the table below, that of the links in links.sh, lab-deltas.sh, and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2. Where no namespace can be made it says
 # INCOMPLETE and fails, unless LAB_OPTIONAL=1. All interfaces live in namespaces named after this process and go with it.
@@ -14,8 +14,8 @@ source "$(dirname "$0")/lib.sh"
 source "$(dirname "$0")/links.sh"
 # shellcheck source=deploy/test/pairs.sh
 source "$(dirname "$0")/pairs.sh"
-# shellcheck source=deploy/test/upgrades.sh
-source "$(dirname "$0")/upgrades.sh"
+# shellcheck source=deploy/test/lab-deltas.sh
+source "$(dirname "$0")/lab-deltas.sh"
 # shellcheck source=deploy/test/shops.sh
 source "$(dirname "$0")/shops.sh"
 
@@ -314,7 +314,7 @@ while read -r name n rate mib layer_count gap fault sites thin must; do
   say "| $name | $slowest | $(cut -d ' ' -f 1 "$work/rounds" | sort -n | tr '\n' ' ')| $median | $seed | $all | $first | $line | $verdict |"
 done <<<"$runs"
 links_measure "$@"
-upgrades_measure "$@"
+deltas_measure "$@"
 shops_measure "$@"
 say "$((played - missed)) runs passed, $missed failed"
 ((missed == 0))

@@ -59,7 +59,7 @@ pair_node() {
   unpacked "$work/2" '' m "${packages[@]}"
 }
 
-# This program at its first release and 101 commits later. PAIR_COMMITS names two others; the bound of upgrades.sh is for
+# This program at its first release and 101 commits later. PAIR_COMMITS names two others; the bound of lab-deltas.sh is for
 # versions about so far apart.
 pair_flotilla() {
   local commit version=0

@@ -244,8 +244,8 @@ upgradefast() {
   upgrade_link=2 deltas_of=()
 }
 
-# upgrades_measure [RUN...]: the runs that are named, else all.
-upgrades_measure() {
+# deltas_measure [RUN...]: the runs that are named, else all.
+deltas_measure() {
   local run fault=- rate=1000 sites thin=1000 verdict='' heads=()
   for run in upgrade2 upgradecut upgrade8 upgrade10 upgradefast; do
     (($# == 0)) || [[ " $* " == *" $run "* ]] || continue
