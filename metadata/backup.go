@@ -21,46 +21,45 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// A backup is the stream of the whole state (stream.go), secrets among the
-// settings included. It is restored into another mesh: names and settings are
-// taken over, while that mesh stays what it is and has the members that it has.
+// A backup is a snapshot stream of the whole state (state/snapshot_stream.go), including any secrets
+// in the settings. Restoring it copies the repositories and settings into another mesh, which keeps
+// its own identity and members.
 
-// Backup is the state at one moment, as a stream. The caller closes it.
+// Backup is a point-in-time stream of the state. The caller must close it.
 type Backup struct {
 	io.ReadCloser
-	Size int64 // of the stream
+	Size int64 // length of the stream, in bytes
 
-	at *state.Checkpoint
+	checkpoint *state.Checkpoint
 }
 
-// Wanted is Catalog.Wanted at the moment of the backup.
+// Wanted is like Catalog.Wanted, but reads from the backup.
 func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
-	all, err := b.at.Wanted(after, n)
+	all, err := b.checkpoint.Wanted(after, n)
 	return all, wrapRead("wanted blobs", err)
 }
 
-// Backup takes all that was committed before the call. The mesh keeps working
-// meanwhile.
+// Backup returns a backup that contains everything committed before the call. The mesh keeps serving
+// while it is read.
 func (c *Catalog) Backup(ctx context.Context) (*Backup, error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	if err := c.certain(ctx); err != nil {
+	if err := c.catchUpAcrossElection(ctx); err != nil {
 		return nil, fmt.Errorf("back up: %w", err)
 	}
-	b, err := c.snaps.backup()
+	b, err := c.snaps.createBackup()
 	if err != nil {
 		return nil, fmt.Errorf("back up: %w", oci.ErrUnavailable.Because("this node cannot make a backup").Wrap(err))
 	}
 	return b, nil
 }
 
-// StateHash returns the SHA-256 of this replica's whole state, as a backup
-// would hold it, in hexadecimal, and the index of the last command in it.
-// Replicas at the same index have the same hash. It reads the whole state, and
-// is meant for checks of that.
+// StateHash returns the hexadecimal SHA-256 of this replica's state in backup format, and the index
+// of its last command. Replicas at the same index have the same hash. It reads the whole state and
+// is meant for consistency checks.
 func (c *Catalog) StateHash(ctx context.Context) (index uint64, hash string, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -72,12 +71,12 @@ func (c *Catalog) StateHash(ctx context.Context) (index uint64, hash string, err
 }
 
 func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err error) {
-	b, err := c.snaps.backup() // so that nothing waits for the end of it
+	b, err := c.snaps.createBackup() // read a checkpoint, so that hashing blocks nothing
 	if err != nil {
 		return 0, "", err
 	}
 	defer func() { err = errors.Join(err, b.Close()) }()
-	index, err = b.at.Applied()
+	index, err = b.checkpoint.Applied()
 	if err != nil {
 		return 0, "", err
 	}
@@ -93,100 +92,95 @@ func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err
 	return index, hex.EncodeToString(sum.Sum(nil)), nil
 }
 
-// Restore takes the names of a backup into this mesh, which must hold none yet,
-// and its settings in place of those that the mesh has; a backup without any
-// leaves these. The whole of r is proved before anything changes. When it
-// returns, every member that seems alive has them, or was given a minute to.
-// Placed is the log time from before the blobs of the backup were placed, or all
-// marked used again.
+// Restore loads a backup into this mesh, which must have no repositories. The backup's settings
+// replace those of the mesh, unless it has none. All of r is verified before anything changes.
+// Restore returns when every live member has the new state, or has had a minute to get it. placed is
+// the log time from before the backup's blobs were uploaded, or all marked as used again.
 //
-// ErrOverdue says that this was too long ago (see Catalog.namedBy), so that some may
-// be gone. Nothing was changed: they are to be placed again.
-// ErrDenied where this mesh has repositories, or the backup is damaged or does
-// not suit. After ErrUnavailable the names may have been taken in or not; if
-// not, it can be called again.
+// ErrOverdue means that placed is too long ago (see commitDeadline), so some blobs may be gone.
+// Nothing has changed; upload them again. ErrDenied means that the mesh has repositories, or that
+// the backup is corrupt or incompatible. After ErrUnavailable the restore may or may not have taken
+// effect; if not, call Restore again.
 func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) error {
-	index, err := c.restore(ctx, r, c.namedBy(placed))
+	index, err := c.restoreViaLeader(ctx, r, c.commitDeadline(placed))
 	if errors.Is(err, errNotLeader) {
 		err = oci.ErrUnavailable.Because("another member leads the mesh now").Wrap(err)
 	}
 	if err != nil {
 		return fmt.Errorf("restore: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, writeTime)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	_ = c.state.WaitApplied(ctx, index) // everywhere asks the others only
-	for !c.everywhere(ctx, index) && !c.tasks.isEnded() && ctx.Err() == nil {
-		wait(ctx, 100*time.Millisecond)
+	_ = c.state.WaitApplied(ctx, index) // the loop below waits only for the other members
+	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.isClosed() && ctx.Err() == nil {
+		sleep(ctx, 100*time.Millisecond)
 	}
 	return nil
 }
 
-// wait returns after d, or when ctx ends.
-func wait(ctx context.Context, d time.Duration) {
+// sleep waits for d, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
 	}
 }
 
-// restore has the leader restore, and returns the index of the state that came
-// of it.
-func (c *Catalog) restore(ctx context.Context, r io.Reader, by int64) (uint64, error) {
-	if err := c.acceptsBackup(); err != nil {
+// restoreViaLeader runs the restore on the leader, and returns the log index of the restored state.
+func (c *Catalog) restoreViaLeader(ctx context.Context, r io.Reader, deadline int64) (uint64, error) {
+	if err := c.checkRestorable(); err != nil {
 		return 0, err
 	}
 	switch leader := c.leader(); leader {
 	case "":
 		return 0, oci.ErrUnavailable.Because("no leader is known")
 	case c.cfg.ID:
-		return c.restoreHere(ctx, r, by)
+		return c.restoreAsLeader(ctx, r, deadline)
 	default:
 		var out indexMessage
-		err := c.post(ctx, leader, "/metadata/restore?by="+strconv.FormatInt(by, 10), r, &out)
+		err := c.post(ctx, leader, "/metadata/restore?by="+strconv.FormatInt(deadline, 10), r, &out)
 		return out.Index, err
 	}
 }
 
-// serveRestore is restore for another member.
+// serveRestore handles a restore that another member forwards to the leader.
 func (c *Catalog) serveRestore(w http.ResponseWriter, r *http.Request) {
-	by, _ := strconv.ParseInt(r.URL.Query().Get("by"), 10, 64) // an older member says nothing
-	index, err := c.restoreHere(r.Context(), r.Body, by)
+	deadline, _ := strconv.ParseInt(r.URL.Query().Get("by"), 10, 64) // older members send no deadline
+	index, err := c.restoreAsLeader(r.Context(), r.Body, deadline)
 	if err != nil {
-		refuse(w, err)
+		writePeerError(w, err)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(indexMessage{index}) // the asker is gone: it can look
+	_ = json.NewEncoder(w).Encode(indexMessage{index}) // if the caller is gone, it can check the result itself
 }
 
-// restoreHere restores if this node leads, after making it the only voter. Raft
-// replaces the leader's state first and that of the others later, and a node
-// that was elected in between would have none of the restored names. With a
-// single voter no other can be elected, even after a crash. The other voters
-// get their votes back afterwards.
-func (c *Catalog) restoreHere(ctx context.Context, r io.Reader, by int64) (uint64, error) {
+// restoreAsLeader makes this node, which must be the leader, the only voter, and then restores the
+// backup. Raft replaces the leader's state before the followers', and a node elected in between
+// would lack the restored data. With a single voter no other node can be elected, even after a
+// crash. The other voters are promoted again afterwards.
+func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, deadline int64) (uint64, error) {
 	if c.raft.State() != raft.Leader {
 		return 0, errNotLeader.WithDetail(c.leader())
 	}
-	if err := c.acceptsBackup(); err != nil {
+	if err := c.checkRestorable(); err != nil {
 		return 0, err
 	}
-	b, err := c.receiveBackup(r) // not a task: Close does not wait for a slow sender
+	b, err := c.receiveBackup(r) // before tasks.enter, so that Close does not wait for a slow sender
 	if err != nil {
 		return 0, err
 	}
-	b.namedBy = by
+	b.deadline = deadline
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		b.discard()
 		return 0, err
 	}
 	defer leave()
-	voting, cancel := context.WithTimeout(ctx, writeTime)
+	voting, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	if err := c.voteAlone(voting); err != nil {
-		c.leaving.end()
+	if err := c.becomeSoleVoter(voting); err != nil {
+		c.demotions.clear()
 		b.discard()
 		return 0, err
 	}
@@ -195,10 +189,10 @@ func (c *Catalog) restoreHere(ctx context.Context, r io.Reader, by int64) (uint6
 		err   error
 	}
 	answers := make(chan answer, 1)
-	c.futures.Go(func() { // runs to its end, also when the caller has gone
+	c.futures.Go(func() { // runs to completion even if the caller gives up
 		defer b.discard()
 		index, err := c.replaceState(b)
-		c.leaving.end()
+		c.demotions.clear()
 		answers <- answer{index, err}
 	})
 	select {
@@ -209,8 +203,9 @@ func (c *Catalog) restoreHere(ctx context.Context, r io.Reader, by int64) (uint6
 	}
 }
 
-// acceptsBackup returns nil if no name of this mesh would be lost.
-func (c *Catalog) acceptsBackup() error {
+// checkRestorable returns nil if the mesh exists and has no repositories that a restore would
+// overwrite.
+func (c *Catalog) checkRestorable() error {
 	held, err := c.state.HoldsNames()
 	switch {
 	case err != nil:
@@ -223,21 +218,21 @@ func (c *Catalog) acceptsBackup() error {
 	return nil
 }
 
-// backupFile is a backup that was received and proved.
+// backupFile is a received and verified backup in a temporary file.
 type backupFile struct {
-	name    string
-	namedBy int64 // until when, in log time, it may be taken in; 0: at any time
-	discard func()
+	path     string
+	deadline int64 // log time after which the restore is rejected; 0 means no deadline
+	discard  func()
 }
 
-// receiveBackup spools r and proves it.
+// receiveBackup copies r to a temporary file and verifies it.
 func (c *Catalog) receiveBackup(r io.Reader) (*backupFile, error) {
-	dir, err := c.snaps.spare("restore")
+	dir, err := c.snaps.makeTempDir("restore")
 	if err != nil {
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
-	b := &backupFile{name: filepath.Join(c.snaps.dir, dir, streamFile), discard: func() { c.snaps.discard(dir) }}
-	if err := b.receive(r, c.state.Level()); err != nil {
+	b := &backupFile{path: filepath.Join(c.snaps.dir, dir, streamFile), discard: func() { c.snaps.removeDir(dir) }}
+	if err := b.writeAndVerify(r, c.state.Level()); err != nil {
 		b.discard()
 		if errors.Is(err, state.ErrStream) || errors.Is(err, state.ErrRecord) {
 			return nil, oci.ErrDenied.Because("%v", err)
@@ -247,103 +242,106 @@ func (c *Catalog) receiveBackup(r io.Reader) (*backupFile, error) {
 	return b, nil
 }
 
-func (b *backupFile) receive(r io.Reader, level uint32) error {
-	f, err := os.OpenFile(b.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+// writeAndVerify writes r to b.path, and checks that it is intact and compatible with a mesh of the
+// given feature level.
+func (b *backupFile) writeAndVerify(r io.Reader, level uint32) error {
+	f, err := os.OpenFile(b.path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return oci.ErrUnavailable.Wrap(err)
 	}
-	had, err := state.StreamLevel(io.TeeReader(r, f))
+	backupLevel, err := state.StreamLevel(io.TeeReader(r, f))
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	// Level 2 keeps indexes of what level 1 holds too; beyond it a level only adds.
-	if had > level || had < state.LevelHealing && level >= state.LevelHealing {
-		return oci.ErrDenied.Because("the backup is of feature level %d, this mesh of %d", had, level)
+	// A level 1 backup lacks the indexes that level 2 requires. Later levels only add records, so
+	// they accept older backups.
+	if backupLevel > level || backupLevel < state.LevelHealing && level >= state.LevelHealing {
+		return oci.ErrDenied.Because("the backup is of feature level %d, this mesh of %d", backupLevel, level)
 	}
 	return nil
 }
 
-// voteAlone returns once this node, which leads, is the only voter.
-func (c *Catalog) voteAlone(ctx context.Context) error {
-	for ; ; wait(ctx, c.cfg.Timing.Tick) {
+// becomeSoleVoter has all other voters demoted, and waits for that. This node must be the leader.
+func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
+	for ; ; sleep(ctx, c.cfg.Timing.Tick) {
 		switch {
 		case ctx.Err() != nil:
 			return oci.ErrUnavailable.Because("the other voters did not become non-voters in time").Wrap(ctx.Err())
 		case c.raft.State() != raft.Leader:
 			return errNotLeader.WithDetail(c.leader())
-		case c.soleVoter():
+		case c.isSoleVoter():
 			return nil
 		}
-		for _, m := range c.state.Members() { // all of them, so that no non-voter is promoted instead
+		for _, m := range c.state.Members() { // include non-voters, so that none is promoted as a replacement
 			if m.ID != c.cfg.ID {
-				c.leaving.add(m.ID, time.Now().Add(leaveTime))
+				c.demotions.add(m.ID, time.Now().Add(demotionTTL))
 			}
 		}
-		wake(c.voting)
+		wake(c.reconcileDue)
 	}
 }
 
-// replaceState has raft take b for the state. Until it returns nothing is
-// proposed and raft's configuration stays.
+// replaceState makes Raft restore b as the new state, and returns its log index. It blocks proposals
+// and configuration changes meanwhile.
 func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
-	c.changing.Lock()
-	defer c.changing.Unlock()
+	c.reconfigureMu.Lock()
+	defer c.reconfigureMu.Unlock()
 	c.restoring.Store(true)
 	defer c.restoring.Store(false)
-	for c.queued.Load() > 0 { // each ends, if only with this node's leadership
+	for c.pendingProposals.Load() > 0 { // every proposal ends, at the latest when leadership is lost
 		time.Sleep(time.Millisecond)
 	}
 	term := c.raft.CurrentTerm()
-	if !c.knowsAll() || !c.soleVoter() {
+	if !c.isCaughtUpLeader() || !c.isSoleVoter() {
 		return 0, oci.ErrUnavailable.Because("this node is no longer the leader and only voter")
 	}
-	if err := c.acceptsBackup(); err != nil { // with nothing under way
+	if err := c.checkRestorable(); err != nil { // check again, now that no proposal is in flight
 		return 0, err
 	}
-	if late, err := c.state.Overdue(b.namedBy); err != nil {
+	if late, err := c.state.Overdue(b.deadline); err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	} else if late {
 		return 0, oci.ErrOverdue.Because("the blobs of the backup were uploaded too long ago: restore it again")
 	}
-	// Beyond all that any replica holds: none may take it for an older state.
+	// Use an index beyond that of every replica, so that none ignores the snapshot as old.
 	at := state.Position{Term: term, Index: c.raft.LastIndex() + 1}
-	size, err := c.rewrite(b, at, func(r io.Reader) (int64, error) { return io.Copy(io.Discard, r) })
+	size, err := c.withRewrittenBackup(b, at, func(r io.Reader) (int64, error) { return io.Copy(io.Discard, r) })
 	if err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	}
-	_, err = c.rewrite(b, at, func(r io.Reader) (int64, error) {
+	_, err = c.withRewrittenBackup(b, at, func(r io.Reader) (int64, error) {
 		meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: at.Index, Size: size}
-		// With a time, raft would count the restore itself in it, and then may
-		// not append the entry by which this leader knows what is committed. A
-		// node that leads no more, or ends, says so.
-		return size, c.raft.Restore(meta, &asLeader{Reader: r, c: c, term: term}, 0)
+		// Pass no timeout: Raft would count the restore itself against it, and might then skip the
+		// entry from which the leader learns its commit index. The call still returns if the node
+		// loses leadership or shuts down.
+		return size, c.raft.Restore(meta, &leaderOnlyReader{Reader: r, c: c, term: term}, 0)
 	})
 	if err != nil {
 		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then run flotilla images").Wrap(err)
 	}
-	wake(c.pulses)
+	wake(c.barrierDue)
 	return at.Index, nil
 }
 
-// asLeader yields bytes only while this node has led term without a break.
-// Raft reads it where it would also hear of another leader, so that nothing
-// comes between the look and the restore.
-type asLeader struct {
+// leaderOnlyReader fails once this node is no longer the leader of term. Raft reads it on the
+// goroutine that also learns of new leaders, so leadership cannot change between the check and the
+// restore.
+type leaderOnlyReader struct {
 	io.Reader
 	c    *Catalog
 	term uint64
 }
 
-func (a *asLeader) Read(p []byte) (int, error) {
-	if !a.c.leads(a.term) {
+func (a *leaderOnlyReader) Read(p []byte) (int, error) {
+	if !a.c.isLeaderInTerm(a.term) {
 		return 0, errNotLeader
 	}
 	return a.Reader.Read(p)
 }
 
-// rewrite calls use with the stream that b becomes in this mesh.
-func (c *Catalog) rewrite(b *backupFile, at state.Position, use func(io.Reader) (int64, error)) (int64, error) {
-	f, err := os.Open(b.name)
+// withRewrittenBackup calls use with b converted to a snapshot stream for this mesh.
+func (c *Catalog) withRewrittenBackup(b *backupFile, at state.Position, use func(io.Reader) (int64, error)) (int64, error) {
+	f, err := os.Open(b.path)
 	if err != nil {
 		return 0, err
 	}

@@ -209,7 +209,7 @@ func TestRestoreThenCrash(t *testing.T) {
 	leader := m.leader()
 	file, err := leader.receiveBackup(bytes.NewReader(b))
 	must(t, err)
-	must(t, leader.voteAlone(context.Background()))
+	must(t, leader.becomeSoleVoter(context.Background()))
 	var others []*testNode
 	for _, n := range m.nodes {
 		if n != leader {
@@ -242,7 +242,7 @@ func TestVoteAlone(t *testing.T) {
 	replicas := leader.Status().Replicas
 	from, err := leader.logs.LastIndex()
 	must(t, err)
-	must(t, leader.voteAlone(context.Background()))
+	must(t, leader.becomeSoleVoter(context.Background()))
 	to, err := leader.logs.LastIndex()
 	must(t, err)
 	for i := from + 1; i <= to; i++ {
@@ -272,7 +272,7 @@ func TestSlowRestore(t *testing.T) {
 			OnMembers: func([]Member, Cluster) {},
 			OnNamed: func(string, digest.Digest) {
 				if slow.Load() {
-					time.Sleep(2 * enqueueTime)
+					time.Sleep(2 * enqueueTimeout)
 				}
 			},
 			Fatal: func(err error) { t.Error(err) },
@@ -288,7 +288,7 @@ func TestSlowRestore(t *testing.T) {
 			_, err = c.replaceState(file)
 			must(t, err)
 			file.discard()
-			_, _, err = c.committed()
+			_, _, err = c.lastCommittedCommand()
 			must(t, err)
 		}
 	})
@@ -321,7 +321,7 @@ func TestWritesAtRestore(t *testing.T) {
 	}
 	err := n.Restore(context.Background(), bytes.NewReader(b), time.Now())
 	n.restoring.Store(true)
-	if _, err := n.proposeHere(context.Background(), memberOp(n.member(), nil)); !errors.Is(err, oci.ErrUnavailable) {
+	if _, err := n.proposeAsLeader(context.Background(), newMemberCommand(n.member(), nil)); !errors.Is(err, oci.ErrUnavailable) {
 		t.Errorf("a write in the middle of it: %v", err)
 	}
 	n.restoring.Store(false)
@@ -341,7 +341,7 @@ func TestWritesAtRestore(t *testing.T) {
 // snapshot too; another command makes it another.
 func TestStateHash(t *testing.T) {
 	m := newMesh(t)
-	m.bounds.trailing = 4
+	m.bounds.trailingLogs = 4
 	for range 2 {
 		m.add("z")
 	}

@@ -24,7 +24,7 @@ func BenchmarkReadIndex(b *testing.B) {
 			b.Run(fmt.Sprintf("nodes=%d/readers=%d", nodes, readers), func(b *testing.B) {
 				before := n.Status().ReadRounds
 				parallel(b, readers, func() error {
-					_, err := n.freshen(context.Background())
+					_, err := n.catchUpForTagRead(context.Background())
 					return err
 				})
 				b.ReportMetric(float64(n.Status().ReadRounds-before)/float64(b.N), "rounds/op")

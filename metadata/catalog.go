@@ -20,130 +20,124 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// Catalog is this node's replica of the metadata, and its part in Raft. Open
-// one per process; its methods may be called at any time from any goroutine.
+// Catalog is this node's replica of the metadata, and its Raft server. Open one per process. It is
+// safe for concurrent use.
 type Catalog struct {
 	cfg    Config
-	bounds bounds
+	limits limits
 	log    *slog.Logger
 
-	// Tasks and callers use raft; raft uses logs, state and streams. Close ends
-	// them in that order.
+	// Tasks and callers use raft, which uses logs, state and streams. Close stops them in that
+	// order.
 	state   *state.State
 	logs    *logStore
 	snaps   *snapshotStore
-	streams *streams
+	streams *streamLayer
 	trans   *transport
 	raft    *raft.Raft
-	tasks   *tasks
+	tasks   *taskGroup
 
-	futures sync.WaitGroup // goroutines that wait for raft's answers
-	leaders watchers
+	futures        sync.WaitGroup // goroutines that wait on Raft futures
+	leaderWatchers leaderWatchers
 
-	queued    atomic.Int64  // proposals that raft has not answered yet
-	proposals atomic.Uint64 // ever
-	elections atomic.Uint64 // that this node won, ever
-	pulses    chan struct{} // capacity 1: a Barrier is due
-	roster    chan struct{} // capacity 1: members or settings changed
-	declaring chan struct{} // capacity 1: the same, for declareVote
-	voting    chan struct{} // capacity 1: the voters are to be checked
+	pendingProposals atomic.Int64  // proposals that Raft has not finished yet
+	proposals        atomic.Uint64 // total entries proposed as leader
+	elections        atomic.Uint64 // total elections won
+	barrierDue       chan struct{} // capacity 1; wakes announceCommitsLoop
+	membersChanged   chan struct{} // capacity 1; wakes publishMembersLoop
+	noVoteCheckDue   chan struct{} // capacity 1; wakes announceNoVoteLoop
+	reconcileDue     chan struct{} // capacity 1; wakes reconcileLoop
 
-	running  atomic.Pointer[raft.Raft] // raft, for functions that Raft may call before c.raft is set
-	renewing atomic.Pointer[renewal]   // nil but while this node gets its metadata anew
+	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
+	resync      atomic.Pointer[resyncMarker] // non-nil during a resync
 
-	changing  sync.Mutex  // held while raft's configuration changes, or the state as a whole
-	leaving   leaving     // members that are to lose their vote
-	restoring atomic.Bool // a backup takes the state's place: no proposals
-	told      []string    // members, when streams were last ended for some; tellMembers'
+	reconfigureMu sync.Mutex       // held while the Raft configuration changes or a backup is restored
+	demotions     pendingDemotions // members that must give up their vote
+	restoring     atomic.Bool      // a backup is being restored, so proposals are rejected
+	lastMemberIDs []string         // members as of the last publishMembers, which owns this field
 
-	asked  atomic.Uint64   // rounds, ever
-	asking rounds[reading] // this node's reads -> leader
-	proofs rounds[uint64]  // leader -> voters
-	terms  struct {
+	readRounds     atomic.Uint64          // total read index rounds started by this node
+	readIndexCalls callBatcher[readIndex] // batches this node's read index requests to the leader
+	leaderChecks   callBatcher[uint64]    // batches the leader's quorum checks
+	termQueries    struct {
 		sync.Mutex
-		of map[string]*rounds[uint64] // leader -> one voter
+		of map[string]*callBatcher[uint64] // batches the leader's term requests, by voter ID
 	}
-	proof proof
-	alone atomic.Bool // see ServesAlone
+	readState   readState
+	servesAlone atomic.Bool // see ServesAlone
 
 	expiry struct {
-		sync.Mutex        // held during a pass
-		next       []byte // where the next pass continues; nil is the beginning
+		sync.Mutex        // held during an expiry pass
+		next       []byte // key at which the next pass resumes; nil for the beginning
 	}
 
-	clock clock
+	clock clockState
 
-	opened time.Time
-	once   sync.Once
-	ended  error // of Close
+	openedAt  time.Time
+	closeOnce sync.Once
+	closeErr  error // result of the first Close
 }
 
-// Config is what a Catalog needs from its node. All fields are required unless
-// said otherwise.
+// Config configures a Catalog. Fields are required unless their comment says otherwise.
 type Config struct {
-	Dir string // raft log, snapshots and state; created where absent
+	Dir string // holds the Raft log, snapshots and state; created if it does not exist
 	ID  string // this node's UUID
-	// Epoch of the mesh that this node names when it greets others; 0 while it
-	// belongs to none. Open refuses metadata of another epoch, which a recovery
-	// has replaced.
+	// Epoch is the mesh epoch that this node presents to peers, or 0 if it has not joined a mesh.
+	// Open rejects metadata of another epoch, which a recovery has superseded.
 	Epoch Epoch
 
-	// Listener yields raft streams of proven members of this mesh; it is the
-	// Catalog's from the call of Open on, also where Open fails. Dial opens
-	// such a stream to the member with this UUID, by whatever address it has
-	// today.
+	// Listener accepts Raft connections from authenticated members. Open takes ownership of it, even
+	// if Open fails. Dial opens such a connection to the member with the given UUID, at its current
+	// address.
 	Listener net.Listener
 	Dial     func(ctx context.Context, id string) (net.Conn, error)
-	// Client sends requests to https://<member UUID>/..., proven both ways.
+	// Client sends mutually authenticated requests to https://<member UUID>/.
 	Client *http.Client
-	// Alive returns the UUIDs of members that gossip shows alive, this node included.
+	// Alive returns the UUIDs of the members that gossip reports as alive, including this node.
 	Alive func() []string
-	// OnMembers is told the members and settings after each change, from one
-	// goroutine, and once before Open returns. It must not call the Catalog.
+	// OnMembers is called with the members and the cluster record once before Open returns, and
+	// after each change. Calls are not concurrent. It must not call the Catalog.
 	OnMembers func([]Member, Cluster)
-	// OnNamed, where not nil, is told each manifest that is stored or given a
-	// tag, once this replica has it; and "" where settings, or more than can be
-	// told, may have changed. It must neither block nor call the Catalog.
+	// OnNamed, if set, is called for each manifest that is stored or tagged, after this replica has
+	// applied it. It is called with empty arguments when settings have changed or a snapshot was
+	// restored. It must not block or call the Catalog.
 	OnNamed func(repo string, d digest.Digest)
-	// Body reads the body of a manifest that is placed as a blob. It is called by
-	// Expire alone.
+	// Body reads a manifest body that is stored as a blob. Only Expire calls it.
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
-	// Fatal is called at most once, when the disk hangs or fails a sync, or
-	// the log holds what this version does not know: the process must end. It
-	// must not call the Catalog, whose Close may wait for that disk.
+	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
+	// entry unknown to this version. The process must then exit. Fatal must not call the Catalog,
+	// because Close may wait for that disk.
 	Fatal func(error)
-	// OnCommit and OnLogged, where not nil, are told how long an entry took from its
-	// proposal by this node to being committed and applied, and how long it took to
-	// write entries to this node's log. They must not block.
+	// OnCommit, if set, receives the time from proposing an entry on this node to applying it.
+	// OnLogged, if set, receives the duration of each append to the local log. Neither may block.
 	OnCommit, OnLogged func(time.Duration)
-	// Now is the clock that log time is made of; nil is time.Now.
+	// Now is the clock that drives log time; nil means time.Now.
 	Now func() time.Time
 
-	// NoVote says that this node is to have no vote, and so never leads, while
-	// another member can have one. The mesh heeds it once every member has the
-	// feature level for that.
+	// NoVote keeps this node from voting, and therefore from leading, unless no other member can
+	// vote. It takes effect once every member has the required feature level.
 	NoVote bool
 
-	TagReads TagReads // "" is Linearizable
-	// OutAfter is how long a member may be down before it owns no blobs any more,
-	// so that others make the copies that it held; 0 is 15 minutes.
+	TagReads TagReads // "" means Linearizable
+	// OutAfter is how long a member may be down before it stops owning blobs and other members
+	// replace its copies. 0 means 15 minutes.
 	OutAfter time.Duration
 	Timing   Timing
-	Log      *slog.Logger // nil logs nothing
+	Log      *slog.Logger // nil discards the log
 }
 
-// Timing is for tests that cannot wait for a real mesh's patience. Zero fields
-// take the defaults, which every node of a mesh should share.
+// Timing lets tests shorten the timeouts. A zero field takes the default given in its comment. All
+// nodes of a mesh should use the same values.
 type Timing struct {
-	Election time.Duration // 1.5 s: silence of the leader before others stand, and of most voters before it steps down
-	Commit   time.Duration // 5 s: raft's rounds on an idle mesh
-	Proof    time.Duration // 1 s: how long a read waits to be proven current, and then the next are not made to
-	Far      time.Duration // 4 s, or Proof where that is more: the same where the leader, or a voter, is in another zone
-	Stable   time.Duration // 2 s: how long a node must be up, or down, before voters change, or it owns blobs again
-	Pair     time.Duration // 10 s: how long an even number of voters may last
-	Tick     time.Duration // 1 s: how often the leader looks at the voters
-	Alone    time.Duration // 30 s: how long a node looks for a leader after its start before it serves without one
-	LinkAge  time.Duration // 24 h: a link that is not used may expire then; half of it hides it from HEAD
+	Election time.Duration // 1.5 s: heartbeat, election and leader lease timeout
+	Commit   time.Duration // 5 s: interval of Raft's replication rounds on an idle mesh
+	Proof    time.Duration // 1 s: timeout of a read index request, and how long reads fail fast after one fails
+	Far      time.Duration // the greater of 4 s and Proof: that timeout if the leader or a voter is in another zone
+	Stable   time.Duration // 2 s: how long a node must be up or down before voters change, or up before it owns blobs again
+	Pair     time.Duration // 10 s: how long the number of voters may stay even
+	Tick     time.Duration // 1 s: interval at which the leader reconciles the voters
+	Alone    time.Duration // 30 s: how long a starting node waits for a leader before it serves without one
+	LinkAge  time.Duration // 24 h: age at which an unused link may expire; HEAD hides it at half this age
 }
 
 func (t Timing) withDefaults() Timing {
@@ -168,71 +162,72 @@ func (t Timing) withDefaults() Timing {
 	return t
 }
 
-// TagReads says how reads by tag, and lists, are answered.
+// TagReads is the consistency mode for reads by tag and for lists.
 type TagReads string
 
-// The three ways of --tag-reads.
+// The values of --tag-reads.
 const (
-	Linearizable TagReads = "linearizable" // proven current; where no proof is to be had, local state that says how old it may be
-	Strict       TagReads = "strict"       // proven current, or ErrUnavailable
-	Local        TagReads = "local"        // at once, as old as this replica
+	Linearizable TagReads = "linearizable" // confirm with the leader; if that fails, serve local data and report its maximum age
+	Strict       TagReads = "strict"       // confirm with the leader, or fail with ErrUnavailable
+	Local        TagReads = "local"        // serve local data immediately
 )
 
-// Policy is what the mesh does with names by itself.
+// Policy is the retention policy of the mesh.
 type Policy struct {
-	UntaggedAfter time.Duration // a manifest without a tag may expire after this; 0 keeps it
+	UntaggedAfter time.Duration // retention of untagged manifests; 0 keeps them forever
 }
 
-// List is one page of an answer; More says that another page follows.
+// List is one page of results. More is true if another page follows.
 type List[T any] struct {
 	Freshness
 	Items []T
 	More  bool
 }
 
-// Put is a manifest to be stored under its digest and tags in one entry.
+// Put is a request to store a manifest and set its tags in one log entry.
 type Put struct {
 	Repo     string
 	Tags     []string
 	Manifest oci.Manifest
-	Body     []byte // nil when larger than InlineLimit and placed as a blob before
+	Body     []byte // nil if the body exceeds InlineLimit and was stored as a blob first
 
-	// LogTime from before Body was placed, where it was.
+	// Placed is the LogTime from before the body was stored as a blob. It is used only if Body is
+	// nil.
 	Placed time.Time
 
-	// Of Tags, those that may not move: one that names another manifest already
-	// keeps all of it from being stored.
+	// ImmutableTags is the subset of Tags that must not move. If one of them already points to
+	// another manifest, nothing is stored.
 	ImmutableTags []string
 }
 
-// Status is the state of Raft at one moment, for operators and metrics.
+// Status is the current state of the Raft server, for operators and metrics.
 type Status struct {
 	State       string // leader, follower, candidate, shutdown
 	Leader      string // UUID, or "" while none is known
 	Term        uint64
 	Commit      uint64
 	Applied     uint64
-	LastContact time.Duration // since the leader was last heard; 0 on the leader
+	LastContact time.Duration // time since the last contact with the leader; 0 on the leader
 	Voters      []string      // UUIDs
 	Replicas    []string      // UUIDs of the non-voters
-	ReadRounds  uint64        // leader rounds this node asked for, ever
-	Proposals   uint64        // entries this node proposed as leader, ever
-	Elections   uint64        // that this node won, ever
+	ReadRounds  uint64        // total read index rounds started by this node
+	Proposals   uint64        // total entries proposed as leader
+	Elections   uint64        // total elections won
 }
 
-// Cluster returns the mesh's identity and what holds for all of it, zero before
-// this node has heard of it, and while it fetches all of it anew.
+// Cluster returns the identity and options of the mesh. It returns the zero value before this node
+// has received them, and during a resync.
 func (c *Catalog) Cluster() Cluster {
-	if c.renewing.Load() != nil {
+	if c.resync.Load() != nil {
 		return Cluster{} // the access policy is not known yet
 	}
 	return c.state.Cluster()
 }
 
-// Members returns every member, alive or not, by UUID.
+// Members returns all members, alive or not, sorted by UUID.
 func (c *Catalog) Members() []Member { return c.state.Members() }
 
-// Status returns where this node's part of raft stands.
+// Status returns the current state of this node's Raft server.
 func (c *Catalog) Status() Status {
 	s := Status{
 		State:      strings.ToLower(c.raft.State().String()),
@@ -240,7 +235,7 @@ func (c *Catalog) Status() Status {
 		Term:       c.raft.CurrentTerm(),
 		Commit:     c.raft.CommitIndex(),
 		Applied:    c.raft.AppliedIndex(),
-		ReadRounds: c.asked.Load(),
+		ReadRounds: c.readRounds.Load(),
 		Proposals:  c.proposals.Load(),
 		Elections:  c.elections.Load(),
 	}
@@ -248,16 +243,16 @@ func (c *Catalog) Status() Status {
 	if s.State != "leader" {
 		heard := c.raft.LastContact()
 		if heard.IsZero() {
-			heard = c.opened
+			heard = c.openedAt
 		}
 		s.LastContact = time.Since(heard)
 	}
 	return s
 }
 
-// StepDown hands leadership to another voter that seems alive, if this node
-// leads and there is one: before a planned stop, so that the others need not
-// wait for an election. Voters of the zones where the lead belongs come first.
+// StepDown transfers leadership to another live voter, if this node is the leader and there is one.
+// Call it before a planned stop, so that the others need not wait for an election timeout. Voters in
+// the preferred zones are tried first.
 func (c *Catalog) StepDown(ctx context.Context) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -266,24 +261,23 @@ func (c *Catalog) StepDown(ctx context.Context) error {
 	defer leave()
 	alive := c.cfg.Alive()
 	voters, _ := c.servers()
-	return c.handOver(ctx, succession(c.state.Members(), voters, func(id string) bool { return slices.Contains(alive, id) }))
+	return c.transferLeadership(ctx, liveVotersByPreference(c.state.Members(), voters, func(id string) bool { return slices.Contains(alive, id) }))
 }
 
-// handOver makes one of these voters lead, if this node does: the first that
-// accepts. It skips a voter that is behind or does not answer: Raft would stop
-// all writes until that one has caught up, and permanently if it is tried
-// twice.
-func (c *Catalog) handOver(ctx context.Context, voters []string) error {
+// transferLeadership hands leadership to the first of voters that accepts it. It does nothing unless
+// this node is the leader. Voters that lag or do not answer are skipped: Raft would block all writes
+// until the target has caught up, and permanently if it is tried twice.
+func (c *Catalog) transferLeadership(ctx context.Context, voters []string) error {
 	var errs []error
 	for _, id := range without(voters, []string{c.cfg.ID}) {
 		if c.raft.State() != raft.Leader {
 			return nil
 		}
-		if !c.caughtUp(ctx, id, c.answerTime(id)) {
+		if !c.isMemberCaughtUp(ctx, id, c.responseTimeout(id)) {
 			errs = append(errs, fmt.Errorf("member %s has not caught up", id))
 			continue
 		}
-		err := c.reconfigure(ctx, "hand over leadership", id, func() raft.Future {
+		err := c.changeRaftConfig(ctx, "hand over leadership", id, func() raft.Future {
 			return c.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id))
 		})
 		if err == nil {
@@ -294,9 +288,9 @@ func (c *Catalog) handOver(ctx context.Context, voters []string) error {
 	return errors.Join(errs...)
 }
 
-// Applied returns the index of the last change that reads of this replica see. Status.Applied
-// may be ahead of that.
+// Applied returns the index of the last change visible to reads on this replica. Status.Applied may
+// be higher.
 func (c *Catalog) Applied() uint64 { return c.state.Applied() }
 
-// AlwaysAlone reports whether the mesh never had a second member.
+// AlwaysAlone reports whether the mesh has only ever had one member.
 func (c *Catalog) AlwaysAlone() bool { return c.state.AlwaysAlone() }

@@ -192,7 +192,7 @@ func TestThreeNodes(t *testing.T) {
 	t.Run("all replicas are equal", func(t *testing.T) { m.equal(t) })
 	t.Run("reads make no entries", func(t *testing.T) {
 		eventually(t, "the last Barrier", func() error {
-			if s := leader.Status(); len(leader.pulses) > 0 || leader.raft.LastIndex() != s.Applied {
+			if s := leader.Status(); len(leader.barrierDue) > 0 || leader.raft.LastIndex() != s.Applied {
 				return errors.New("something is under way")
 			}
 			return nil
@@ -299,7 +299,7 @@ func TestIsolatedLeader(t *testing.T) {
 	m.part(append(with, leader), against, true)
 	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
-	if index, err := leader.proofs.join(ctx); err == nil {
+	if index, err := leader.leaderChecks.awaitNext(ctx); err == nil {
 		t.Errorf("the isolated leader confirmed entry %d", index)
 	}
 	if leader.Status().State != "leader" {
@@ -325,12 +325,12 @@ func TestRetryIsOneWrite(t *testing.T) {
 	n := m.follower()
 	ctx := context.Background()
 	img, body := image(1)
-	first := manifestOp(Put{Repo: "r", Tags: []string{"x"}, Manifest: img, Body: body})
+	first := newManifestCommand(Put{Repo: "r", Tags: []string{"x"}, Manifest: img, Body: body})
 	first.Version, first.RequestId = 1, "the same"
-	out, err := n.propose(ctx, first)
+	out, err := n.proposeWithRetry(ctx, first)
 	must(t, err)
 	must(t, n.push("r", "x", 2))
-	again, err := n.propose(ctx, first)
+	again, err := n.proposeWithRetry(ctx, first)
 	must(t, err)
 	if again.Index <= out.Index {
 		t.Errorf("the retry is entry %d, the first %d", again.Index, out.Index)
@@ -386,7 +386,7 @@ func TestQuorumGone(t *testing.T) {
 		t.Errorf("a write is answered with %v", err)
 	}
 	began := time.Now() // nobody took it, so there is no doubt to sit out
-	if err := last.PutManifest(ctx, Put{Repo: "r", Manifest: img, Body: body}); !errors.Is(err, oci.ErrUnavailable) || time.Since(began) >= writeTime {
+	if err := last.PutManifest(ctx, Put{Repo: "r", Manifest: img, Body: body}); !errors.Is(err, oci.ErrUnavailable) || time.Since(began) >= writeTimeout {
 		t.Errorf("a write without an end was answered with %v after %v", err, time.Since(began))
 	}
 	last.cfg.TagReads = Strict
@@ -448,7 +448,7 @@ func TestHandOverToNobody(t *testing.T) {
 	m.part([]*testNode{leader}, []*testNode{gone}, true)
 	must(t, leader.push("r", "x", 1)) // raft has something to send there
 	for range 2 {
-		if err := leader.handOver(context.Background(), []string{gone.id}); err == nil {
+		if err := leader.transferLeadership(context.Background(), []string{gone.id}); err == nil {
 			t.Fatal("handed over")
 		}
 	}
@@ -527,8 +527,8 @@ func TestReadyAlone(t *testing.T) {
 		n.stop()
 	}
 	whole, partial, renewed := m.nodes[0], m.nodes[1], m.nodes[2]
-	must(t, removeAll(partial.dir, wholeFile))
-	must(t, (&renewal{Why: "a test", Floor: state.Position{Term: 1, Index: 1}, Emptied: true, Members: []Member{whole.member()}}).write(renewed.dir))
+	must(t, removeAll(partial.dir, caughtUpFile))
+	must(t, (&resyncMarker{Why: "a test", Floor: state.Position{Term: 1, Index: 1}, Emptied: true, Members: []Member{whole.member()}}).write(renewed.dir))
 	for _, n := range m.nodes { // none reaches another
 		for _, other := range m.nodes {
 			m.part([]*testNode{n}, []*testNode{other}, n != other)
@@ -541,7 +541,7 @@ func TestReadyAlone(t *testing.T) {
 	renewed.start(nil)
 	eventually(t, "a look beyond the patience", func() error {
 		for _, n := range m.nodes {
-			if !n.outOfReach() || time.Since(n.opened) < 2*m.timing.Alone {
+			if !n.isLeaderUnreachable() || time.Since(n.openedAt) < 2*m.timing.Alone {
 				return errors.New("not yet")
 			}
 		}

@@ -14,29 +14,30 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// Log time is made of what leaders' clocks said, and ages are differences of it.
+// Log time comes from the clocks of successive leaders, and all ages are measured in it. This file
+// keeps one wrong clock from expiring data early.
 
-const clocksApart = time.Minute // how far two clocks may differ
+const maxClockSkew = time.Minute // tolerated difference between two clocks
 
-// clock is what a leader remembers of the voters' clocks.
-type clock struct {
-	sync.Mutex            // held while voters are asked for theirs
-	doubted    time.Time  // until then they are not asked again: most did not agree
-	stood      standstill // the last time that log time did not follow this node's clock
+// clockState is what a leader remembers about checking its clock against the voters'.
+type clockState struct {
+	sync.Mutex                 // held while commandTimestamp queries the voters
+	distrustUntil time.Time    // most voters disagreed, and are not asked again before this time
+	lastStall     logTimeStall // the last time that log time was held back
 }
 
-// standstill is a moment at which log time stood still while names were made.
-type standstill struct {
-	log   time.Time
-	clock time.Time // what this node's said, which may have been wrong
-	since time.Time // as the process measures time
+// logTimeStall records a write for which log time was held back, because the leader's clock was not
+// trusted.
+type logTimeStall struct {
+	logTime   time.Time
+	wallTime  time.Time // this node's clock, which may have been wrong
+	monotonic time.Time // for measuring elapsed time independently of the wall clock
 }
 
-// timeToLog returns the time to put into a command. Log time follows it and
-// never goes back, so a clock that is far ahead of log time is used only if
-// most voters' clocks agree with it. Otherwise log time stands still until this
-// node's clock is right, or another node leads.
-func (c *Catalog) timeToLog(ctx context.Context) time.Time {
+// commandTimestamp returns the timestamp for a new command. Log time follows it and never goes back,
+// so a clock far ahead of log time is used only if most voters agree with it. Otherwise log time
+// stands still until this node's clock is corrected or another node leads.
+func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
 	ahead := func(now time.Time) bool { return now.Sub(c.LogTime()) >= c.cfg.Timing.LinkAge/24 }
 	if now := c.cfg.Now(); !ahead(now) {
 		return now
@@ -44,38 +45,37 @@ func (c *Catalog) timeToLog(ctx context.Context) time.Time {
 	c.clock.Lock()
 	defer c.clock.Unlock()
 	now := c.cfg.Now()
-	if !ahead(now) { // another command has said it meanwhile
+	if !ahead(now) { // another command advanced log time while this one waited for the lock
 		return now
 	}
-	if time.Now().After(c.clock.doubted) {
-		if c.clocksAgree(ctx, now) == nil {
+	if time.Now().After(c.clock.distrustUntil) {
+		if c.checkClockQuorum(ctx, now) == nil {
 			return now
 		}
-		c.clock.doubted = time.Now().Add(time.Minute)
+		c.clock.distrustUntil = time.Now().Add(time.Minute)
 	}
 	logged := c.LogTime()
-	c.clock.stood = standstill{log: logged, clock: now.Round(0), since: time.Now()}
+	c.clock.lastStall = logTimeStall{logTime: logged, wallTime: now.Round(0), monotonic: time.Now()}
 	return logged
 }
 
-// trustClock returns nil if most voters' clocks say what this one's does. Log time
-// need not stand still then.
-func (c *Catalog) trustClock(ctx context.Context) error {
-	err := c.clocksAgree(ctx, c.cfg.Now())
+// verifyClock returns nil if most voters agree with this node's clock. It then lets log time advance
+// again immediately.
+func (c *Catalog) verifyClock(ctx context.Context) error {
+	err := c.checkClockQuorum(ctx, c.cfg.Now())
 	if err == nil {
 		c.clock.Lock()
 		defer c.clock.Unlock()
-		c.clock.doubted = time.Time{}
+		c.clock.distrustUntil = time.Time{}
 	}
 	return err
 }
 
-// settledTime returns the time from which a pass of this leader counts ages: log
-// time, or the clock where that is earlier. What was named while log time stood
-// still has the time at which it stood, and seems old once log time has leapt. So
-// ages are counted from there until LinkAge has passed since, by the clock or as
-// this process measures it.
-func (c *Catalog) settledTime(ctx context.Context) (time.Time, error) {
+// expiryBaseTime returns the time against which an expiry pass measures ages: the earlier of log
+// time and the clock. Records written during a stall carry the stalled time, and look old once log
+// time jumps forward. So the stalled time is returned until LinkAge has passed since the stall, by
+// either the wall clock or the monotonic clock.
+func (c *Catalog) expiryBaseTime(ctx context.Context) (time.Time, error) {
 	at, err := c.SyncTime(ctx)
 	if err != nil {
 		return at, err
@@ -86,18 +86,18 @@ func (c *Catalog) settledTime(ctx context.Context) (time.Time, error) {
 	}
 	c.clock.Lock()
 	defer c.clock.Unlock()
-	s, age := c.clock.stood, c.cfg.Timing.LinkAge
-	if s.log.Before(at) && time.Since(s.since) < age && now.Round(0).Sub(s.clock) < age {
-		at = s.log
+	s, age := c.clock.lastStall, c.cfg.Timing.LinkAge
+	if s.logTime.Before(at) && time.Since(s.monotonic) < age && now.Round(0).Sub(s.wallTime) < age {
+		at = s.logTime
 	}
 	return at, nil
 }
 
-// clocksAgree returns nil if a majority of the voters, this node included, have
-// clocks that say, within a minute, what this one's said just now.
-func (c *Catalog) clocksAgree(ctx context.Context, now time.Time) error {
+// checkClockQuorum returns nil if a majority of the voters, counting this node, have clocks within
+// maxClockSkew of now.
+func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 	voters, _ := c.servers()
-	ctx, cancel := context.WithTimeout(ctx, c.answerTime(voters...))
+	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(voters...))
 	defer cancel()
 	answers := make(chan error, len(voters))
 	for _, id := range voters {
@@ -105,7 +105,7 @@ func (c *Catalog) clocksAgree(ctx context.Context, now time.Time) error {
 			answers <- nil
 			continue
 		}
-		if !c.tasks.start(func(context.Context) { answers <- c.clockAgrees(ctx, id, now) }) {
+		if !c.tasks.start(func(context.Context) { answers <- c.checkMemberClock(ctx, id, now) }) {
 			return errClosed
 		}
 	}
@@ -124,27 +124,27 @@ func (c *Catalog) clocksAgree(ctx context.Context, now time.Time) error {
 	return oci.ErrUnavailable.Because("the clocks of most voters differ from this node's").Wrap(errors.Join(errs...))
 }
 
-// clockAgrees asks the member id for its clock. Its answer is made after now,
-// which ages will be counted from, and before it arrives here.
-func (c *Catalog) clockAgrees(ctx context.Context, id string, now time.Time) error {
-	theirs, err := c.askClock(ctx, id)
+// checkMemberClock returns nil if the clock of member id is within maxClockSkew of this node's. The
+// member reads its clock between now, from which ages will be measured, and the arrival of its
+// answer, so each bound is checked against one of those.
+func (c *Catalog) checkMemberClock(ctx context.Context, id string, now time.Time) error {
+	theirs, err := c.fetchMemberTime(ctx, id)
 	answered := c.cfg.Now()
 	if err != nil {
 		return err
 	}
 	switch {
-	case theirs.Before(now.Add(-clocksApart)):
+	case theirs.Before(now.Add(-maxClockSkew)):
 		return fmt.Errorf("the clock of member %s is %v behind", id, now.Sub(theirs).Round(time.Second))
-	case theirs.After(answered.Add(clocksApart)):
+	case theirs.After(answered.Add(maxClockSkew)):
 		return fmt.Errorf("the clock of member %s is %v ahead", id, theirs.Sub(answered).Round(time.Second))
 	}
 	return nil
 }
 
-// Clocks returns how far the clocks of these members are ahead of most voters',
-// by UUID. It asks the voters too; a member that gives no answer is left out, and
-// without a voter's answer there is none. It is as exact as the way to a member
-// and back is short.
+// Clocks returns, by UUID, how far the clocks of the given members are ahead of the voters' median.
+// Members that do not answer are omitted, and the result is nil if no voter answers. The precision
+// depends on the round-trip time.
 func (c *Catalog) Clocks(ctx context.Context, ids []string) map[string]time.Duration {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -155,57 +155,56 @@ func (c *Catalog) Clocks(ctx context.Context, ids []string) map[string]time.Dura
 	defer cancel()
 	voters, _ := c.servers()
 	var mu sync.Mutex
-	ahead := map[string]time.Duration{} // of this node's
-	var asking sync.WaitGroup
+	ahead := map[string]time.Duration{} // offsets from this node's clock
+	var wg sync.WaitGroup
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(voters, ids)))) {
-		asking.Go(func() {
-			if by, err := c.clockOf(ctx, id); err == nil {
+		wg.Go(func() {
+			if offset, err := c.measureClockOffset(ctx, id); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				ahead[id] = by
+				ahead[id] = offset
 			}
 		})
 	}
-	asking.Wait()
-	var said []time.Duration
+	wg.Wait()
+	var voterOffsets []time.Duration
 	for _, id := range voters {
-		if by, ok := ahead[id]; ok {
-			said = append(said, by)
+		if offset, ok := ahead[id]; ok {
+			voterOffsets = append(voterOffsets, offset)
 		}
 	}
-	if len(said) == 0 {
+	if len(voterOffsets) == 0 {
 		return nil
 	}
-	slices.Sort(said)
-	right := said[(len(said)-1)/2]
+	slices.Sort(voterOffsets)
+	median := voterOffsets[(len(voterOffsets)-1)/2]
 	for id := range ahead {
-		ahead[id] -= right
+		ahead[id] -= median
 	}
 	maps.DeleteFunc(ahead, func(id string, _ time.Duration) bool { return !slices.Contains(ids, id) })
 	return ahead
 }
 
-// clockOf returns how far a member's clock is ahead of this node's.
-func (c *Catalog) clockOf(ctx context.Context, id string) (time.Duration, error) {
+// measureClockOffset returns how far the clock of member id is ahead of this node's.
+func (c *Catalog) measureClockOffset(ctx context.Context, id string) (time.Duration, error) {
 	if id == c.cfg.ID {
 		return 0, nil
 	}
 	asked := c.cfg.Now()
-	theirs, err := c.askClock(ctx, id)
+	theirs, err := c.fetchMemberTime(ctx, id)
 	answered := c.cfg.Now()
 	return theirs.Sub(asked.Round(0).Add(answered.Sub(asked) / 2)), err
 }
 
-func (c *Catalog) askClock(ctx context.Context, id string) (time.Time, error) {
+func (c *Catalog) fetchMemberTime(ctx context.Context, id string) (time.Time, error) {
 	var out clockMessage
 	err := c.post(ctx, id, "/metadata/clock", nil, &out)
 	return time.Unix(0, out.Now), err
 }
 
-// SyncTime is Sync, and returns the log's time. That stands still while nothing
-// is written: where it has fallen behind this node's clock by an hour, or rather
-// by this part of Timing.LinkAge, it is set going by an entry that does nothing
-// else.
+// SyncTime calls Sync and returns the log time. Log time stands still while nothing is written. If
+// it lags this node's clock by more than LinkAge/24 (an hour by default), SyncTime first advances it
+// with an empty command.
 func (c *Catalog) SyncTime(ctx context.Context) (time.Time, error) {
 	if err := c.Sync(ctx); err != nil {
 		return time.Time{}, err
@@ -219,7 +218,6 @@ func (c *Catalog) SyncTime(ctx context.Context) (time.Time, error) {
 	return c.LogTime(), nil
 }
 
-// LogTime returns the time that ages are counted in, as far as this replica has
-// come. A caller that is about to store bytes takes it first, and passes it
-// when it names them.
+// LogTime returns this replica's log time, in which ages are measured. Read it before storing a
+// blob, and pass it to the call that links the blob.
 func (c *Catalog) LogTime() time.Time { return c.state.Now() }

@@ -1,106 +1,113 @@
-// Package metadata keeps what all nodes agree on: repositories, tags, manifests, links
-// to blobs, the members of the mesh, and settings. They agree by Raft.
+// Package metadata replicates repositories, tags, manifests, blob links, members and
+// settings to all nodes with Raft.
 //
-//	catalog.go      Catalog, which the rest of the program uses, and its configuration
-//	names.go        the types of package state, under the names that others use
-//	open.go         start and stop; openstores.go makes the parts of a data folder fit
-//	reads.go        every read, and when it needs a proof that it is current
-//	readindex.go    that proof: one round to the leader for all reads that wait
-//	ready.go        when a node may serve after its start
-//	writes.go       every write; settings.go those of settings
-//	history.go      the history, and who is named there
-//	named.go        the manifests that name a digest
-//	outline.go      a manifest with its tags, indexes and children; short digests
-//	propose.go      how a command gets to the leader and into the log, once
-//	peer.go         requests between nodes
+//	catalog.go             Catalog, the entry point for other packages, and its configuration
+//	types.go               aliases for the data types of package state
+//	open.go                startup, bootstrap and shutdown
+//	open_stores.go         opens the log, state and snapshots, and checks their consistency
+//	ready.go               when a starting node may serve reads
+//	tasks.go               goroutine ownership, and batching of calls
 //
-//	expire.go       names that have expired are dropped; amend.go comes before the first time
-//	clocks.go       log time, and whether the voters' clocks agree
-//	backup.go       backups, made and restored
-//	recover.go      recovery after the permanent loss of a quorum; recover_look.go its dry run
-//	relatives.go    which layers are earlier versions of another
-//	renewal.go      a node with damaged or diverged metadata fetches it anew
+//	reads.go               reads, and the consistency that each needs
+//	reads_parents.go       manifests that reference a digest
+//	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
+//	reads_delta_bases.go   layers that are probably earlier versions of another
+//	readindex.go           linearizable reads: one leader round for all waiting reads
+//	history.go             the history, tag details, and the account of a write
+//	writes.go              writes of manifests, tags, links and members
+//	settings.go            reads and writes of settings
+//	propose.go             sends a command to the leader, with safe retries
+//	peer.go                HTTP requests between nodes
 //
-//	voters.go       the leader has Raft's configuration follow the members
-//	electorate.go   which members should vote; elections.go which of them should lead
-//	standing.go     members that are gone for long own no blobs
-//	leave.go        how a member is removed
+//	expire.go              expiry of unused links and untagged manifests
+//	expire_backfill.go     adds the references that levels below 5 omitted, before expiry
+//	clocks.go              log time, and checks of the leader's clock
+//	backup.go              backup and restore
+//	recover.go             recovery after the permanent loss of a quorum
+//	recover_preview.go     the dry run of a recovery
+//	resync.go              replaces corrupt or diverged metadata with the leader's
 //
-//	fsm.go          the state as Raft drives it
-//	logstore.go     Raft's log on disk, and the end of the process if that disk hangs
-//	checksums.go    finding and repairing damage in that log
-//	snapstore.go    snapshots on disk; snapsink.go writes them
-//	transport.go    Raft's calls; heartbeats.go sends fewer of them over links
-//	inbox.go        Raft's calls from others, and entries of another history among them
-//	raftconns.go    the connections under both
-//	hclog.go        Raft's log messages
-//	tasks.go        goroutines and their end
+//	voters.go              reconciles the Raft configuration with the members
+//	voters_plan.go         chooses the voters and their zones
+//	election_delay.go      lets voters in the preferred zones campaign first
+//	members_ownership.go   draining, and marking members as out after a long outage
+//	members_remove.go      removal of a member
 //
-// Only this package knows Raft: elections, voters, the log, snapshots, and how a read
-// at any node is proved current. What an entry does is decided in package state, which
-// knows nothing of these; package wire has the commands.
+//	raft_fsm.go            adapts the state to raft.FSM
+//	raft_log.go            the Raft log on disk, with a watchdog for hung writes
+//	raft_log_checksums.go  detects and repairs corrupt log entries
+//	raft_transport.go      outbound RPCs, retried when a member returns
+//	raft_heartbeats.go     throttles heartbeats between zones
+//	raft_inbound.go        checks inbound RPCs for diverged logs
+//	raft_conns.go          Raft connections and their deadlines
+//	raft_logger.go         adapts the node's logger to hclog
+//	snapshot_store.go      snapshots on disk
+//	snapshot_sink.go       writes one snapshot
 //
-// # To add a Raft operation with a feature level
+// Only this package knows Raft: elections, voters, the log, snapshots and linearizable
+// reads. Package state decides the effect of an entry, and package wire defines the
+// commands.
 //
-//  1. wire/command.proto: a message and its field in Command; then go generate.
-//  2. state/levels.go: the new level, and the operation in Needs.
-//  3. state/keys.go and state/record.go, where there is something new to store.
-//  4. A rule in a file state/rules_*.go, its case in state/apply.go, and new reasons to
-//     refuse in state/verdict.go.
-//  5. state/query.go: how it is read.
-//  6. writes.go and reads.go: the methods of Catalog.
-//  7. Tests: those that the page of package state lists, and a row in TestMixedLevels
-//     for the time before all members know the operation.
+// # Adding a Raft operation with a feature level
+//
+//  1. wire/command.proto: add a message and its field in Command, then run go generate.
+//  2. state/levels.go: add the level, and the operation to Needs.
+//  3. state/keys.go and state/record.go: add any new keys and records.
+//  4. state/rules_*.go: add the rule, its case in state/apply.go, and any new reasons for
+//     rejection in state/verdict.go.
+//  5. state/query.go: add the reads.
+//  6. writes.go and reads.go: add the methods of Catalog.
+//  7. Tests: add those that the documentation of package state lists, and a row in
+//     TestMixedLevels for a mesh in which not all members support the operation.
 //
 // # Reads and writes
 //
-// A write is proposed by the node that has the request, wherever the leader is, and is
-// answered when this node has applied it. What a digest names never changes, so a read
-// by digest that finds something is answered at once. A read by tag, a list and a miss
-// wait for a proof that this replica is current.
+// The node that receives a write sends it to the leader, and responds once it has applied
+// the entry itself. The content of a digest never changes, so a hit by digest is served
+// immediately. Reads by tag, lists and misses first catch up with the leader.
 //
 // # Members
 //
-// A member joins and leaves by an entry in the log, and the leader has Raft's
-// configuration follow. A member that leaves first gives up its vote, then is removed
-// by an entry, and then from Raft's configuration. Its id never returns; its name may,
-// with another id.
+// Members join and leave through log entries, and the leader updates the Raft
+// configuration to match. A leaving member is first demoted, then removed by an entry, and
+// then removed from the configuration. Its ID is never reused; its name may be, with a new
+// ID.
 //
-// # Disaster
+// # Disaster recovery
 //
-// A backup is the stream of the whole state. Restored into another mesh, its names and
-// settings replace those of that mesh, which keeps its identity and members, and its
-// own settings where the backup has none. Meanwhile the leader is the only voter, so
-// that no node without the restored names can be elected.
+// A backup is a stream of the whole state. Restoring it replaces the repositories and
+// settings of the target mesh. That mesh keeps its identity and members, and also its
+// settings if the backup has none. During a restore the leader is the only voter, so no
+// node without the restored data can be elected.
 //
-// After the permanent loss of a quorum, an operator recovers what one node holds, while
-// no other node of the mesh runs. That begins a new epoch, and nodes of two epochs do
-// not talk to each other:
+// After the permanent loss of a quorum, an operator recovers one node's metadata while all
+// nodes are stopped. This starts a new epoch, and nodes of different epochs do not
+// communicate:
 //
-//   - the recovered node names the new epoch when it greets others. Its process sees to
-//     that before it opens the metadata again: Open refuses metadata of another epoch
-//     than Config.Epoch, and a recovery that was interrupted;
-//   - a member that stays gives up its metadata (SetAside), keeps its UUID, its key and
-//     its blobs, and joins as a member without metadata;
-//   - any other member is removed, and can only come back as a new node.
+//   - The recovered node presents the new epoch to its peers. Its process must arrange
+//     that before reopening the metadata: Open rejects an epoch other than Config.Epoch,
+//     and an interrupted recovery.
+//   - A member that stays discards its metadata (SetAside), keeps its UUID, key and blobs,
+//     and rejoins.
+//   - Every other member is removed, and can return only as a new node.
 //
 // # Clocks
 //
-// Ages are counted in log time, which is made of what leaders' clocks said. So a clock
-// that is far ahead of it counts only while most voters' clocks agree, and the leader
-// drops expired names on the same condition.
+// Ages are measured in log time, which comes from the leaders' clocks. A clock that is far
+// ahead of log time is used only while most voters agree with it. The leader runs expiry
+// only under the same condition.
 //
 // # Settings
 //
-// A setting is a small value under a key, which this package does not interpret: package
-// api/auth keeps accounts and the access policy so. A change names the revisions that it
-// was made from, and is applied as a whole or not at all. It is answered when every
-// member that seems alive has applied it, as deletes are. Code that derives something
-// from settings keeps it until SettingsVersion rises.
+// A setting is a small value under a key, which this package does not interpret. Package
+// api/auth stores accounts and the access policy this way. A change lists the revisions
+// that it expects, and is applied atomically. Like a deletion, it returns once every live
+// member has applied it. Data derived from settings can be cached until SettingsVersion
+// increases.
 //
-// Where a rule depends on settings, the command carries what it needs as plain data: the
-// node that proposes a manifest says which of its tags may not move, and whether one
-// would move is decided when the entry is applied.
+// If a rule depends on settings, the command carries the relevant facts as plain data. For
+// example, the node that proposes a manifest lists its immutable tags, and the state
+// checks whether one would move when it applies the entry.
 package metadata
 
 //go:generate sh -c "protoc -I wire --plugin=protoc-gen-go=$(go tool -n protoc-gen-go) --go_out=wire --go_opt=paths=source_relative command.proto"

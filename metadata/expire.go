@@ -14,62 +14,61 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// Names expire by entries that the leader makes from what it finds in its own
-// state. Ages are counted in log time (clocks.go), so it makes them only while most
-// voters' clocks say what its own does.
+// The leader finds expired links and manifests in its own replica, and proposes their deletion. Ages
+// are measured in log time (clocks.go), so it does this only while most voters agree with its clock.
 
 const (
-	expireNames = 500    // in one entry
-	expireKeys  = 10_000 // looked at before one, so that no iterator stays open for long
+	expireBatchSize = 500    // links or manifests per log entry
+	expireScanLimit = 10_000 // keys scanned per batch, so that no iterator stays open for long
 )
 
-// Expired counts the names that a pass dropped.
+// Expired counts the links and manifests that an expiry pass deleted.
 type Expired struct {
 	Links     int
 	Manifests int
 }
 
-// agesAt keeps all links while there may be manifests that need more of them than
-// is known.
-func (c *Catalog) agesAt(now time.Time) (a state.Ages, err error) {
+// expiryCutoffs returns the cutoffs that apply at now. Links get no cutoff until backfillReferences
+// has finished, because unrecorded references may need them.
+func (c *Catalog) expiryCutoffs(now time.Time) (a state.Ages, err error) {
 	complete, err := c.state.IsComplete()
 	if complete {
 		a.Links = now.Add(-c.cfg.Timing.LinkAge).UnixNano()
 	}
-	if keep := c.Cluster().UntaggedAfter; keep > 0 { // and then for as long as Manifest.Stale says
+	if keep := c.Cluster().UntaggedAfter; keep > 0 { // plus the grace period described at Manifest.Stale
 		a.Untagged = now.Add(-keep - c.cfg.Timing.LinkAge/2).UnixNano()
 	}
 	return a, err
 }
 
-// Expire is one pass over the names. It drops links that nothing has used for
-// Timing.LinkAge and that no manifest of their repository names, and, where
-// retention is set, manifests that nothing keeps. It does nothing unless this
-// node leads and every member knows the operation, and nothing while another
-// pass runs. A pass is bounded; the next continues where it ended.
-// ErrUnavailable while no majority of the voters' clocks agree with this
-// node's.
-func (c *Catalog) Expire(ctx context.Context) (gone Expired, err error) {
+// Expire runs one expiry pass. It deletes links that have been unused for Timing.LinkAge and that no
+// manifest of their repository references. If retention is set, it also deletes untagged manifests
+// that nothing retains. A pass is bounded, and the next one resumes where it ended.
+//
+// Expire does nothing unless this node is the leader, every member supports expiry, and no other
+// pass is running. It returns ErrUnavailable unless a majority of the voters agree with this node's
+// clock.
+func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
-		return gone, err
+		return expired, err
 	}
 	defer leave()
 	if c.raft.State() != raft.Leader || c.state.Level() < state.LevelHealing || !c.expiry.TryLock() {
-		return gone, nil
+		return expired, nil
 	}
 	defer c.expiry.Unlock()
-	a, err := c.expireFrom(ctx)
+	a, err := c.prepareExpiryPass(ctx)
 	if err != nil {
-		return gone, fmt.Errorf("expire names: %w", err)
+		return expired, fmt.Errorf("expire names: %w", err)
 	}
-	for left := c.bounds.expire; left > 0 && c.raft.State() == raft.Leader; {
-		f, err := c.state.FindIdle(c.expiry.next, a, expireNames, min(left, expireKeys))
+	for left := c.limits.expireKeysPerPass; left > 0 && c.raft.State() == raft.Leader; {
+		f, err := c.state.FindIdle(c.expiry.next, a, expireBatchSize, min(left, expireScanLimit))
 		if err == nil {
-			err = c.drop(ctx, f.Found, a, &gone)
+			err = c.proposeExpiry(ctx, f.Found, a, &expired)
 		}
 		if err != nil {
-			return gone, fmt.Errorf("expire names: %w", err)
+			return expired, fmt.Errorf("expire names: %w", err)
 		}
 		c.expiry.next = f.Next
 		if f.Next == nil {
@@ -77,27 +76,27 @@ func (c *Catalog) Expire(ctx context.Context) (gone Expired, err error) {
 		}
 		left -= f.Keys
 	}
-	return gone, nil
+	return expired, nil
 }
 
-// expireFrom returns what a pass now may drop.
-func (c *Catalog) expireFrom(ctx context.Context) (a state.Ages, err error) {
-	if err := c.trustClock(ctx); err != nil {
+// prepareExpiryPass checks the clock, backfills references, and returns the cutoffs for a pass.
+func (c *Catalog) prepareExpiryPass(ctx context.Context) (a state.Ages, err error) {
+	if err := c.verifyClock(ctx); err != nil {
 		return a, err
 	}
-	if err := c.complete(ctx); err != nil {
+	if err := c.backfillReferences(ctx); err != nil {
 		return a, err
 	}
-	now, err := c.settledTime(ctx)
+	now, err := c.expiryBaseTime(ctx)
 	if err != nil {
 		return a, err
 	}
-	return c.agesAt(now)
+	return c.expiryCutoffs(now)
 }
 
-// drop proposes that names go, and counts those that went: links by one entry
-// and manifests by another, so that the count tells which.
-func (c *Catalog) drop(ctx context.Context, found []Candidate, a state.Ages, gone *Expired) error {
+// proposeExpiry proposes deleting the candidates, and adds the deletions to expired. Links and
+// manifests go into separate entries, because an entry returns only one count.
+func (c *Catalog) proposeExpiry(ctx context.Context, found []Candidate, a state.Ages, expired *Expired) error {
 	links := &wire.Expire{LinksBefore: a.Links}
 	manifests := &wire.Expire{UntaggedBefore: a.Untagged}
 	for _, f := range found {
@@ -113,8 +112,8 @@ func (c *Catalog) drop(ctx context.Context, found []Candidate, a state.Ages, gon
 		names int
 		count *int
 	}{
-		{links, len(links.Links), &gone.Links},
-		{manifests, len(manifests.Manifests), &gone.Manifests},
+		{links, len(links.Links), &expired.Links},
+		{manifests, len(manifests.Manifests), &expired.Manifests},
 	} {
 		if entry.names == 0 {
 			continue
@@ -128,9 +127,9 @@ func (c *Catalog) drop(ctx context.Context, found []Candidate, a state.Ages, gon
 	return nil
 }
 
-// DropUnneeded drops all links that no manifest of their repository needs now, however
-// lately they were used: those that deleted images leave, and those of pushes that are
-// under way, which are refused then and have to be repeated. Any node may be asked.
+// DropUnneeded deletes all links that no manifest of their repository references, regardless of age.
+// That includes the links of deleted images, but also those of running pushes, which then fail and
+// must be repeated. It works on any node.
 func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -148,38 +147,37 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 		return 0, cmp.Or(wrapRead("links that no manifest needs", err),
 			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet; nodes of an earlier version may be the reason")))
 	}
-	a, gone := state.Ages{Links: at.UnixNano() + 1}, Expired{}
+	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
 	for from := []byte(nil); ; {
-		f, err := c.state.FindIdle(from, a, expireNames, expireKeys)
+		f, err := c.state.FindIdle(from, a, expireBatchSize, expireScanLimit)
 		if err != nil {
-			return gone.Links, wrapRead("links that no manifest needs", err)
+			return expired.Links, wrapRead("links that no manifest needs", err)
 		}
-		if err := c.drop(ctx, f.Found, a, &gone); err != nil {
-			return gone.Links, wrapWrite("drop links that no manifest needs", err)
+		if err := c.proposeExpiry(ctx, f.Found, a, &expired); err != nil {
+			return expired.Links, wrapWrite("drop links that no manifest needs", err)
 		}
 		if from = f.Next; from == nil {
-			return gone.Links, nil
+			return expired.Links, nil
 		}
 	}
 }
 
-// Fence makes all bytes overdue that were placed before the call and have no name yet: they
-// have to be placed again. When it returns, this replica has every name that came in time.
-// ErrUnsupported while a member of a level below 6 remains.
+// Fence invalidates all uploads that were stored before the call and are not linked yet; they must
+// be stored again. When it returns, this replica has every link that was committed in time. It
+// returns ErrUnsupported while a member below level 6 remains.
 func (c *Catalog) Fence(ctx context.Context) error {
 	at, err := c.SyncTime(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{Fence: c.namedBy(at)}}}); err != nil {
+	if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{Fence: c.commitDeadline(at)}}}); err != nil {
 		return wrapWrite("refuse late names", err)
 	}
 	return c.Sync(ctx)
 }
 
-// Expirable lists at most n names that a pass of Expire would drop if its clock
-// said now, as far as this replica knows. It changes nothing, and any node may
-// be asked.
+// Expirable lists up to n links and manifests that Expire would delete at the time now, according to
+// the local replica. It changes nothing and works on any node.
 func (c *Catalog) Expirable(ctx context.Context, now time.Time, n int) ([]Candidate, error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -187,12 +185,12 @@ func (c *Catalog) Expirable(ctx context.Context, now time.Time, n int) ([]Candid
 	}
 	defer leave()
 	var all []Candidate
-	a, err := c.agesAt(now)
+	a, err := c.expiryCutoffs(now)
 	if err != nil {
 		return nil, wrapRead("names that would expire", err)
 	}
 	for from := []byte(nil); len(all) < n; {
-		f, err := c.state.FindIdle(from, a, n-len(all), expireKeys)
+		f, err := c.state.FindIdle(from, a, n-len(all), expireScanLimit)
 		if err == nil {
 			err = ctx.Err()
 		}
@@ -207,17 +205,16 @@ func (c *Catalog) Expirable(ctx context.Context, now time.Time, n int) ([]Candid
 	return all, nil
 }
 
-// Leftover is what links name that no manifest needs, and that are too young to go.
+// Leftover summarizes the unreferenced links that are too recent to expire.
 type Leftover struct {
-	Bytes int64     // of blobs that may have other names too
-	Until time.Time // when the last of these links may go
+	Bytes int64     // size of their blobs, which other repositories may still use
+	Until time.Time // when the last of these links may expire
 }
 
-// maxLeftover is how many blobs Leftover tells apart, so that it counts none twice.
-const maxLeftover = 100_000
+// maxLeftoverDigests limits the set that Leftover uses to avoid counting a blob twice.
+const maxLeftoverDigests = 100_000
 
-// Leftover returns what Expirable will list within Timing.LinkAge if nothing uses
-// it until then, manifests left out.
+// Leftover summarizes the links that will expire within Timing.LinkAge unless they are used again.
 func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -225,21 +222,21 @@ func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err 
 	}
 	defer leave()
 	age := c.cfg.Timing.LinkAge
-	a, err := c.agesAt(now.Add(age))
+	a, err := c.expiryCutoffs(now.Add(age))
 	a.Untagged = 0
 	counted := map[digest.Digest]bool{}
 	for from := []byte(nil); err == nil; {
 		var f state.Idle
-		if f, err = c.state.FindIdle(from, a, expireNames, expireKeys); err != nil {
+		if f, err = c.state.FindIdle(from, a, expireBatchSize, expireScanLimit); err != nil {
 			break
 		}
 		for _, link := range f.Found {
-			if goes := link.Since.Add(age); goes.After(now) && !counted[link.Digest] {
-				if l.Bytes += link.Size; len(counted) < maxLeftover {
+			if expiresAt := link.Since.Add(age); expiresAt.After(now) && !counted[link.Digest] {
+				if l.Bytes += link.Size; len(counted) < maxLeftoverDigests {
 					counted[link.Digest] = true
 				}
-				if goes.After(l.Until) {
-					l.Until = goes
+				if expiresAt.After(l.Until) {
+					l.Until = expiresAt
 				}
 			}
 		}
@@ -251,9 +248,8 @@ func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err 
 	return l, wrapRead("links that no manifest needs", err)
 }
 
-// SetPolicy sets the retention of manifests without a tag. They are kept as
-// long as links at least, since a push may take that long before it names what
-// it pushed.
+// SetPolicy sets the retention of untagged manifests. It must be 0 or at least Timing.LinkAge,
+// because a push may take that long to reference a manifest that it uploaded.
 func (c *Catalog) SetPolicy(ctx context.Context, p Policy) error {
 	if least := c.cfg.Timing.LinkAge; p.UntaggedAfter != 0 && p.UntaggedAfter < least {
 		return fmt.Errorf("set policy: %w", oci.ErrUnsupported.Because("manifests without a tag are kept for %v at least", least))
@@ -263,9 +259,8 @@ func (c *Catalog) SetPolicy(ctx context.Context, p Policy) error {
 	return wrapWrite("set policy", err)
 }
 
-// SetReplicas changes how many copies the mesh keeps of each blob. Nodes make the missing
-// ones, and may evict those that are too many, once they know of it. ErrUnsupported while a
-// member of a level below 6 remains.
+// SetReplicas sets the number of copies of each blob. Once nodes learn of it, they create missing
+// copies and may evict surplus ones. It returns ErrUnsupported while a member below level 6 remains.
 func (c *Catalog) SetReplicas(ctx context.Context, actor string, n int) error {
 	if n < 1 || n > state.MaxReplicas {
 		return fmt.Errorf("set the number of copies: %w", oci.ErrUnsupported.Because("the number of copies must be from 1 to %d", state.MaxReplicas))

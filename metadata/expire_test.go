@@ -261,9 +261,9 @@ func TestClocksLeapInTurn(t *testing.T) {
 // TestExpireInParts: a pass looks at a bounded number of keys and makes bounded
 // entries; the next goes on where it ended, and then begins anew.
 func TestExpireInParts(t *testing.T) {
-	const links = expireNames + 20
+	const links = expireBatchSize + 20
 	m := newMesh(t)
-	m.bounds.expire = links - 10
+	m.bounds.expireKeysPerPass = links - 10
 	n := m.add("z")
 	link := func(from, to int) {
 		var pushing sync.WaitGroup

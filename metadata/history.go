@@ -8,20 +8,20 @@ import (
 
 type actorKey struct{}
 
-// WithActor returns ctx for requests of an account. Writes that the history keeps
-// carry its name; without one, or with "", nobody is named there.
+// WithActor returns a context whose writes are attributed to account in the history. Without it, or
+// with "", they are anonymous.
 func WithActor(ctx context.Context, account string) context.Context {
 	return context.WithValue(ctx, actorKey{}, account)
 }
 
-func actorOf(ctx context.Context) string {
+func actorFromContext(ctx context.Context) string {
 	account, _ := ctx.Value(actorKey{}).(string)
 	return account
 }
 
-// TagDetails is Tags with what is known of each tag.
+// TagDetails is like Tags, but includes each tag's digest, time and account.
 func (c *Catalog) TagDetails(ctx context.Context, repo string, p Page) (List[TagDetails], error) {
-	return listing(ctx, c, func() ([]TagDetails, bool, error) {
+	return readList(ctx, c, func() ([]TagDetails, bool, error) {
 		known, err := c.state.RepoKnown(repo)
 		if err == nil && !known {
 			err = oci.ErrNameUnknown
@@ -33,18 +33,16 @@ func (c *Catalog) TagDetails(ctx context.Context, repo string, p Page) (List[Tag
 	})
 }
 
-// TagHere is what is known of one tag, as this replica has it; the zero value where it
-// has none.
+// TagHere returns the details of a tag from the local replica, or the zero value if it is not there.
 func (c *Catalog) TagHere(repo, tag string) (TagDetails, error) {
 	t, err := c.state.TagNamed(repo, tag)
 	return t, wrapRead("tag", err)
 }
 
-// NewestTags lists the tags of repo that match accepts, the last set first: at most n
-// that come after one of them, or the first ones after the zero value. It says how many
-// pass in all.
+// NewestTags lists the tags of repo that match accepts, most recently set first. It returns at most
+// n tags that sort behind after, whose zero value selects the first page. total counts all matches.
 func (c *Catalog) NewestTags(ctx context.Context, repo string, after TagDetails, n int, match func(tag string) bool) (tags List[TagDetails], total int, err error) {
-	tags, err = listing(ctx, c, func() (items []TagDetails, more bool, err error) {
+	tags, err = readList(ctx, c, func() (items []TagDetails, more bool, err error) {
 		known, err := c.state.RepoKnown(repo)
 		if err == nil && !known {
 			err = oci.ErrNameUnknown
@@ -60,22 +58,24 @@ func (c *Catalog) NewestTags(ctx context.Context, repo string, after TagDetails,
 	return tags, total, err
 }
 
-// Summaries is Repositories with what can be said of the tags of each. A page may
-// hold fewer than were asked for, and yet More.
-func (c *Catalog) Summaries(ctx context.Context, p Page, sees func(repo string) bool) (List[RepositorySummary], error) {
-	return listing(ctx, c, func() ([]RepositorySummary, bool, error) { return c.state.Summaries(ctx, p, sees) })
+// Summaries is like Repositories, but includes each repository's tag count and newest tag. A page
+// may be shorter than requested even if More is set.
+func (c *Catalog) Summaries(ctx context.Context, p Page, visible func(repo string) bool) (List[RepositorySummary], error) {
+	return readList(ctx, c, func() ([]RepositorySummary, bool, error) { return c.state.Summaries(ctx, p, visible) })
 }
 
-// History lists changes of tags, and deletions of manifests, for which match returns
-// true, or all where that is nil: newest first, at most n, and a usual page where
-// that is below 0. They come before the one of a number, or begin with the newest
-// where that is 0. It has what was changed since every member has level 6, for 30
-// days at least, but no more than 50,000 changes. The newest 5,000 stay longer.
+// History lists tag changes and manifest deletions, newest first. It returns at most n changes that
+// match accepts (all if it is nil) and whose numbers are below before. A before of 0 starts at the
+// newest change, and a negative n selects the default page size.
+//
+// The history begins when every member has level 6. It covers at least 30 days, but at most 50,000
+// changes. The newest 5,000 are kept regardless of age.
 func (c *Catalog) History(ctx context.Context, before uint64, n int, match func(repo string, tags []string) bool) (List[NameChange], error) {
-	return listing(ctx, c, func() ([]NameChange, bool, error) { return c.state.History(ctx, before, n, match) })
+	return readList(ctx, c, func() ([]NameChange, bool, error) { return c.state.History(ctx, before, n, match) })
 }
 
-// HistoryHere is the first page of History, as this replica has it: it asks no other node.
+// HistoryHere returns the first page of History from the local replica, without contacting another
+// node.
 func (c *Catalog) HistoryHere(ctx context.Context, n int, match func(repo string, tags []string) bool) ([]NameChange, error) {
 	changes, _, err := c.state.History(ctx, 0, n, match)
 	return changes, wrapRead("list", err)

@@ -41,7 +41,7 @@ const patience = 30 * time.Second
 type testMesh struct {
 	t      testing.TB
 	id     string
-	bounds bounds
+	bounds limits
 	reads  TagReads
 	timing Timing
 	out    time.Duration // Config.OutAfter
@@ -88,7 +88,7 @@ type testNode struct {
 func newMesh(t testing.TB) *testMesh {
 	m := &testMesh{
 		t: t, timing: quick, id: "11111111-0000-4000-8000-000000000000",
-		bounds: bounds{trailing: 20480, threshold: 8192, bytes: 256 << 20, segment: 1 << 20, expire: 1000},
+		bounds: limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 1 << 20, expireKeysPerPass: 1000},
 		cut:    make(map[[2]string]bool), conns: make(map[net.Conn]line),
 	}
 	t.TempDir() // its removal is the last clean-up, after the nodes have stopped

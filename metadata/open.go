@@ -16,33 +16,32 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// bounds of the raft log; tests have smaller ones.
-type bounds struct {
-	trailing  uint64 // entries kept behind a snapshot
-	threshold uint64 // entries that make one due
-	bytes     int    // of entries, all in all
-	segment   int    // bytes of one of the log's files, allocated whole
-	expire    int    // keys that one pass of Expire looks at; the next continues there
+// limits holds the size limits of the Raft log and of expiry. Tests use smaller values.
+type limits struct {
+	trailingLogs      uint64 // entries kept in the log after a snapshot
+	snapshotThreshold uint64 // new entries that trigger a snapshot
+	maxLogBytes       int    // total size of the entries in the log
+	segmentSize       int    // size of a log segment file in bytes; preallocated
+	expireKeysPerPass int    // keys that one Expire pass scans
 }
 
 var errClosed = oci.ErrUnavailable.Because("this node is stopping")
 
-// rpcTimeout bounds one call of raft's transport; what it sends gives it more
-// (streams.go).
+// rpcTimeout is the base timeout of a Raft RPC. Sending data extends it (raft_conns.go).
 const rpcTimeout = 10 * time.Second
 
-// Open opens the metadata in Dir and starts this node's part in Raft. It waits
-// for no leader. With an empty Dir the node belongs to no mesh until Found
-// makes one, or the leader of one sends its log.
+// Open opens the metadata in cfg.Dir and starts the Raft server, without waiting for a leader. With
+// an empty directory, the node belongs to no mesh until Found creates one or a leader replicates its
+// log to it.
 func Open(cfg Config) (*Catalog, error) {
-	return open(cfg, usualBounds())
+	return open(cfg, defaultLimits())
 }
 
-func usualBounds() bounds {
-	return bounds{trailing: 20480, threshold: 8192, bytes: 256 << 20, segment: 32 << 20, expire: 250_000}
+func defaultLimits() limits {
+	return limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 32 << 20, expireKeysPerPass: 250_000}
 }
 
-func open(cfg Config, b bounds) (*Catalog, error) {
+func open(cfg Config, b limits) (*Catalog, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -57,14 +56,14 @@ func open(cfg Config, b bounds) (*Catalog, error) {
 	}
 	cfg.Timing = cfg.Timing.withDefaults()
 	c := &Catalog{
-		cfg: cfg, bounds: b, log: cfg.Log.With("part", "metadata"), tasks: newTasks(), opened: time.Now(),
-		pulses: make(chan struct{}, 1), roster: make(chan struct{}, 1), voting: make(chan struct{}, 1),
-		declaring: make(chan struct{}, 1),
+		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: newTaskGroup(), openedAt: time.Now(),
+		barrierDue: make(chan struct{}, 1), membersChanged: make(chan struct{}, 1), reconcileDue: make(chan struct{}, 1),
+		noVoteCheckDue: make(chan struct{}, 1),
 	}
-	c.asking = rounds[reading]{own: c.tasks, time: c.proofTime, run: c.askLeader}
-	c.proofs = rounds[uint64]{own: c.tasks, time: c.proofTime, run: c.proveLead}
-	c.terms.of = make(map[string]*rounds[uint64])
-	c.streams = newStreams(cfg.ID, cfg.Listener, c.dial)
+	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex}
+	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex}
+	c.termQueries.of = make(map[string]*callBatcher[uint64])
+	c.streams = newStreamLayer(cfg.ID, cfg.Listener, c.dial)
 	err := c.start()
 	if err == nil {
 		return c, nil
@@ -77,15 +76,15 @@ func (c *Catalog) start() error {
 	var once sync.Once
 	fatal := func(err error) {
 		once.Do(func() {
-			if u := (*state.Unfit)(nil); errors.As(err, &u) && c.running.Load() != nil {
+			if u := (*state.Unfit)(nil); errors.As(err, &u) && c.startedRaft.Load() != nil {
 				voters, _ := c.servers()
-				err = c.decide(u, voters)
+				err = c.scheduleResync(u, voters)
 			}
 			c.log.Error("the metadata has failed: this node ends", "error", err)
 			c.cfg.Fatal(err)
 		})
 	}
-	snaps, err := c.openStores(fatal)
+	snaps, err := c.openOrResyncStores(fatal)
 	if err != nil {
 		return err
 	}
@@ -94,28 +93,28 @@ func (c *Catalog) start() error {
 		return err
 	}
 	c.startTasks()
-	if c.soleVoter() {
-		if err := c.elect(); err != nil {
+	if c.isSoleVoter() {
+		if err := c.electSelf(); err != nil {
 			return err
 		}
 	}
-	c.tellMembers()
-	c.tasks.start(c.tellRoster)
-	c.tasks.start(c.declareVote)
+	c.publishMembers()
+	c.tasks.start(c.publishMembersLoop)
+	c.tasks.start(c.announceNoVoteLoop)
 	return nil
 }
 
-func (c *Catalog) raftConfig(log raftLog) *raft.Config {
+func (c *Catalog) raftConfig(log raftLogger) *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.cfg.ID)
 	conf.HeartbeatTimeout = c.cfg.Timing.Election
 	conf.ElectionTimeout = c.cfg.Timing.Election
-	conf.LeaderLeaseTimeout = c.cfg.Timing.Election // raft takes no more; reads do not rely on it
-	conf.CommitTimeout = c.cfg.Timing.Commit        // followers learn of commits by Barriers: propose.go
+	conf.LeaderLeaseTimeout = c.cfg.Timing.Election // the maximum that Raft allows; reads do not rely on the lease
+	conf.CommitTimeout = c.cfg.Timing.Commit        // can be long because barriers announce commits; see announceCommitsLoop
 	conf.MaxAppendEntries = 64
 	conf.BatchApplyCh = true
-	conf.TrailingLogs = c.bounds.trailing
-	conf.SnapshotThreshold = c.bounds.threshold
+	conf.TrailingLogs = c.limits.trailingLogs
+	conf.SnapshotThreshold = c.limits.snapshotThreshold
 	conf.SnapshotInterval = 120 * time.Second
 	conf.ShutdownOnRemove = false
 	conf.NoLegacyTelemetry = true
@@ -124,33 +123,33 @@ func (c *Catalog) raftConfig(log raftLog) *raft.Config {
 }
 
 func (c *Catalog) startRaft(snaps *snapshotStore) error {
-	log := newRaftLog(c.log)
+	log := newRaftLogger(c.log)
 	conf := c.raftConfig(log)
-	conf.NoSnapshotRestoreOnStart = true // openStores has done what was due
+	conf.NoSnapshotRestoreOnStart = true // openStores has already restored it if needed
 	c.trans = &transport{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: log, Stream: c.streams, MaxPool: 3, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
-			// No pipelines: each send in one takes MaxAppendEntries at most and
-			// leaves the rest, or what breaks, to CommitTimeout.
+			// Disable pipelining: a pipelined send carries at most MaxAppendEntries, and leaves the
+			// rest, and retries, until CommitTimeout.
 			MaxRPCsInFlight: 1,
 		}),
-		self: c.cfg.ID, heartbeats: newHeartbeats(c.cfg.Timing.Election),
-		leaders: &c.leaders, nudge: c.nudge, done: c.streams.done,
-		beats: make(map[raft.ServerID]chan struct{}), removed: make(map[raft.ServerID]bool),
-		missed: make(map[raft.ServerID]time.Time), hurry: c.streams.hurry,
-		inbox: make(chan raft.RPC), mayLead: c.mayLead, previous: c.logs.addPrevious,
+		self: c.cfg.ID, heartbeats: newHeartbeatThrottle(c.cfg.Timing.Election),
+		leaderWatchers: &c.leaderWatchers, sendBarrier: c.sendBarrierAsync, done: c.streams.done,
+		heartbeatSignals: make(map[raft.ServerID]chan struct{}), removed: make(map[raft.ServerID]bool),
+		failedHeartbeats: make(map[raft.ServerID]time.Time), abortStalledCalls: c.streams.abortStalledCalls,
+		inbox: make(chan raft.RPC), isEligibleLeader: c.isEligibleLeader, attachPrevEntryTime: c.logs.attachPrevEntryTime,
 	}
-	c.trans.leads = func(term uint64) bool {
-		r := c.running.Load() // nil until watchers are told
+	c.trans.isLeaderInTerm = func(term uint64) bool {
+		r := c.startedRaft.Load() // nil until the observer that notifies leaderWatchers is registered
 		if r == nil {
 			return false
 		}
-		// Not its state, which changes after watchers were told.
+		// Use the leader ID rather than State, which changes only after the watchers are notified.
 		_, leader := r.LeaderWithID()
 		return string(leader) == c.cfg.ID && r.CurrentTerm() == term
 	}
-	c.trans.deference = &deference{round: c.cfg.Timing.Election, owed: func() bool { return c.running.Load() != nil && c.othersFirst() }}
-	// What was just written is read again by each replication and by apply.
+	c.trans.electionDelay = &electionDelay{electionTimeout: c.cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
+	// Cache recent entries, which each replication and the FSM read again.
 	cached, err := raft.NewLogCache(64, c.logs)
 	if err != nil {
 		return fmt.Errorf("cache raft log: %w", err)
@@ -161,26 +160,26 @@ func (c *Catalog) startRaft(snaps *snapshotStore) error {
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch data := o.Data.(type) {
 		case raft.LeaderObservation:
-			c.leaders.told(string(data.LeaderID))
-			c.tellLeader(string(data.LeaderID))
-			wake(c.voting)
+			c.leaderWatchers.notify(string(data.LeaderID))
+			c.logLeaderChange(string(data.LeaderID))
+			wake(c.reconcileDue)
 		case raft.RaftState:
 			if data == raft.Leader {
 				c.elections.Add(1)
 			}
 		case raft.ResumedHeartbeatObservation:
-			c.nudge() // a member is back, and cannot know what is committed
+			c.sendBarrierAsync() // tell the returning member the commit index
 		case raft.PeerObservation:
-			c.trans.peer(data.Peer.ID, data.Removed)
+			c.trans.onPeerChange(data.Peer.ID, data.Removed)
 		}
 		return false
 	}))
-	c.running.Store(c.raft)
-	c.streams.pump.Go(c.readInbox)
+	c.startedRaft.Store(c.raft)
+	c.streams.loops.Go(c.filterInboundRPCs)
 	return nil
 }
 
-func (c *Catalog) tellLeader(id string) {
+func (c *Catalog) logLeaderChange(id string) {
 	switch id {
 	case "":
 		c.log.Info("no leader is known")
@@ -195,16 +194,16 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(func(ctx context.Context) {
 		t := time.NewTicker(time.Second)
 		defer t.Stop()
-		c.logs.watch(ctx, t.C)
+		c.logs.runWatchdog(ctx, t.C)
 	})
-	c.tasks.start(c.boundLog)
-	c.tasks.start(c.syncState)
-	c.tasks.start(c.pulse)
-	c.tasks.start(c.welcome)
-	c.tasks.start(c.tendVoters)
-	c.tasks.start(c.becomeReady)
-	if c.renewing.Load() != nil {
-		c.tasks.start(c.finishRenewal)
+	c.tasks.start(c.limitLogSizeLoop)
+	c.tasks.start(c.syncStateLoop)
+	c.tasks.start(c.announceCommitsLoop)
+	c.tasks.start(c.barrierOnElectionLoop)
+	c.tasks.start(c.reconcileLoop)
+	c.tasks.start(c.catchUpAfterStart)
+	if c.resync.Load() != nil {
+		c.tasks.start(c.finishResync)
 	}
 }
 
@@ -219,9 +218,9 @@ func (c *Catalog) dial(id string, timeout time.Duration) (net.Conn, error) {
 	return c.cfg.Dial(ctx, id)
 }
 
-// elect makes the only voter in its own log leader at once. No other node could
-// be, so there is nothing to wait for.
-func (c *Catalog) elect() error {
+// electSelf starts an election immediately. It is for the only voter, which has no other candidate
+// to wait for.
+func (c *Catalog) electSelf() error {
 	id := c.cfg.ID
 	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: []byte(id),
@@ -232,106 +231,106 @@ func (c *Catalog) elect() error {
 	return nil
 }
 
-// Found makes a mesh of which self, this node, is the only voter, and returns
-// once the log says so. It may be repeated, as after a crash on the way: a log
-// that has voters but no mesh gets its first entry, and one that has a mesh
-// stays as it is. A node that might belong to a mesh already never calls it.
+// Found creates a mesh with self, this node, as its only voter, and returns once that is committed.
+// It can be repeated after a crash: it completes an interrupted bootstrap, and leaves an existing
+// mesh unchanged. A node that may already belong to another mesh must not call it.
 func (c *Catalog) Found(ctx context.Context, mesh Cluster, self Member) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	if err := c.found(ctx, mesh, self); err != nil {
+	if err := c.bootstrap(ctx, mesh, self); err != nil {
 		return fmt.Errorf("found the mesh: %w", err)
 	}
 	return nil
 }
 
-func (c *Catalog) found(ctx context.Context, mesh Cluster, self Member) error {
-	ctx, cancel := context.WithTimeout(ctx, writeTime)
+// bootstrap implements Found: it bootstraps Raft if needed, and then writes the first member and the
+// cluster record.
+func (c *Catalog) bootstrap(ctx context.Context, mesh Cluster, self Member) error {
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	voter := raft.Server{ID: raft.ServerID(c.cfg.ID), Address: raft.ServerAddress(c.cfg.ID)}
-	if err := c.forgetTerm(); err != nil {
+	if err := c.resetTermIfLogEmpty(); err != nil {
 		return err
 	}
-	err := c.await(ctx, func() raft.Future {
+	err := c.awaitFuture(ctx, func() raft.Future {
 		return c.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{voter}})
 	})
 	switch {
 	case err == nil:
-		err = c.elect()
-	case errors.Is(err, raft.ErrCantBootstrap): // the log has voters already
+		err = c.electSelf()
+	case errors.Is(err, raft.ErrCantBootstrap): // already bootstrapped
 		err = nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := c.retryProof(ctx); err != nil {
+	if err := c.catchUpWithRetry(ctx); err != nil {
 		return err
 	}
 	if c.state.Cluster().ID != "" {
 		return nil
 	}
-	_, err = c.write(ctx, memberOp(self, &mesh))
+	_, err = c.write(ctx, newMemberCommand(self, &mesh))
 	return err
 }
 
-// forgetTerm undoes a founding that was interrupted between raft's two writes:
-// the term is stored before the first entry, and raft takes a term alone for a
-// log that has voters.
-func (c *Catalog) forgetTerm() error {
+// resetTermIfLogEmpty undoes a bootstrap that was interrupted between Raft's two writes. Raft stores
+// the term before the first entry, and refuses to bootstrap once a term exists.
+func (c *Catalog) resetTermIfLogEmpty() error {
 	last, err := c.logs.LastIndex()
 	if err != nil || last > 0 {
 		return err
 	}
-	if metas, err := c.snaps.metas(); err != nil || len(metas) > 0 {
+	if metas, err := c.snaps.listMetas(); err != nil || len(metas) > 0 {
 		return err
 	}
 	return c.logs.SetUint64([]byte(termKey), 0)
 }
 
-// tellMembers passes the members to the node, which from then on refuses the
-// connections of others. Only after that are the connections ended that removed
-// members have open.
-func (c *Catalog) tellMembers() {
-	now := c.state.Shown()
-	members := slices.Clone(now.Members)
-	c.trans.heartbeats.place(c.cfg.ID, members)
-	c.cfg.OnMembers(members, now.Cluster)
-	c.endStreamsOfGone(members)
-	wake(c.declaring)
+// publishMembers passes the members to Config.OnMembers, after which the node rejects new
+// connections from non-members. Only then does it close the existing connections of removed members,
+// so that they cannot reconnect.
+func (c *Catalog) publishMembers() {
+	roster := c.state.Shown()
+	members := slices.Clone(roster.Members)
+	c.trans.heartbeats.updateZones(c.cfg.ID, members)
+	c.cfg.OnMembers(members, roster.Cluster)
+	c.disconnectRemovedMembers(members)
+	wake(c.noVoteCheckDue)
 }
 
-func (c *Catalog) tellRoster(ctx context.Context) {
+func (c *Catalog) publishMembersLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.roster:
-			c.tellMembers()
+		case <-c.membersChanged:
+			c.publishMembers()
 		}
 	}
 }
 
-// Close ends this node's part and returns when nothing of it runs any more.
-// It hands over nothing: see StepDown.
+// Close stops the Raft server and waits for all its goroutines. It does not transfer leadership; see
+// StepDown.
 func (c *Catalog) Close() error {
-	c.once.Do(func() { c.ended = c.close() })
-	return c.ended
+	c.closeOnce.Do(func() { c.closeErr = c.close() })
+	return c.closeErr
 }
 
 func (c *Catalog) close() error {
 	c.tasks.close()
 	if c.raft != nil {
-		c.drain()
+		c.awaitRaftFutures()
 		shut := c.raft.Shutdown()
-		c.endStreams() // calls under way would hold raft's goroutines for up to rpcTimeout
+		c.closeTransport() // RPCs in flight would delay the shutdown by up to rpcTimeout
 		if err := shut.Error(); err != nil {
 			c.log.Warn("Raft reported an error at shutdown", "error", err)
 		}
 	}
-	c.endStreams()
+	c.closeTransport()
 	c.streams.wait()
 	var errs []error
 	if c.state != nil {
@@ -346,11 +345,10 @@ func (c *Catalog) close() error {
 	return nil
 }
 
-// drain waits for Raft's answers to all calls: once it is shut down it may
-// leave some unanswered, and the goroutines that wait for them would never end.
-// A leader without a quorum answers when its lease ends. One whose disk hangs
-// never does, and the process is then about to end.
-func (c *Catalog) drain() {
+// awaitRaftFutures waits for all pending Raft futures. After a shutdown Raft may never complete
+// them, which would leak their goroutines. A leader without a quorum completes them when its lease
+// ends. With a hung disk it never does, so the wait is bounded; the process is about to exit then.
+func (c *Catalog) awaitRaftFutures() {
 	answered := make(chan struct{})
 	go func() {
 		c.futures.Wait()
@@ -363,7 +361,7 @@ func (c *Catalog) drain() {
 	}
 }
 
-func (c *Catalog) endStreams() {
+func (c *Catalog) closeTransport() {
 	if c.trans != nil {
 		c.trans.Close()
 		c.trans.CloseStreams()

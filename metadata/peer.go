@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// The questions of nodes to each other. Messages are small JSON, but for the
-// command of a proposal, which is what will be in the log, and a backup.
+// Requests between nodes are small JSON messages. The exceptions are a proposal, whose body is the
+// protobuf command for the log, and a restore, whose body is the backup.
 
 type indexMessage struct {
 	Index uint64 `json:"index"`
@@ -32,80 +32,81 @@ type clockMessage struct {
 }
 
 const (
-	maxMessage  = 1 << 20          // of an answer: an error may list a manifest's missing blobs
-	appliedTime = 5 * time.Second  // how long /metadata/applied waits
-	bodyTime    = 30 * time.Second // how long a request's body may take
+	maxResponseSize    = 1 << 20          // in bytes; an error may list a manifest's missing blobs
+	appliedWaitTimeout = 5 * time.Second  // how long /metadata/applied waits for the entry
+	requestBodyTimeout = 30 * time.Second // time limit for reading a request body
 )
 
-// errNoAnswer marks a request that may have been carried out: no answer came.
+// errNoAnswer marks a request whose outcome is unknown: no valid response arrived.
 var errNoAnswer = errors.New("no answer")
 
-// errNoMember marks a request that another member refused since it takes this node
-// for no member. The client that this node serves has no part in that.
-var errNoMember = errors.New("this node was refused")
+// errRejectedAsNonMember marks a request that a peer rejected because it does not know this node as
+// a member. That is not the fault of this node's client.
+var errRejectedAsNonMember = errors.New("this node was refused")
 
-// PeerHandler serves /metadata/ to the other members. It must be reachable by
-// proven members only.
+// PeerHandler serves /metadata/ to other members. Only authenticated members may be able to reach
+// it.
 func (c *Catalog) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST /metadata/propose", c.serve(c.servePropose))
-	mux.HandleFunc("POST /metadata/readindex", c.serve(func(ctx context.Context, _ []byte) (any, error) {
-		index, err := c.proofs.join(ctx)
+	mux.HandleFunc("POST /metadata/propose", c.jsonHandler(c.servePropose))
+	mux.HandleFunc("POST /metadata/readindex", c.jsonHandler(func(ctx context.Context, _ []byte) (any, error) {
+		index, err := c.leaderChecks.awaitNext(ctx)
 		return indexMessage{index}, err
 	}))
-	mux.HandleFunc("POST /metadata/term", c.serve(func(context.Context, []byte) (any, error) {
+	mux.HandleFunc("POST /metadata/term", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return termMessage{c.raft.CurrentTerm()}, nil
 	}))
-	mux.HandleFunc("POST /metadata/clock", c.serve(func(context.Context, []byte) (any, error) {
+	mux.HandleFunc("POST /metadata/clock", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
 	}))
-	mux.HandleFunc("POST /metadata/applied", c.serve(c.serveApplied))
+	mux.HandleFunc("POST /metadata/applied", c.jsonHandler(c.serveApplied))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
 	return mux
 }
 
-// serve reads a bounded body and writes answer's value or error. It becomes a
-// task only with the body read, so that Close waits for no peer that hangs.
-func (c *Catalog) serve(answer func(ctx context.Context, body []byte) (any, error)) http.HandlerFunc {
+// jsonHandler returns a handler that reads a size-limited body, calls handle, and writes its result
+// or error as JSON. It enters the task group only after reading the body, so that Close does not
+// wait for a stalled peer.
+func (c *Catalog) jsonHandler(handle func(ctx context.Context, body []byte) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, err := readBody(w, r)
 		if err != nil {
-			refuse(w, err)
+			writePeerError(w, err)
 			return
 		}
 		ctx, leave, err := c.tasks.enter(r.Context())
 		if err != nil {
-			refuse(w, err)
+			writePeerError(w, err)
 			return
 		}
 		defer leave()
-		v, err := answer(ctx, body)
+		v, err := handle(ctx, body)
 		if err != nil {
-			refuse(w, err)
+			writePeerError(w, err)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(v) // the asker is gone: it will ask again
+		_ = json.NewEncoder(w).Encode(v) // if the caller is gone, it will retry
 	}
 }
 
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	conn := http.NewResponseController(w)
-	_ = conn.SetReadDeadline(time.Now().Add(bodyTime)) // a writer that knows no deadlines has no slow peer behind it
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxCommand))
+	_ = conn.SetReadDeadline(time.Now().Add(requestBodyTimeout)) // unsupported only by writers without a network connection
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxCommandSize))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return nil, oci.ErrManifestTooLarge.Wrap(err)
 	}
 	if err != nil {
 		return nil, oci.ErrUnavailable.Because("the request ended early").Wrap(err)
 	}
-	_ = conn.SetReadDeadline(time.Time{}) // or it would end the request while it is answered
+	_ = conn.SetReadDeadline(time.Time{}) // otherwise the deadline would cancel the request while it is handled
 	return body, nil
 }
 
-// refuse writes err for another node, which reads the body. The status is for
+// writePeerError writes err as the response to a peer. Peers decode only the body; the status is for
 // operators who read traces.
-func refuse(w http.ResponseWriter, err error) {
+func writePeerError(w http.ResponseWriter, err error) {
 	status := http.StatusServiceUnavailable
 	var e *oci.Error
 	if errors.As(err, &e) && !errors.Is(err, oci.ErrUnavailable) && !errors.Is(err, errNotLeader) {
@@ -113,7 +114,7 @@ func refuse(w http.ResponseWriter, err error) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = w.Write(oci.EncodeError(err)) // as above
+	_, _ = w.Write(oci.EncodeError(err)) // if the caller is gone, it will retry
 }
 
 func (c *Catalog) servePropose(ctx context.Context, body []byte) (any, error) {
@@ -121,29 +122,29 @@ func (c *Catalog) servePropose(ctx context.Context, body []byte) (any, error) {
 	if err := proto.Unmarshal(body, cmd); err != nil {
 		return nil, oci.ErrUnsupported.Because("unreadable command").Wrap(err)
 	}
-	// An operation of a later version would stop every node that applies it; a
-	// new epoch is nothing that one member brings upon the others.
+	// Reject operations of a later version, which would stop every node that applies them. Reject
+	// recovery too: no member may impose a new epoch on the others.
 	if cmd.Op == nil || cmd.GetRecover() != nil || len(cmd.ProtoReflect().GetUnknown()) > 0 || cmd.Version != 1 {
 		return nil, oci.ErrUnsupported.Because("a command that this version does not know")
 	}
-	return c.proposeHere(ctx, cmd)
+	return c.proposeAsLeader(ctx, cmd)
 }
 
-// serveApplied answers when this node has applied the entry asked for, or says
-// how far it is when its patience ends.
+// serveApplied waits up to appliedWaitTimeout for the requested entry, and returns this node's
+// applied index.
 func (c *Catalog) serveApplied(ctx context.Context, body []byte) (any, error) {
 	var in indexMessage
 	if err := json.Unmarshal(body, &in); err != nil {
 		return nil, oci.ErrUnsupported.Because("unreadable request").Wrap(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, appliedTime)
+	ctx, cancel := context.WithTimeout(ctx, appliedWaitTimeout)
 	defer cancel()
-	_ = c.state.WaitApplied(ctx, in.Index) // what it has applied tells
+	_ = c.state.WaitApplied(ctx, in.Index) // the returned index shows whether the wait succeeded
 	return indexMessage{c.state.Applied()}, nil
 }
 
-// hasApplied reports whether the member id says, before ctx ends, that it has
-// applied the entry at index.
+// hasApplied reports whether member id confirms, before ctx ends, that it has applied the entry at
+// index.
 func (c *Catalog) hasApplied(ctx context.Context, id string, index uint64) bool {
 	body, err := json.Marshal(indexMessage{index})
 	if err != nil {
@@ -154,7 +155,7 @@ func (c *Catalog) hasApplied(ctx context.Context, id string, index uint64) bool 
 	return err == nil && out.Index >= index
 }
 
-// post asks the member id, and decodes its answer into out.
+// post sends a request to member id and decodes the JSON response into out.
 func (c *Catalog) post(ctx context.Context, id, path string, body io.Reader, out any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, body)
 	if err != nil {
@@ -165,26 +166,27 @@ func (c *Catalog) post(ctx context.Context, id, path string, body io.Reader, out
 	}
 	resp, err := c.cfg.Client.Do(req)
 	if err != nil {
-		return noAnswer(id, err)
+		return noAnswerError(id, err)
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxMessage))
+	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
 	if err != nil {
-		return noAnswer(id, err)
+		return noAnswerError(id, err)
 	}
 	switch resp.StatusCode {
 	case http.StatusOK:
-	case http.StatusForbidden: // by the port, before PeerHandler
-		return oci.ErrUnavailable.Because("another member refuses this node").Wrap(fmt.Errorf("%w: %v", errNoMember, oci.DecodeError(answer)))
+	case http.StatusForbidden: // from the peer port, which rejects non-members before PeerHandler runs
+		return oci.ErrUnavailable.Because("another member refuses this node").Wrap(fmt.Errorf("%w: %v", errRejectedAsNonMember, oci.DecodeError(answer)))
 	default:
 		return oci.DecodeError(answer)
 	}
 	if err := json.Unmarshal(answer, out); err != nil {
-		return noAnswer(id, err)
+		return noAnswerError(id, err)
 	}
 	return nil
 }
 
-func noAnswer(id string, err error) error {
+// noAnswerError wraps err as ErrUnavailable and errNoAnswer.
+func noAnswerError(id string, err error) error {
 	return oci.ErrUnavailable.Because("member %s does not answer", id).Wrap(fmt.Errorf("%w: %w", errNoAnswer, err))
 }

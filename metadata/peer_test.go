@@ -25,7 +25,7 @@ func TestPeerHandler(t *testing.T) {
 	m := grow(t, 3, 3)
 	leader, follower := m.leader(), m.follower()
 	command := func(version uint32, edit func(*wire.Command)) []byte {
-		cmd := memberOp(leader.member(), nil)
+		cmd := newMemberCommand(leader.member(), nil)
 		cmd.Version, cmd.RequestId = version, "x"
 		edit(cmd)
 		b, err := proto.Marshal(cmd)
@@ -47,11 +47,11 @@ func TestPeerHandler(t *testing.T) {
 		{"of nothing", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = nil }), 400, oci.ErrUnsupported.Kind},
 		{"of an operation from the future", "POST", "propose", leader, append(command(1, func(c *wire.Command) { c.Op = nil }), 0xa2, 0x06, 0x00), 400, oci.ErrUnsupported.Kind},
 		{"a new epoch", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = &wire.Command_Recover{Recover: &wire.Recover{Epoch: 2}} }), 400, oci.ErrUnsupported.Kind},
-		{"a burial of nobody", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = memberOp(Member{}, nil).Op; c.GetMember().Removed = true }), 200, ""},
+		{"a burial of nobody", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = newMemberCommand(Member{}, nil).Op; c.GetMember().Removed = true }), 200, ""},
 		{"a backup", "POST", "restore", leader, []byte("what?"), 400, oci.ErrDenied.Kind},
 		{"a backup at a follower", "POST", "restore", follower, nil, 503, errNotLeader.Kind},
 		{"not a proposal", "POST", "propose", leader, []byte("what?"), 400, oci.ErrUnsupported.Kind},
-		{"too large a proposal", "POST", "propose", leader, make([]byte, maxCommand+1), 400, oci.ErrManifestTooLarge.Kind},
+		{"too large a proposal", "POST", "propose", leader, make([]byte, maxCommandSize+1), 400, oci.ErrManifestTooLarge.Kind},
 		{"a read at a follower", "POST", "readindex", follower, nil, 503, errNotLeader.Kind},
 		{"how far", "POST", "applied", follower, []byte(`{"index":1}`), 200, ""},
 		{"how far, badly asked", "POST", "applied", follower, []byte(`1`), 400, oci.ErrUnsupported.Kind},
@@ -74,8 +74,8 @@ func TestPeerHandler(t *testing.T) {
 		})
 	}
 	t.Run("a follower names the leader", func(t *testing.T) {
-		_, err := follower.proposeHere(context.Background(), memberOp(leader.member(), nil))
-		if got := hinted(err); got != leader.id {
+		_, err := follower.proposeAsLeader(context.Background(), newMemberCommand(leader.member(), nil))
+		if got := leaderHint(err); got != leader.id {
 			t.Errorf("%q", got)
 		}
 	})
@@ -121,8 +121,8 @@ func FuzzPeerHandler(f *testing.F) {
 	n := m.add("z")
 	img, body := image(1)
 	for _, cmd := range []*wire.Command{
-		memberOp(n.member(), &Cluster{ID: "x"}),
-		manifestOp(Put{Repo: "r", Tags: []string{"x"}, Manifest: img, Body: body}),
+		newMemberCommand(n.member(), &Cluster{ID: "x"}),
+		newManifestCommand(Put{Repo: "r", Tags: []string{"x"}, Manifest: img, Body: body}),
 		{Op: &wire.Command_Link{Link: &wire.Link{Repo: "r", Digest: "sha256:x", Size: -1, Mount: true}}},
 		{Op: &wire.Command_Untag{Untag: &wire.Untag{Repo: "\x00", Tag: "\n"}}},
 		{Op: &wire.Command_Unmanifest{Unmanifest: &wire.Unmanifest{}}},
@@ -189,7 +189,7 @@ func TestCloseWithHalfABody(t *testing.T) {
 	if w.Code != http.StatusServiceUnavailable {
 		t.Errorf("after Close: %d %s", w.Code, w.Body)
 	}
-	if len(w.set) != 2 || time.Until(w.set[0]) > bodyTime || w.set[0].IsZero() || !w.set[1].IsZero() {
+	if len(w.set) != 2 || time.Until(w.set[0]) > requestBodyTimeout || w.set[0].IsZero() || !w.set[1].IsZero() {
 		t.Errorf("read deadlines %v", w.set)
 	}
 }

@@ -17,97 +17,98 @@ import (
 )
 
 const (
-	writeTime   = time.Minute      // a write fails after this; the state knows its request id for longer
-	attemptTime = 10 * time.Second // for one leader to answer
-	enqueueTime = 5 * time.Second  // for raft to take a proposal
-	maxCommand  = 6 << 20          // the longest list that an index of 4 MiB can hold, and then some
+	writeTimeout   = time.Minute      // limit for a write with all retries; receipts last longer
+	attemptTimeout = 10 * time.Second // limit for one attempt on one leader
+	enqueueTimeout = 5 * time.Second  // limit for Raft to accept a proposal
+	maxCommandSize = 6 << 20          // in bytes; fits the longest reference list of a 4 MiB index, with a margin
 )
 
-// errNotLeader is said between nodes only. It is certain: nothing was taken.
-// Detail holds the UUID of the leader, where known.
+// errNotLeader guarantees that the command was not appended. It is used only between nodes. Detail
+// holds the leader's UUID, if known.
 var errNotLeader = &oci.Error{Kind: "not-leader", Code: "UNAVAILABLE", Message: "this node does not lead the mesh"}
 
-// outcome is what became of a command: the entry that holds it, and what Apply
-// answered. It is JSON between nodes.
-type outcome struct {
+// proposalResult is the log index and result of an applied command. It is sent between nodes as
+// JSON.
+type proposalResult struct {
 	Index uint64          `json:"index"`
-	Size  int64           `json:"size,omitempty"`  // see decision
-	Err   json.RawMessage `json:"error,omitempty"` // oci.EncodeError
+	Size  int64           `json:"size,omitempty"`  // see state.Result
+	Err   json.RawMessage `json:"error,omitempty"` // encoded with oci.EncodeError
 }
 
-func (o outcome) err() error {
+func (o proposalResult) err() error {
 	if len(o.Err) == 0 {
 		return nil
 	}
 	return oci.DecodeError(o.Err)
 }
 
-// write has the mesh agree on cmd and returns when this node has applied it,
-// so that its own reads see it. The error is Apply's answer, or ErrUnavailable
-// where there is none: then the command may or may not take effect later.
+// write commits cmd and waits until this node has applied it, so that local reads see it. The error
+// is the state's rejection, or ErrUnavailable if the outcome is unknown; the command may then still
+// take effect later.
 //
-// An attempt that ends in doubt (the leader went, the connection broke) is
-// repeated under the same request id, which Apply takes once. As long as none did,
-// a write is refused once no leader was heard of for longer than an election takes.
-func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (outcome, error) {
+// An attempt with an unknown outcome, such as after a lost leader or connection, is retried with the
+// same request ID, which the state applies only once. While no attempt has had an unknown outcome,
+// the write fails as soon as isLeaderUnreachable is true.
+func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
-		return outcome{}, err
+		return proposalResult{}, err
 	}
 	defer leave()
-	ctx, cancel := context.WithTimeout(ctx, writeTime)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	cmd.Version = 1
 	cmd.RequestId = rand.Text()
-	out, err := c.propose(ctx, cmd)
+	out, err := c.proposeWithRetry(ctx, cmd)
 	if err != nil {
-		return outcome{}, err
+		return proposalResult{}, err
 	}
 	if err := c.state.WaitApplied(ctx, out.Index); err != nil {
-		return outcome{}, oci.ErrUnavailable.Because("the write succeeded, but this node has not applied it yet").Wrap(err)
+		return proposalResult{}, oci.ErrUnavailable.Because("the write succeeded, but this node has not applied it yet").Wrap(err)
 	}
 	return out, out.err()
 }
 
-// propose tries until a leader has answered, one way or another.
-func (c *Catalog) propose(ctx context.Context, cmd *wire.Command) (outcome, error) {
-	news := make(chan struct{}, 1)
-	defer c.leaders.add(func(string) { wake(news) })()
-	hint, doubt := "", false
+// proposeWithRetry sends cmd to the current leader, and retries with back-off until one returns a
+// result.
+func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
+	leaderChanged := make(chan struct{}, 1)
+	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
+	hint, maybeAppended := "", false
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
 		leader := hint
 		if leader == "" {
 			leader = c.leader()
 		}
-		out, err := c.proposeAt(ctx, leader, cmd)
+		out, err := c.proposeTo(ctx, leader, cmd)
 		if err == nil {
 			return out, nil
 		}
-		if errors.Is(err, errNoMember) || !errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable) {
-			return outcome{}, err
+		if errors.Is(err, errRejectedAsNonMember) || !errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable) {
+			return proposalResult{}, err
 		}
 		if ctx.Err() != nil {
-			return outcome{}, oci.ErrUnavailable.Because("no leader accepted the write").Wrap(err)
+			return proposalResult{}, oci.ErrUnavailable.Because("no leader accepted the write").Wrap(err)
 		}
-		doubt = doubt || !errors.Is(err, errNotLeader)
-		if !doubt && c.leader() == "" && c.outOfReach() {
-			return outcome{}, oci.ErrUnavailable.Because("no leader is reachable").Wrap(err)
+		maybeAppended = maybeAppended || !errors.Is(err, errNotLeader)
+		if !maybeAppended && c.leader() == "" && c.isLeaderUnreachable() {
+			return proposalResult{}, oci.ErrUnavailable.Because("no leader is reachable").Wrap(err)
 		}
-		if next := hinted(err); hint == "" && next != "" && next != leader {
-			hint = next // once: two nodes may name each other
+		if next := leaderHint(err); hint == "" && next != "" && next != leader {
+			hint = next // follow only one hint without pausing: two nodes may point at each other
 			continue
 		}
 		hint = ""
 		select {
 		case <-ctx.Done():
-		case <-news:
+		case <-leaderChanged:
 		case <-time.After(pause):
 		}
 	}
 }
 
-// hinted returns the leader that a node which is not named, or "".
-func hinted(err error) string {
+// leaderHint returns the leader named in an errNotLeader, or "".
+func leaderHint(err error) string {
 	var e *oci.Error
 	if !errors.As(err, &e) || e.Kind != errNotLeader.Kind {
 		return ""
@@ -116,99 +117,100 @@ func hinted(err error) string {
 	return id
 }
 
-func (c *Catalog) proposeAt(ctx context.Context, leader string, cmd *wire.Command) (outcome, error) {
+// proposeTo makes one attempt to propose cmd on leader, which may be this node.
+func (c *Catalog) proposeTo(ctx context.Context, leader string, cmd *wire.Command) (proposalResult, error) {
 	switch leader {
 	case "":
-		return outcome{}, errNotLeader
+		return proposalResult{}, errNotLeader
 	case c.cfg.ID:
-		return c.proposeHere(ctx, cmd)
+		return c.proposeAsLeader(ctx, cmd)
 	}
-	body, err := encode(cmd)
+	body, err := marshalCommand(cmd)
 	if err != nil {
-		return outcome{}, err
+		return proposalResult{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	// A leader that was stopped keeps its connections; do not sit it out.
-	defer c.leaders.add(func(now string) {
+	// A suspended leader keeps its connections open, so cancel when a new leader is known.
+	defer c.leaderWatchers.add(func(now string) {
 		if now != "" && now != leader {
 			cancel()
 		}
 	})()
-	var out outcome
+	var out proposalResult
 	err = c.post(ctx, leader, "/metadata/propose", bytes.NewReader(body), &out)
 	if errors.Is(err, errNoAnswer) {
-		c.cfg.Client.CloseIdleConnections() // the next attempt dials afresh
+		c.cfg.Client.CloseIdleConnections() // make the next attempt dial a new connection
 	}
 	return out, err
 }
 
-func encode(cmd *wire.Command) ([]byte, error) {
+func marshalCommand(cmd *wire.Command) ([]byte, error) {
 	b, err := proto.Marshal(cmd)
 	switch {
-	case err != nil: // a text is not UTF-8
+	case err != nil: // a string is not valid UTF-8
 		return nil, oci.ErrManifestInvalid.Wrap(err)
-	case len(b) > maxCommand:
+	case len(b) > maxCommandSize:
 		return nil, oci.ErrManifestTooLarge.Because("the manifest and its lists do not fit into a log entry")
 	}
 	return b, nil
 }
 
-// proposeHere appends cmd to the log if this node leads, and waits until it
-// is applied.
-func (c *Catalog) proposeHere(ctx context.Context, cmd *wire.Command) (outcome, error) {
-	if have := c.state.Level(); have != 0 && state.Needs(cmd) > have { // 0: there are no members yet
-		return outcome{}, oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet")
+// proposeAsLeader appends cmd to the log and waits until it is applied. It returns errNotLeader on
+// any other node.
+func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
+	if have := c.state.Level(); have != 0 && state.Needs(cmd) > have { // level 0 means no members yet
+		return proposalResult{}, oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet")
 	}
 	if c.raft.State() != raft.Leader {
-		return outcome{}, errNotLeader.WithDetail(c.leader())
+		return proposalResult{}, errNotLeader.WithDetail(c.leader())
 	}
 	if m := cmd.GetMember(); m.GetRemoved() {
-		if err := c.mayRemove(m.Id); err != nil {
-			return outcome{}, err
+		if err := c.prepareRemoval(m.Id); err != nil {
+			return proposalResult{}, err
 		}
 	}
-	cmd.Now = c.timeToLog(ctx).UnixNano()
-	data, err := encode(cmd)
+	cmd.Now = c.commandTimestamp(ctx).UnixNano()
+	data, err := marshalCommand(cmd)
 	if err != nil {
-		return outcome{}, err
+		return proposalResult{}, err
 	}
-	c.queued.Add(1)
-	if c.restoring.Load() { // looked at after queued was counted, and set before that is waited for
-		c.queued.Add(-1)
-		return outcome{}, oci.ErrUnavailable.Because("a backup is being restored")
+	c.pendingProposals.Add(1)
+	if c.restoring.Load() { // check after the increment: replaceState sets restoring and then waits for the counter
+		c.pendingProposals.Add(-1)
+		return proposalResult{}, oci.ErrUnavailable.Because("a backup is being restored")
 	}
 	c.proposals.Add(1)
 	began := time.Now()
 	var f raft.ApplyFuture
-	err = c.await(ctx, func() raft.Future {
-		f = c.raft.Apply(data, enqueueTime)
-		_ = f.Error() // await asks again
-		if c.queued.Add(-1) == 0 {
-			wake(c.pulses)
+	err = c.awaitFuture(ctx, func() raft.Future {
+		f = c.raft.Apply(data, enqueueTimeout)
+		_ = f.Error() // only wait here; awaitFuture reads the error
+		if c.pendingProposals.Add(-1) == 0 {
+			wake(c.barrierDue)
 		}
 		return f
 	})
 	if err != nil {
-		return outcome{}, refused(err)
+		return proposalResult{}, translateApplyError(err)
 	}
 	if c.cfg.OnCommit != nil {
 		c.cfg.OnCommit(time.Since(began))
 	}
 	res, ok := f.Response().(*state.Result)
 	if !ok {
-		return outcome{}, oci.ErrUnavailable.Because("the leader could not apply the write")
+		return proposalResult{}, oci.ErrUnavailable.Because("the leader could not apply the write")
 	}
-	out := outcome{Index: f.Index(), Size: res.Size}
+	out := proposalResult{Index: f.Index(), Size: res.Size}
 	if res.Err != nil {
 		out.Err = oci.EncodeError(res.Err)
 	}
 	return out, nil
 }
 
-// refused translates raft's errors. Those that say for certain that the entry
-// was not appended become errNotLeader, all others leave a doubt.
-func refused(err error) error {
+// translateApplyError maps the Raft errors which guarantee that the entry was not appended to
+// errNotLeader. All others become ErrUnavailable, meaning that the outcome is unknown.
+func translateApplyError(err error) error {
 	for _, sure := range []error{raft.ErrNotLeader, raft.ErrEnqueueTimeout, raft.ErrLeadershipTransferInProgress} {
 		if errors.Is(err, sure) {
 			return errNotLeader
@@ -217,13 +219,12 @@ func refused(err error) error {
 	return oci.ErrUnavailable.Because("the leader did not finish the write").Wrap(err)
 }
 
-// await asks raft for something and waits for the answer, or for ctx. Raft's
-// futures know no context, so each is waited for by a goroutine of its own;
-// Close waits for all of them before it shuts raft down (see drain). ask may
-// block too.
-func (c *Catalog) await(ctx context.Context, ask func() raft.Future) error {
+// awaitFuture runs call and waits for its future, or until ctx ends. Neither call nor the future
+// takes a context, so both run on a separate goroutine. Close waits for these goroutines before it
+// shuts Raft down (see awaitRaftFutures).
+func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) error {
 	answer := make(chan error, 1)
-	c.futures.Go(func() { answer <- ask().Error() })
+	c.futures.Go(func() { answer <- call().Error() })
 	select {
 	case err := <-answer:
 		return err
@@ -232,13 +233,13 @@ func (c *Catalog) await(ctx context.Context, ask func() raft.Future) error {
 	}
 }
 
-// leader returns the UUID of the leader that raft knows of, or "".
+// leader returns the UUID of the current leader, or "" if none is known.
 func (c *Catalog) leader() string {
 	_, id := c.raft.LeaderWithID()
 	return string(id)
 }
 
-// servers returns raft's latest configuration: voters and others, by UUID.
+// servers returns the UUIDs of the voters and non-voters in Raft's latest configuration.
 func (c *Catalog) servers() (voters, others []string) {
 	for _, s := range c.raft.GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter {
@@ -250,55 +251,55 @@ func (c *Catalog) servers() (voters, others []string) {
 	return voters, others
 }
 
-func (c *Catalog) soleVoter() bool {
+func (c *Catalog) isSoleVoter() bool {
 	voters, _ := c.servers()
 	return len(voters) == 1 && voters[0] == c.cfg.ID
 }
 
-// pulse tells followers of commits. They learn of one only with Raft's next
-// message, which on an idle mesh comes after CommitTimeout. A Barrier is that
-// message. It is appended when a commit leaves nothing queued that would carry
-// the news. Nothing waits for it, and one at a time is enough: a later commit
-// asks for another.
-func (c *Catalog) pulse(ctx context.Context) {
+// announceCommitsLoop tells followers about commits promptly. They learn the commit index only from
+// Raft's next message, which on an idle mesh comes after CommitTimeout. So the leader appends a
+// barrier when no pending proposal would carry the index. Nothing waits for the barrier, and one at
+// a time is enough, because a later commit requests another.
+func (c *Catalog) announceCommitsLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.pulses:
+		case <-c.barrierDue:
 		}
 		voters, others := c.servers()
-		if c.raft.State() != raft.Leader || len(voters)+len(others) < 2 || c.queued.Load() > 0 {
+		if c.raft.State() != raft.Leader || len(voters)+len(others) < 2 || c.pendingProposals.Load() > 0 {
 			continue
 		}
-		// A failure means that this node leads no more; the next leader pulses.
-		_ = c.await(ctx, c.barrier)
+		// An error means lost leadership; the next leader announces the commit.
+		_ = c.awaitFuture(ctx, c.barrier)
 	}
 }
 
-// nudge appends a Barrier whatever else is under way.
-func (c *Catalog) nudge() {
+// sendBarrierAsync appends a barrier in the background if this node is the leader, even while
+// proposals are pending.
+func (c *Catalog) sendBarrierAsync() {
 	c.tasks.start(func(ctx context.Context) {
 		if c.raft.State() == raft.Leader {
-			_ = c.await(ctx, c.barrier) // as in pulse
+			_ = c.awaitFuture(ctx, c.barrier) // an error means lost leadership
 		}
 	})
 }
 
-// welcome makes what a new leader found in its log known to all: it commits an
-// entry of its own term, which raft does by itself, and only once that is
-// committed can a further message tell the followers so.
-func (c *Catalog) welcome(ctx context.Context) {
+// barrierOnElectionLoop announces the commit index after this node wins an election. Raft commits an
+// entry of the new term by itself, but only a message sent after that commit can tell the followers.
+// So the loop waits for one barrier and then requests another.
+func (c *Catalog) barrierOnElectionLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case leads := <-c.raft.LeaderCh():
-			if leads && c.await(ctx, c.barrier) == nil {
-				wake(c.pulses)
+			if leads && c.awaitFuture(ctx, c.barrier) == nil {
+				wake(c.barrierDue)
 			}
 		}
 	}
 }
 
-func (c *Catalog) barrier() raft.Future { return c.raft.Barrier(enqueueTime) }
+func (c *Catalog) barrier() raft.Future { return c.raft.Barrier(enqueueTimeout) }

@@ -13,138 +13,138 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Linearizable reads at any node, by the Raft thesis' ReadIndex (section 6.4).
+// This file implements linearizable reads on any node with ReadIndex (Raft thesis, section 6.4).
 //
-// A read is current if this replica has applied everything that was committed
-// when the read began. The leader knows what is committed, provided that it
-// leads at all; that it does is shown by a majority of the voters having seen
-// no later term. raft.VerifyLeader is not used: it counts non-voters, and so
-// lets a leader that is cut off from all other voters go on.
+// A read is current if this replica has applied everything that was committed when the read began.
+// The leader knows the commit index, provided that it is still the leader, which it confirms by
+// checking that a majority of the voters have seen no later term. raft.VerifyLeader is not used: it
+// counts non-voters, so it succeeds on a leader that is cut off from all other voters.
 
-// reading is what one round gives: everything committed at the time it began
-// is applied where the entry index is.
-type reading struct {
+// readIndex is the result of one round: a replica that has applied index has everything that was
+// committed at the time began.
+type readIndex struct {
 	index uint64
 	began time.Time
 }
 
-// proof is what this replica knows about its own freshness.
-type proof struct {
+// readState tracks when this replica was last known to be current.
+type readState struct {
 	sync.Mutex
-	last       time.Time // when it was last proven current; zero: never since the start
-	retryAfter time.Time // a proof has just failed: until then reads do not wait for another
-	why        error     // the last failure
+	lastConfirmed time.Time // start of the last successful round; zero if none since Open
+	retryAfter    time.Time // after a failed round, reads fail fast until this time
+	lastErr       error     // error of the last failed round
 }
 
-// current returns nil once this replica is proven to hold everything that was
-// committed when the call began, and ErrUnavailable where that fails.
-func (c *Catalog) current(ctx context.Context) error {
-	c.proof.Lock()
-	retryAfter, why := c.proof.retryAfter, c.proof.why
-	c.proof.Unlock()
+// catchUpOrFailFast waits until this replica has everything that was committed before the call, or
+// returns ErrUnavailable. For a short time after a failure, it fails without trying.
+func (c *Catalog) catchUpOrFailFast(ctx context.Context) error {
+	c.readState.Lock()
+	retryAfter, lastErr := c.readState.retryAfter, c.readState.lastErr
+	c.readState.Unlock()
 	if time.Now().Before(retryAfter) {
-		return unproven(why)
+		return unconfirmedReadError(lastErr)
 	}
-	limited, cancel := context.WithTimeout(ctx, c.proofTime())
+	limited, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 	defer cancel()
-	err := c.retryProof(limited)
+	err := c.catchUpWithRetry(limited)
 	if err == nil {
 		return nil
 	}
 	if ctx.Err() == nil {
-		c.proof.Lock()
-		c.proof.retryAfter, c.proof.why = time.Now().Add(c.cfg.Timing.Proof), err
-		c.proof.Unlock()
+		c.readState.Lock()
+		c.readState.retryAfter, c.readState.lastErr = time.Now().Add(c.cfg.Timing.Proof), err
+		c.readState.Unlock()
 	}
-	return unproven(err)
+	return unconfirmedReadError(err)
 }
 
-// proofTime is how long a proof may take. One that crosses a link between zones
-// may need a new connection, which is three round trips, each of more than half a
-// second over a satellite. Where no leader is known none is waited for so long.
-func (c *Catalog) proofTime() time.Duration {
+// readIndexTimeout returns the time limit for one round. A round between zones may need a new
+// connection: three round trips, each over half a second on a satellite link. If no leader is known,
+// the short limit applies.
+func (c *Catalog) readIndexTimeout() time.Duration {
 	if c.leader() == "" {
 		return c.cfg.Timing.Proof
 	}
-	voters, _ := c.servers() // the leader is one
-	return c.answerTime(voters...)
+	voters, _ := c.servers() // the voters include the leader
+	return c.responseTimeout(voters...)
 }
 
-// answerTime is how long the answer of any of these members may take.
-func (c *Catalog) answerTime(ids ...string) time.Duration {
-	if slices.ContainsFunc(ids, c.trans.heartbeats.isFar) {
+// responseTimeout returns the time limit for a response from any of the members. It is longer if one
+// is in another zone.
+func (c *Catalog) responseTimeout(ids ...string) time.Duration {
+	if slices.ContainsFunc(ids, c.trans.heartbeats.isRemote) {
 		return c.cfg.Timing.Far
 	}
 	return c.cfg.Timing.Proof
 }
 
-// certain is current for reads that found nothing here. They have no older
-// answer to return, so they wait for the end of an election, as writes do. If
-// no leader was heard of for longer than an election takes, the quorum is lost,
-// and they fail as fast as other reads.
-func (c *Catalog) certain(ctx context.Context) error {
-	if c.currentAlone() {
+// catchUpAcrossElection is like catchUpOrFailFast, but waits for an election to finish, as writes
+// do. It is for reads that have no stale result to fall back on, such as a local miss. Once the
+// leader has been unreachable for longer than an election takes, it fails as fast as other reads.
+func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
+	if c.isCurrentAsSoleVoter() {
 		return nil
 	}
-	ctx, stop := c.tasks.limit(ctx)
+	ctx, stop := c.tasks.withShutdown(ctx)
 	defer stop()
-	if c.outOfReach() {
-		return c.current(ctx)
+	if c.isLeaderUnreachable() {
+		return c.catchUpOrFailFast(ctx)
 	}
-	limited, cancel := context.WithTimeout(ctx, c.sitOut())
+	limited, cancel := context.WithTimeout(ctx, c.leaderWaitTimeout())
 	defer cancel()
-	if err := c.retryProof(limited); err != nil {
-		return unproven(err)
+	if err := c.catchUpWithRetry(limited); err != nil {
+		return unconfirmedReadError(err)
 	}
 	return nil
 }
 
-// sitOut is how long reads and writes that need a leader wait for a new one.
-func (c *Catalog) sitOut() time.Duration { return 4 * c.cfg.Timing.Election }
+// leaderWaitTimeout returns how long reads and writes wait for a new leader.
+func (c *Catalog) leaderWaitTimeout() time.Duration { return 4 * c.cfg.Timing.Election }
 
-// outOfReach reports whether no leader was heard of for longer than an election
-// takes: then the quorum is lost, or this node cannot reach it.
-func (c *Catalog) outOfReach() bool {
-	c.proof.Lock()
-	heard := c.proof.last
-	c.proof.Unlock()
-	for _, at := range []time.Time{c.opened, c.raft.LastContact()} {
+// isLeaderUnreachable reports whether this node has had no contact with a leader for longer than an
+// election takes. The quorum is then lost or out of this node's reach.
+func (c *Catalog) isLeaderUnreachable() bool {
+	c.readState.Lock()
+	heard := c.readState.lastConfirmed
+	c.readState.Unlock()
+	for _, at := range []time.Time{c.openedAt, c.raft.LastContact()} {
 		if at.After(heard) {
 			heard = at
 		}
 	}
-	return c.raft.State() != raft.Leader && time.Since(heard) > c.sitOut()
+	return c.raft.State() != raft.Leader && time.Since(heard) > c.leaderWaitTimeout()
 }
 
-func unproven(why error) error {
-	return oci.ErrUnavailable.Because("this node cannot confirm the latest state with the leader").Wrap(why)
+func unconfirmedReadError(cause error) error {
+	return oci.ErrUnavailable.Because("this node cannot confirm the latest state with the leader").Wrap(cause)
 }
 
-// retryProof asks for rounds until one proves this replica current or ctx
-// ends. Each try is a new round.
-func (c *Catalog) retryProof(ctx context.Context) error {
-	err := c.proveOnce(ctx)
+// catchUpWithRetry calls catchUpOnce with back-off until it succeeds or ctx ends. Each attempt uses
+// a new round.
+func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
+	err := c.catchUpOnce(ctx)
 	if err == nil {
 		return nil
 	}
-	news := make(chan struct{}, 1)
-	defer c.leaders.add(func(string) { wake(news) })()
+	leaderChanged := make(chan struct{}, 1)
+	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
 	for pause := 5 * time.Millisecond; err != nil; pause = min(2*pause, 100*time.Millisecond) {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-news:
+		case <-leaderChanged:
 		case <-time.After(pause):
 		}
-		err = c.proveOnce(ctx)
+		err = c.catchUpOnce(ctx)
 	}
 	return nil
 }
 
-func (c *Catalog) proveOnce(ctx context.Context) error {
-	r, err := c.ownReading()
+// catchUpOnce obtains a read index and waits until this replica has applied it.
+func (c *Catalog) catchUpOnce(ctx context.Context) error {
+	r, err := c.soleVoterReadIndex()
 	if err != nil {
-		r, err = c.asking.join(ctx)
+		r, err = c.readIndexCalls.awaitNext(ctx)
 	}
 	if err != nil {
 		return err
@@ -152,96 +152,97 @@ func (c *Catalog) proveOnce(ctx context.Context) error {
 	if err := c.state.WaitApplied(ctx, r.index); err != nil {
 		return fmt.Errorf("wait for entry %d, of which %d is applied: %w", r.index, c.state.Applied(), err)
 	}
-	c.proven(r)
+	c.recordCaughtUp(r)
 	return nil
 }
 
-func (c *Catalog) proven(r reading) {
-	c.proof.Lock()
-	defer c.proof.Unlock()
-	if r.began.After(c.proof.last) {
-		c.proof.last = r.began
+// recordCaughtUp notes that the replica was current at r.began, and ends the fail-fast period.
+func (c *Catalog) recordCaughtUp(r readIndex) {
+	c.readState.Lock()
+	defer c.readState.Unlock()
+	if r.began.After(c.readState.lastConfirmed) {
+		c.readState.lastConfirmed = r.began
 	}
-	c.proof.retryAfter = time.Time{}
+	c.readState.retryAfter = time.Time{}
 }
 
-// currentAlone is current for a mesh of one, where no other node need be asked.
-// It needs neither timers nor contexts, which would be most of the cost of a
-// read.
-func (c *Catalog) currentAlone() bool {
-	r, err := c.ownReading()
+// isCurrentAsSoleVoter reports whether this node is the only voter and has applied everything
+// committed. This fast path avoids timers and contexts, which would be most of the cost of a read.
+func (c *Catalog) isCurrentAsSoleVoter() bool {
+	r, err := c.soleVoterReadIndex()
 	if err != nil || c.state.Applied() < r.index {
 		return false
 	}
-	c.proven(r)
+	c.recordCaughtUp(r)
 	return true
 }
 
-// ownReading is the whole of it where this node is the only voter.
-func (c *Catalog) ownReading() (reading, error) {
+// soleVoterReadIndex returns a read index without contacting another node. It fails unless this node
+// is the leader and the only voter.
+func (c *Catalog) soleVoterReadIndex() (readIndex, error) {
 	began := time.Now()
-	if c.raft.State() != raft.Leader || !c.soleVoter() {
-		return reading{}, errNotLeader
+	if c.raft.State() != raft.Leader || !c.isSoleVoter() {
+		return readIndex{}, errNotLeader
 	}
-	term, index, err := c.committed()
-	if err == nil && (!c.leads(term) || !c.soleVoter()) {
+	term, index, err := c.lastCommittedCommand()
+	if err == nil && (!c.isLeaderInTerm(term) || !c.isSoleVoter()) {
 		err = errNotLeader
 	}
 	if err == nil {
-		c.asked.Add(1)
+		c.readRounds.Add(1)
 	}
-	return reading{index, began}, err
+	return readIndex{index, began}, err
 }
 
-// askLeader is one round of this node's waiting reads.
-func (c *Catalog) askLeader(ctx context.Context) (reading, error) {
-	c.asked.Add(1)
+// requestReadIndex asks the leader for a read index, on behalf of one batch of waiting reads.
+func (c *Catalog) requestReadIndex(ctx context.Context) (readIndex, error) {
+	c.readRounds.Add(1)
 	began := time.Now()
 	leader := c.leader()
 	switch leader {
 	case "":
-		return reading{}, oci.ErrUnavailable.Because("no leader is known")
+		return readIndex{}, oci.ErrUnavailable.Because("no leader is known")
 	case c.cfg.ID:
-		index, err := c.proofs.join(ctx)
-		return reading{index, began}, err
+		index, err := c.leaderChecks.awaitNext(ctx)
+		return readIndex{index, began}, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer c.leaders.add(func(now string) {
+	defer c.leaderWatchers.add(func(now string) {
 		if now != "" && now != leader {
 			cancel()
 		}
 	})()
 	var out indexMessage
 	err := c.post(ctx, leader, "/metadata/readindex", nil, &out)
-	return reading{out.Index, began}, err
+	return readIndex{out.Index, began}, err
 }
 
-// proveLead is one round of the leader: it returns an entry at which all that
-// was committed when the round began is applied, if this node led then.
-func (c *Catalog) proveLead(ctx context.Context) (uint64, error) {
-	term, index, err := c.awaitCommitted(ctx)
+// leaderReadIndex runs one round on the leader. It returns the last command committed when the round
+// began, after a quorum has confirmed that this node was still the leader.
+func (c *Catalog) leaderReadIndex(ctx context.Context) (uint64, error) {
+	term, index, err := c.awaitLastCommitted(ctx)
 	if err != nil {
 		return 0, err
 	}
 	voters, _ := c.servers()
-	if err := c.askVoters(ctx, term, voters); err != nil {
+	if err := c.confirmTermWithQuorum(ctx, term, voters); err != nil {
 		return 0, err
 	}
-	// The majority counted above must be one of the configuration that is in
-	// force; changes differ by one server, so equal ends mean no change, or
-	// one that this leader committed in between, and then it led.
-	if now, _ := c.servers(); !slices.Equal(now, voters) || !c.leads(term) {
+	// The majority counted above must belong to the current configuration. Configurations change by
+	// one server at a time, so equal lists mean either no change, or changes that this node
+	// committed meanwhile, which also proves that it was the leader.
+	if now, _ := c.servers(); !slices.Equal(now, voters) || !c.isLeaderInTerm(term) {
 		return 0, oci.ErrUnavailable.Because("the voters changed meanwhile")
 	}
 	return index, nil
 }
 
-// awaitCommitted waits, right after an election, for the entry by which a new
-// leader learns what is committed.
-func (c *Catalog) awaitCommitted(ctx context.Context) (term, index uint64, err error) {
+// awaitLastCommitted is like lastCommittedCommand, but waits until a newly elected leader knows its
+// commit index.
+func (c *Catalog) awaitLastCommitted(ctx context.Context) (term, index uint64, err error) {
 	for {
-		if term, index, err = c.committed(); err == nil || c.raft.State() != raft.Leader {
+		if term, index, err = c.lastCommittedCommand(); err == nil || c.raft.State() != raft.Leader {
 			return term, index, err
 		}
 		select {
@@ -252,48 +253,46 @@ func (c *Catalog) awaitCommitted(ctx context.Context) (term, index uint64, err e
 	}
 }
 
-// committed returns this leader's term and the last *command* that it knows to
-// be committed. Its commit index is worth something only once an entry of its
-// own term is committed (thesis, section 6.4, step 1).
+// lastCommittedCommand returns the leader's term and the index of its last committed command. It
+// fails until an entry of that term is committed, because the commit index is unreliable before
+// (thesis, section 6.4, step 1).
 //
-// A command's index, because that is what replicas wait for: they hear of the
-// commit of a Barrier or of raft's own entries only with raft's next message,
-// up to CommitTimeout later. And not the leader's own applied index: raft hands
-// entries to a goroutine that applies them, so a new leader's state may lag
-// behind its commit index, and a follower may already have shown what the
-// leader has yet to apply.
-func (c *Catalog) committed() (term, index uint64, err error) {
+// It returns a command's index because replicas wait for it, and they learn that a barrier or an
+// internal entry is committed only from Raft's next message, up to CommitTimeout later. The leader's
+// applied index would be wrong: entries are applied asynchronously, so a follower may already have
+// served what a new leader has yet to apply.
+func (c *Catalog) lastCommittedCommand() (term, index uint64, err error) {
 	term = c.raft.CurrentTerm()
 	if c.raft.State() != raft.Leader {
 		return 0, 0, errNotLeader.WithDetail(c.leader())
 	}
 	commit := c.raft.CommitIndex()
-	if c.logs.term(commit) != term {
+	if c.logs.termAt(commit) != term {
 		return 0, 0, oci.ErrUnavailable.Because("the leader was elected just now")
 	}
-	index, ok := c.logs.command(commit)
+	index, ok := c.logs.lastCommandUpTo(commit)
 	if !ok {
-		// All that is in the log are raft's own entries; the commands before
-		// them are in a snapshot that the state includes.
+		// The log has only internal entries. All earlier commands are in a snapshot, which the state
+		// includes.
 		index = c.state.Applied()
 	}
 	return term, index, nil
 }
 
-// leads reports whether this node leads term, still.
-func (c *Catalog) leads(term uint64) bool {
+// isLeaderInTerm reports whether this node is still the leader of term.
+func (c *Catalog) isLeaderInTerm(term uint64) bool {
 	return c.raft.State() == raft.Leader && c.raft.CurrentTerm() == term
 }
 
-// askVoters returns nil when a majority of voters, this node included, have
-// said after the call that term is still theirs. A voter takes on a later term
-// before it votes in it, so no leader of a later term was elected before.
-// Non-voters, whose word means nothing, are not asked.
-func (c *Catalog) askVoters(ctx context.Context, term uint64, voters []string) error {
+// confirmTermWithQuorum returns nil once a majority of voters, counting this node, have reported
+// after the start of the call that they are still in term. A voter adopts a later term before voting
+// in it, so no later leader can have been elected before the call. Non-voters prove nothing and are
+// not asked.
+func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters []string) error {
 	if !slices.Contains(voters, c.cfg.ID) {
 		return errNotLeader
 	}
-	missing := len(voters) / 2 // of a majority, this node having said yes
+	missing := len(voters) / 2 // confirmations still needed, besides this node's own
 	if missing == 0 {
 		return nil
 	}
@@ -309,7 +308,7 @@ func (c *Catalog) askVoters(ctx context.Context, term uint64, voters []string) e
 			continue
 		}
 		if !c.tasks.start(func(context.Context) {
-			term, err := c.voterTerm(id).join(ctx)
+			term, err := c.termQueryFor(id).awaitNext(ctx)
 			answers <- answer{term, err}
 		}) {
 			return errClosed
@@ -326,43 +325,42 @@ func (c *Catalog) askVoters(ctx context.Context, term uint64, voters []string) e
 			if missing--; missing == 0 {
 				return nil
 			}
-		default: // it has not heard of this term yet; its no is not a vote against
+		default: // the voter is in an earlier term, which neither confirms nor refutes
 			errs = append(errs, errors.New("a voter is behind"))
 		}
 	}
 	return oci.ErrUnavailable.Because("a majority of the voters is unreachable").Wrap(errors.Join(errs...))
 }
 
-// voterTerm returns the rounds of asking one voter for its term. A round
-// outlives the proof that joined it, so that the slower voter of three does not
-// cost a connection each time; and a voter that hangs has one request, not one
-// for each proof.
-func (c *Catalog) voterTerm(id string) *rounds[uint64] {
-	c.terms.Lock()
-	defer c.terms.Unlock()
-	r := c.terms.of[id]
+// termQueryFor returns the batcher that asks voter id for its term. A request outlives the quorum
+// check that started it, so that the slowest voter's connection is not cancelled every time. A hung
+// voter has one request outstanding, rather than one per check.
+func (c *Catalog) termQueryFor(id string) *callBatcher[uint64] {
+	c.termQueries.Lock()
+	defer c.termQueries.Unlock()
+	r := c.termQueries.of[id]
 	if r == nil {
-		r = &rounds[uint64]{own: c.tasks, time: func() time.Duration { return c.answerTime(id) }, run: func(ctx context.Context) (uint64, error) {
+		r = &callBatcher[uint64]{tasks: c.tasks, timeout: func() time.Duration { return c.responseTimeout(id) }, run: func(ctx context.Context) (uint64, error) {
 			var out termMessage
 			err := c.post(ctx, id, "/metadata/term", nil, &out)
 			return out.Term, err
 		}}
-		c.terms.of[id] = r
+		c.termQueries.of[id] = r
 	}
 	return r
 }
 
-// Writable returns nil if the mesh could take a write now: a leader answers,
-// and a majority of the voters with it.
+// Writable returns nil if the mesh can accept a write now, that is, a leader and a majority of the
+// voters respond.
 func (c *Catalog) Writable(ctx context.Context) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	ctx, cancel := context.WithTimeout(ctx, c.proofTime())
+	ctx, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 	defer cancel()
-	if err := c.retryProof(ctx); err != nil {
+	if err := c.catchUpWithRetry(ctx); err != nil {
 		return oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err)
 	}
 	return nil

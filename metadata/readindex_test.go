@@ -14,10 +14,10 @@ import (
 // Whoever comes while a round runs shares the next one, never that one.
 func TestRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		own := newTasks()
+		own := newTaskGroup()
 		var n int
 		begin, end := make(chan int), make(chan struct{})
-		r := &rounds[int]{own: own, time: func() time.Duration { return time.Hour }, run: func(context.Context) (int, error) {
+		r := &callBatcher[int]{tasks: own, timeout: func() time.Duration { return time.Hour }, run: func(context.Context) (int, error) {
 			n++
 			begin <- n
 			<-end
@@ -28,7 +28,7 @@ func TestRounds(t *testing.T) {
 		var callers sync.WaitGroup
 		join := func() {
 			callers.Go(func() {
-				v, err := r.join(t.Context())
+				v, err := r.awaitNext(t.Context())
 				if err != nil {
 					t.Error(err)
 				}
@@ -57,14 +57,14 @@ func TestRounds(t *testing.T) {
 		join2, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		left := make(chan error, 1)
-		go func() { _, err := r.join(join2); left <- err }()
+		go func() { _, err := r.awaitNext(join2); left <- err }()
 		<-begin
 		if err := <-left; !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a caller that gave up: %v", err)
 		}
 		end <- struct{}{}
 		own.close()
-		if _, err := r.join(t.Context()); !errors.Is(err, errClosed) {
+		if _, err := r.awaitNext(t.Context()); !errors.Is(err, errClosed) {
 			t.Errorf("after the end: %v", err)
 		}
 	})
@@ -116,7 +116,7 @@ func TestAskVoters(t *testing.T) {
 		{"itself and one of five", term, []string{leader.id, m.follower().id, "x", "y", "z"}, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if err := leader.askVoters(ctx, tc.term, tc.voters); (err == nil) != tc.ok {
+			if err := leader.confirmTermWithQuorum(ctx, tc.term, tc.voters); (err == nil) != tc.ok {
 				t.Errorf("%v", err)
 			}
 		})
@@ -146,8 +146,8 @@ func TestFreshOverSatellite(t *testing.T) {
 // before its lease ends.
 func TestLeaseOverSatellite(t *testing.T) {
 	const roundTrip = 600 * time.Millisecond
-	c := &Catalog{cfg: Config{ID: "a", Timing: Timing{}.withDefaults()}, bounds: usualBounds()}
-	conf := c.raftConfig(raftLog{})
+	c := &Catalog{cfg: Config{ID: "a", Timing: Timing{}.withDefaults()}, limits: defaultLimits()}
+	conf := c.raftConfig(raftLogger{})
 	if err := raft.ValidateConfig(conf); err != nil {
 		t.Error(err)
 	}

@@ -12,39 +12,38 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// What a digest names never changes, so a hit is answered from this replica. A
-// miss may only mean that this replica has not heard of it, and is reported
-// once it is proven not to be so. Tags move, and lists grow: these need the
-// proof first.
+// The content of a digest never changes, so a hit is served from the local replica. A miss may only
+// mean that the replica lags, so it is reported only after catching up with the leader. Tags and
+// lists change, so their reads catch up first.
 
 // Manifest returns a manifest of repo by digest or tag.
 func (c *Catalog) Manifest(ctx context.Context, repo string, ref oci.Reference) (Manifest, error) {
-	if err := c.tasks.hold(); err != nil {
+	if err := c.tasks.acquire(); err != nil {
 		return Manifest{}, err
 	}
 	defer c.tasks.release()
-	look := func() (Manifest, error) { return c.byDigest(repo, ref.Digest) }
+	read := func() (Manifest, error) { return c.localManifestByDigest(repo, ref.Digest) }
 	if ref.Tag == "" {
-		m, proven, err := confirmMiss(ctx, c, look)
+		m, proven, err := readConfirmingMiss(ctx, c, read)
 		if m.Stale && !proven {
-			m, err = c.confirmStale(ctx, m, look)
+			m, err = c.confirmStale(ctx, m, read)
 		}
 		return m, wrapRead("manifest", err)
 	}
-	fresh, err := c.freshen(ctx)
+	fresh, err := c.catchUpForTagRead(ctx)
 	if err != nil {
 		return Manifest{}, wrapRead("tag", err)
 	}
-	look = func() (Manifest, error) { return c.byTag(repo, ref.Tag) }
-	m, err := readFreshened(ctx, c, &fresh, look)
+	read = func() (Manifest, error) { return c.localManifestByTag(repo, ref.Tag) }
+	m, err := readWithFreshness(ctx, c, &fresh, read)
 	m.Freshness = fresh
 	return m, wrapRead("tag", err)
 }
 
-func (c *Catalog) byDigest(repo string, d digest.Digest) (Manifest, error) {
+func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest, error) {
 	m, ok, err := c.state.Manifest(repo, d)
 	if err == nil && !ok {
-		err = c.unknown(repo)
+		err = c.manifestNotFoundError(repo)
 	}
 	if err == nil {
 		m.Stale, err = c.state.StaleManifest(repo, d)
@@ -52,16 +51,16 @@ func (c *Catalog) byDigest(repo string, d digest.Digest) (Manifest, error) {
 	return m, err
 }
 
-func (c *Catalog) byTag(repo, tag string) (Manifest, error) {
+func (c *Catalog) localManifestByTag(repo, tag string) (Manifest, error) {
 	m, ok, err := c.state.Tagged(repo, tag)
 	if err == nil && !ok {
-		err = c.unknown(repo)
+		err = c.manifestNotFoundError(repo)
 	}
 	return m, err
 }
 
-// unknown returns the error for a manifest that repo does not hold.
-func (c *Catalog) unknown(repo string) error {
+// manifestNotFoundError returns ErrManifestUnknown, or ErrNameUnknown if repo does not exist.
+func (c *Catalog) manifestNotFoundError(repo string) error {
 	switch known, err := c.state.RepoKnown(repo); {
 	case err != nil:
 		return err
@@ -72,17 +71,17 @@ func (c *Catalog) unknown(repo string) error {
 	}
 }
 
-// Blob returns repo's link on a blob, or ErrBlobUnknown.
+// Blob returns the link from repo to a blob, or ErrBlobUnknown.
 func (c *Catalog) Blob(ctx context.Context, repo string, d digest.Digest) (Blob, error) {
-	if err := c.tasks.hold(); err != nil {
+	if err := c.tasks.acquire(); err != nil {
 		return Blob{}, err
 	}
 	defer c.tasks.release()
-	b, _, err := confirmMiss(ctx, c, func() (Blob, error) { return c.link(repo, d) })
+	b, _, err := readConfirmingMiss(ctx, c, func() (Blob, error) { return c.localBlob(repo, d) })
 	return b, wrapRead("blob", err)
 }
 
-func (c *Catalog) link(repo string, d digest.Digest) (Blob, error) {
+func (c *Catalog) localBlob(repo string, d digest.Digest) (Blob, error) {
 	b, ok, err := c.state.Blob(repo, d)
 	if err == nil && !ok {
 		err = oci.ErrBlobUnknown
@@ -90,31 +89,30 @@ func (c *Catalog) link(repo string, d digest.Digest) (Blob, error) {
 	return b, err
 }
 
-// ManifestHere is Manifest by digest as this replica knows it. A miss is proof
-// only of what was committed before a Sync that came first: so one proof does
-// for many reads.
+// ManifestHere returns a manifest by digest from the local replica. A miss is reliable only for what
+// was committed before an earlier Sync, so one Sync can cover many reads.
 func (c *Catalog) ManifestHere(repo string, d digest.Digest) (Manifest, error) {
-	if err := c.tasks.hold(); err != nil {
+	if err := c.tasks.acquire(); err != nil {
 		return Manifest{}, err
 	}
 	defer c.tasks.release()
-	m, err := c.byDigest(repo, d)
+	m, err := c.localManifestByDigest(repo, d)
 	return m, wrapRead("manifest", err)
 }
 
-// BlobHere is Blob as this replica knows it; see ManifestHere.
+// BlobHere is like Blob, but reads only the local replica. See ManifestHere.
 func (c *Catalog) BlobHere(repo string, d digest.Digest) (Blob, error) {
-	if err := c.tasks.hold(); err != nil {
+	if err := c.tasks.acquire(); err != nil {
 		return Blob{}, err
 	}
 	defer c.tasks.release()
-	b, err := c.link(repo, d)
+	b, err := c.localBlob(repo, d)
 	return b, wrapRead("blob", err)
 }
 
-// Linking lists repositories that link d, as this replica knows it: at most n,
-// and no more than maxPage, in byte order after the name `after`, or from the
-// beginning where that is ""; none is the end.
+// Linking lists the repositories that link d, from the local replica. It returns at most n names
+// (10,000 at most) in byte order, starting behind after, or at the beginning if that is "". An empty
+// result marks the end.
 func (c *Catalog) Linking(d digest.Digest, after string, n int) ([]string, error) {
 	repos, err := c.state.Linking(d, Page{Last: after, N: n})
 	return repos, wrapRead("repositories of a blob", err)
@@ -122,7 +120,7 @@ func (c *Catalog) Linking(d digest.Digest, after string, n int) ([]string, error
 
 // Tags lists the tags of repo.
 func (c *Catalog) Tags(ctx context.Context, repo string, p Page) (List[string], error) {
-	return listing(ctx, c, func() ([]string, bool, error) {
+	return readList(ctx, c, func() ([]string, bool, error) {
 		known, err := c.state.RepoKnown(repo)
 		if err == nil && !known {
 			err = oci.ErrNameUnknown
@@ -134,8 +132,8 @@ func (c *Catalog) Tags(ctx context.Context, repo string, p Page) (List[string], 
 	})
 }
 
-// TagsOn lists the tags that name a manifest of repo. It fails where it cannot
-// be proved that this is all of them.
+// TagsOn lists the tags that point to a manifest of repo. It fails unless the replica is confirmed
+// to be current.
 func (c *Catalog) TagsOn(ctx context.Context, repo string, d digest.Digest) ([]string, error) {
 	if err := c.Sync(ctx); err != nil {
 		return nil, err
@@ -144,90 +142,89 @@ func (c *Catalog) TagsOn(ctx context.Context, repo string, d digest.Digest) ([]s
 	return tags, wrapRead("tags of a manifest", err)
 }
 
-// Repositories lists the repositories that hold anything and pass sees, or all
-// of these where that is nil. What passes must not depend on the page: the last
-// name on one is where the next begins.
-func (c *Catalog) Repositories(ctx context.Context, p Page, sees func(repo string) bool) (List[string], error) {
-	return listing(ctx, c, func() ([]string, bool, error) { return c.state.Repositories(ctx, p, sees) })
+// Repositories lists the repositories that visible accepts, or all if it is nil. visible must give
+// the same answers for every page, because each page starts after the last name of the previous one.
+func (c *Catalog) Repositories(ctx context.Context, p Page, visible func(repo string) bool) (List[string], error) {
+	return readList(ctx, c, func() ([]string, bool, error) { return c.state.Repositories(ctx, p, visible) })
 }
 
-// Referrers lists the manifests of repo whose subject is subject: those of one
-// artifact type, or of all where that is "". The subject need not be there.
-// Page.Last is the digest of the last one seen.
+// Referrers lists the manifests of repo that have the given subject, which need not exist. A
+// non-empty artifactType filters the list. Page.Last is the digest of the last referrer seen.
 func (c *Catalog) Referrers(ctx context.Context, repo string, subject digest.Digest, artifactType string, p Page) (List[v1.Descriptor], error) {
-	return listing(ctx, c, func() ([]v1.Descriptor, bool, error) {
+	return readList(ctx, c, func() ([]v1.Descriptor, bool, error) {
 		return c.state.Referrers(ctx, repo, subject, artifactType, p)
 	})
 }
 
-func listing[T any](ctx context.Context, c *Catalog, look func() ([]T, bool, error)) (List[T], error) {
-	if err := c.tasks.hold(); err != nil {
+// readList reads one page of a list with the consistency that Config.TagReads requires.
+func readList[T any](ctx context.Context, c *Catalog, read func() ([]T, bool, error)) (List[T], error) {
+	if err := c.tasks.acquire(); err != nil {
 		return List[T]{}, err
 	}
 	defer c.tasks.release()
-	fresh, err := c.freshen(ctx)
+	fresh, err := c.catchUpForTagRead(ctx)
 	if err != nil {
 		return List[T]{}, wrapRead("list", err)
 	}
-	l, err := readFreshened(ctx, c, &fresh, func() (l List[T], err error) {
-		l.Items, l.More, err = look()
+	l, err := readWithFreshness(ctx, c, &fresh, func() (l List[T], err error) {
+		l.Items, l.More, err = read()
 		return l, err
 	})
 	l.Freshness = fresh
 	return l, wrapRead("list", err)
 }
 
-// readFreshened is a read after freshen: a miss counts where the replica was
-// proven current, which a degraded read and TagReads Local leave to the miss.
-func readFreshened[T any](ctx context.Context, c *Catalog, fresh *Freshness, look func() (T, error)) (T, error) {
+// readWithFreshness calls read after catchUpForTagRead. If that did not confirm the replica, in a
+// degraded read or in Local mode, a miss is confirmed before it is reported, and fresh is then
+// reset.
+func readWithFreshness[T any](ctx context.Context, c *Catalog, fresh *Freshness, read func() (T, error)) (T, error) {
 	if c.cfg.TagReads != Local && !fresh.Degraded {
-		return look()
+		return read()
 	}
-	v, proven, err := confirmMiss(ctx, c, look)
+	v, proven, err := readConfirmingMiss(ctx, c, read)
 	if proven {
 		*fresh = Freshness{}
 	}
 	return v, err
 }
 
-// confirmMiss is a read for which a hit is good at any time, while a miss counts
-// if it is one still after a proof that this replica is current.
-func confirmMiss[T any](ctx context.Context, c *Catalog, look func() (T, error)) (v T, proven bool, err error) {
-	v, err = look()
-	if !missed(err) {
+// readConfirmingMiss calls read and returns a hit immediately. After a miss it catches up with the
+// leader and reads again; proven reports that it did.
+func readConfirmingMiss[T any](ctx context.Context, c *Catalog, read func() (T, error)) (v T, proven bool, err error) {
+	v, err = read()
+	if !isNotFound(err) {
 		return v, false, err
 	}
-	if err := c.certain(ctx); err != nil {
+	if err := c.catchUpAcrossElection(ctx); err != nil {
 		return v, false, err
 	}
-	v, err = look()
+	v, err = read()
 	return v, true, err
 }
 
-// confirmStale looks again at m, which retention keeps no longer as far as this
-// replica knows: it may have a tag by now. If that cannot be proved, m is
-// served.
-func (c *Catalog) confirmStale(ctx context.Context, m Manifest, look func() (Manifest, error)) (Manifest, error) {
-	if c.certain(ctx) != nil {
+// confirmStale catches up and reads m again, because a manifest that is stale locally may have been
+// tagged since. If it cannot catch up, it returns m as not stale.
+func (c *Catalog) confirmStale(ctx context.Context, m Manifest, read func() (Manifest, error)) (Manifest, error) {
+	if c.catchUpAcrossElection(ctx) != nil {
 		m.Stale = false
 		return m, nil
 	}
-	return look()
+	return read()
 }
 
-func missed(err error) bool {
+func isNotFound(err error) bool {
 	return errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }
 
-// freshen makes this replica current as far as Config.TagReads asks for it,
-// and says how far the answer may lag.
-func (c *Catalog) freshen(ctx context.Context) (Freshness, error) {
-	if c.cfg.TagReads == Local || c.currentAlone() {
+// catchUpForTagRead brings the replica up to date as far as Config.TagReads requires, and returns
+// how far the read may lag.
+func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
+	if c.cfg.TagReads == Local || c.isCurrentAsSoleVoter() {
 		return Freshness{}, nil
 	}
-	ctx, cancel := c.tasks.limit(ctx)
+	ctx, cancel := c.tasks.withShutdown(ctx)
 	defer cancel()
-	err := c.current(ctx)
+	err := c.catchUpOrFailFast(ctx)
 	switch {
 	case err == nil:
 		return Freshness{}, nil
@@ -235,16 +232,16 @@ func (c *Catalog) freshen(ctx context.Context) (Freshness, error) {
 		return Freshness{}, err
 	}
 	fresh := Freshness{Degraded: true}
-	c.proof.Lock()
-	defer c.proof.Unlock()
-	if !c.proof.last.IsZero() {
-		fresh.Age = time.Since(c.proof.last)
+	c.readState.Lock()
+	defer c.readState.Unlock()
+	if !c.readState.lastConfirmed.IsZero() {
+		fresh.Age = time.Since(c.readState.lastConfirmed)
 	}
 	return fresh, nil
 }
 
-// wrapRead adds what was read. Any error that is not one of package oci is a
-// fault of this replica alone, and another node may give the answer.
+// wrapRead annotates err with what was being read. An error that is not an oci.Error is a fault of
+// this replica, and becomes ErrUnavailable because another node may succeed.
 func wrapRead(what string, err error) error {
 	if err == nil {
 		return nil
@@ -256,64 +253,58 @@ func wrapRead(what string, err error) error {
 	return fmt.Errorf("read %s: %w", what, err)
 }
 
-// Homes tells which images each of ds belongs to, as this replica knows it. For
-// each repository that has such images it calls see with its name and tag "";
-// and where that answers Further, with the tags of these images, each perhaps
-// several times. Where there are more than 1000 manifests to look at, the last
-// tag is AnyTag. see is given the index of the digest, and must not call the
-// Catalog.
-func (c *Catalog) Homes(ds []digest.Digest, see func(i int, repo, tag string) Look) error {
-	return wrapRead("images of a blob", c.state.Homes(ds, see))
+// Homes reports the images that contain each of ds, from the local replica. For each repository with
+// such images, it calls visit with the digest's index, the repository and an empty tag. While visit
+// returns Further, it continues with the tags of these images, possibly with duplicates. If that
+// takes more than 1000 manifests, the last tag is AnyTag. visit must not call the Catalog.
+func (c *Catalog) Homes(ds []digest.Digest, visit func(i int, repo, tag string) Look) error {
+	return wrapRead("images of a blob", c.state.Homes(ds, visit))
 }
 
-// Parts calls fn with the blobs that come with a manifest of repo, as this
-// replica knows it, a few at a time, each perhaps several times: those that some
-// member must hold. A manifest that has gone has none. whole is false where more
-// than 10,000 manifests come with this one, and not all were looked at.
+// Parts calls fn with the blobs that some member must hold for the image d in repo, from the local
+// replica. Blobs come in batches and may repeat. A deleted manifest has none. whole is false if the
+// image has more than 10,000 manifests, and not all were visited.
 func (c *Catalog) Parts(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error) {
-	var stop error // of fn: it is the caller's, and stays as it is
+	var fnErr error // returned unwrapped, because it is the caller's own error
 	whole, err = c.state.EachPart(repo, d, func(blobs []digest.Digest) error {
-		stop = fn(blobs)
-		return stop
+		fnErr = fn(blobs)
+		return fnErr
 	})
-	if stop != nil {
-		return false, stop
+	if fnErr != nil {
+		return false, fnErr
 	}
 	return whole, wrapRead("parts of an image", err)
 }
 
-// Images calls fn with each manifest of the repositories that sees passes, and
-// the tags on it, by repository and digest, as this replica knows them, until fn
-// returns false.
-func (c *Catalog) Images(ctx context.Context, sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	return wrapRead("images", c.state.Images(ctx, sees, fn))
+// Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
+// fn returns false. It reads the local replica, in order of repository and digest.
+func (c *Catalog) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
+	return wrapRead("images", c.state.Images(ctx, visible, fn))
 }
 
-// Wanted lists digests whose bytes some member must hold, as this replica knows
-// it: those that a repository links, and bodies of manifests that are placed as
-// blobs. It gives at most n, and no more than maxPage, in the order of keys
-// (sha256 first), after the digest `after` or from the beginning where that is
-// ""; none is the end. While a member of level 1 remains, bodies of manifests
-// are not among them.
+// Wanted lists the blobs that some member must hold, from the local replica: linked blobs, and
+// manifest bodies stored as blobs. The latter are omitted while a level 1 member remains. It returns
+// at most n blobs (10,000 at most) in key order, sha256 first, starting behind after, or at the
+// beginning if that is "". An empty result marks the end.
 func (c *Catalog) Wanted(after digest.Digest, n int) ([]Want, error) {
 	all, err := c.state.Wanted(after, n)
 	return all, wrapRead("wanted blobs", err)
 }
 
-// Referenced reports for each digest whether any link or manifest in any
-// repository names it, as this replica knows it.
+// Referenced reports for each digest whether a link or manifest in any repository references it,
+// according to the local replica.
 func (c *Catalog) Referenced(ds []digest.Digest) ([]bool, error) {
 	all, err := c.state.Referenced(ds)
 	return all, wrapRead("references", err)
 }
 
-// Sync returns once this replica is proven to hold all that was committed
-// before the call; ErrUnavailable where that cannot be proven now.
+// Sync waits until this replica has everything that was committed before the call. It returns
+// ErrUnavailable if the leader cannot confirm that.
 func (c *Catalog) Sync(ctx context.Context) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	return wrapRead("what is committed", c.certain(ctx))
+	return wrapRead("what is committed", c.catchUpAcrossElection(ctx))
 }

@@ -10,70 +10,68 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// A node serves reads once its replica was proved current since the start. That
-// needs a leader. If a node restarts while no leader is reachable, as after a
-// power cut at a site whose link is down, it serves what it has after
-// Timing.Alone, as it would without the restart. Until then it is not ready, so
-// that a rolling restart waits for each node.
+// A node becomes ready for reads once it has caught up with a leader after starting. Until then a
+// rolling restart waits for it. If no leader is reachable, as after a power cut at a site whose link
+// is down, the node serves its local data after Timing.Alone, as it would have without the restart.
 //
-// A replica that is still being filled has no names to serve, or lacks the
-// access policy. So only one that was current before counts. With TagReads
-// Strict a node serves no tags without a leader, and is not ready.
+// That requires a replica that has caught up at least once, because a partly filled one may lack
+// images or the access policy. With TagReads set to Strict, a node serves no tags without a leader,
+// and stays unready.
 
-// wholeFile says that this replica was proven current once.
-const wholeFile = "whole"
+// caughtUpFile is a marker file which records that this replica has caught up at least once.
+const caughtUpFile = "whole"
 
-// becomeReady seeks the first proof since the start.
-func (c *Catalog) becomeReady(ctx context.Context) {
-	_, err := os.Stat(filepath.Join(c.cfg.Dir, wholeFile))
-	whole := err == nil
+// catchUpAfterStart retries until the replica has caught up for the first time since Open. Meanwhile
+// it decides whether the node may serve without a leader.
+func (c *Catalog) catchUpAfterStart(ctx context.Context) {
+	_, err := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
+	wasCaughtUp := err == nil
 	for ctx.Err() == nil {
-		limited, cancel := context.WithTimeout(ctx, c.proofTime())
-		err := c.retryProof(limited)
+		limited, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
+		err := c.catchUpWithRetry(limited)
 		cancel()
 		if err == nil {
-			if !whole {
-				c.noteWhole()
+			if !wasCaughtUp {
+				c.writeCaughtUpMarker()
 			}
 			return
 		}
-		c.proof.Lock()
-		c.proof.why = err
-		c.proof.Unlock()
-		mayServe := whole && c.renewing.Load() == nil && c.cfg.TagReads != Strict
-		if mayServe && !c.alone.Load() && time.Since(c.opened) >= c.cfg.Timing.Alone && c.outOfReach() {
-			c.alone.Store(true)
+		c.readState.Lock()
+		c.readState.lastErr = err
+		c.readState.Unlock()
+		mayServe := wasCaughtUp && c.resync.Load() == nil && c.cfg.TagReads != Strict
+		if mayServe && !c.servesAlone.Load() && time.Since(c.openedAt) >= c.cfg.Timing.Alone && c.isLeaderUnreachable() {
+			c.servesAlone.Store(true)
 			c.log.Warn("no leader is reachable: this node serves the metadata that it has, and refuses pushes")
 		}
 	}
 }
 
-func (c *Catalog) noteWhole() {
-	if err := durable.WriteFile(filepath.Join(c.cfg.Dir, wholeFile), nil); err != nil {
+func (c *Catalog) writeCaughtUpMarker() {
+	if err := durable.WriteFile(filepath.Join(c.cfg.Dir, caughtUpFile), nil); err != nil {
 		c.log.Warn("if this node restarts without a leader, it will not be ready for reads", "error", err)
 	}
 }
 
-// Proven reports whether this replica was proven current since the start.
+// Proven reports whether this replica has caught up with a leader since Open.
 func (c *Catalog) Proven() bool {
-	c.proof.Lock()
-	defer c.proof.Unlock()
-	return !c.proof.last.IsZero()
+	c.readState.Lock()
+	defer c.readState.Unlock()
+	return !c.readState.lastConfirmed.IsZero()
 }
 
-// ServesAlone reports whether this node found no leader after its start, and
-// serves what it has. It stays so when the leader is back.
-func (c *Catalog) ServesAlone() bool { return c.alone.Load() }
+// ServesAlone reports whether this node found no leader after starting, and began to serve its local
+// data. It remains true after a leader returns.
+func (c *Catalog) ServesAlone() bool { return c.servesAlone.Load() }
 
-// Ready returns nil once this replica can serve reads, and otherwise says what
-// it waits for.
+// Ready returns nil once this replica can serve reads, or an error that says what it is waiting for.
 func (c *Catalog) Ready() error {
 	if c.Proven() || c.ServesAlone() {
 		return nil
 	}
-	c.proof.Lock()
-	why := c.proof.why
-	c.proof.Unlock()
+	c.readState.Lock()
+	lastErr := c.readState.lastErr
+	c.readState.Unlock()
 	voters, _ := c.servers()
 	switch {
 	case len(voters) == 0:
@@ -84,5 +82,5 @@ func (c *Catalog) Ready() error {
 	if behind := c.raft.CommitIndex() - min(c.raft.AppliedIndex(), c.raft.CommitIndex()); behind > 0 {
 		return oci.ErrUnavailable.Because("the metadata is %d entries behind", behind)
 	}
-	return unproven(why)
+	return unconfirmedReadError(lastErr)
 }

@@ -17,47 +17,44 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// After the permanent loss of most voters no leader can be elected, and only an
-// operator can know that they will not return. Recovery begins a new epoch with
-// what one node has on disk: all of its log counts, committed or not, and the
-// node is the only voter. What the others had agreed on without it is lost.
+// After the permanent loss of most voters no leader can be elected, and only an operator can know
+// that they will not return. Recovery starts a new epoch from one node's disk. Its whole log is
+// applied, committed or not, and it becomes the only voter. Whatever the others committed without it
+// is lost.
 //
-// Nodes of two epochs never talk to each other, not even of two that began with
-// the same one (Epoch). They refuse each other's connections; a snapshot of
-// another epoch is not accepted; and metadata is not opened by a node of
-// another epoch (Config.Epoch), nor after a recovery that was interrupted. So a
-// member that is kept comes back without metadata (SetAside), keeps its UUID
-// and its blobs, and gets the names from the recovered node.
+// Nodes of different epochs never communicate, even if both were recovered from the same epoch (see
+// Epoch). They reject each other's connections and snapshots. Open rejects metadata of another epoch
+// (Config.Epoch) and of an interrupted recovery. A member that stays therefore discards its metadata
+// (SetAside), keeps its UUID and blobs, and gets the metadata from the recovered node.
 
 // RecoverConfig says which node to recover, and which members to keep.
 type RecoverConfig struct {
-	Dir    string   // Config.Dir of a node that does not run
-	ID     string   // its UUID
-	Keep   []string // UUIDs of the members that stay beside it; the others are removed
-	DryRun bool     // only look
-	Verify bool     // a dry run reads all metadata to find damage, as a recovery does
+	Dir    string   // Config.Dir of a stopped node
+	ID     string   // UUID of that node
+	Keep   []string // UUIDs of the other members to keep; the rest are removed
+	DryRun bool     // report what would happen, without writing
+	Verify bool     // check all metadata for corruption in a dry run too
 	Log    *slog.Logger
 
-	atStep func(step string) // tests end the process, so to speak, at a step
+	onStep func(step string) // test hook that simulates a crash at a step
 }
 
-// Recovered is what a folder holds, and what Recover makes, or would make, of
-// it.
+// Recovered describes the metadata that Recover found, and the result of the recovery or dry run.
 type Recovered struct {
-	Cluster      Cluster   // in a dry run still of the old epoch
-	Index, Term  uint64    // of the last entry that the node's log held
-	LogTime      time.Time // of the last command: what others agreed on later is lost
-	Voters       []string  // UUIDs, as the log knew them
+	Cluster      Cluster   // has the old epoch in a dry run
+	Index, Term  uint64    // position of the last entry in the node's log
+	LogTime      time.Time // time of the last command; later commits by other nodes are lost
+	Voters       []string  // UUIDs of the voters before the recovery
 	Kept, Buried []Member
-	Unfinished   bool // a recovery was begun here: only repeating it helps
+	Unfinished   bool // an earlier recovery was interrupted and must be repeated
 }
 
-// recoveringFile exists from the first change of a recovery to the last. In
-// between, the node would be the only voter of the old epoch, beside other
-// nodes that have more recent metadata.
+// recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
+// half-recovered node from starting: that node could be the only voter of the old epoch, alongside
+// nodes with newer metadata.
 const recoveringFile = "recovering"
 
-func checkRecovered(dir string) error {
+func checkNoPendingRecovery(dir string) error {
 	_, err := os.Stat(filepath.Join(dir, recoveringFile))
 	switch {
 	case err == nil:
@@ -68,9 +65,9 @@ func checkRecovered(dir string) error {
 	return err
 }
 
-// Recover makes the folder of a stopped node the beginning of a new epoch with
-// that node as its only voter. One that was interrupted can be repeated. The
-// caller then has the node greet others as of Recovered.Cluster.Epoch.
+// Recover starts a new epoch in the directory of a stopped node, with that node as the only voter.
+// An interrupted recovery can be repeated. The caller must then make the node present
+// Recovered.Cluster.Epoch to its peers.
 func Recover(cfg RecoverConfig) (Recovered, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -79,7 +76,7 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 	out, err := r.run()
 	if err = state.Damaged(err); errors.As(err, new(*state.Unfit)) {
 		advice := "leave this node out of --voters, and add it again with an empty data folder"
-		if r.state != nil { // it still knows its mesh
+		if r.state != nil { // the state opened, so the node still knows its mesh
 			advice = "name another node first in --voters, on all nodes"
 		}
 		err = fmt.Errorf("%w; %s; if there is no other node, restore a backup", err, advice)
@@ -90,9 +87,8 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 	return out, nil
 }
 
-// SetAside renames the metadata folder of a stopped node and returns its new
-// name, so that the node comes back as a member without metadata of a mesh that
-// was recovered without it. "" says that there was none.
+// SetAside renames the metadata directory of a stopped node, so that it can rejoin a recovered mesh
+// as a member without metadata. It returns the new path, or "" if there was no directory.
 func SetAside(dir string) (string, error) {
 	for n := 1; ; n++ {
 		to := asideName(dir, n)
@@ -113,7 +109,7 @@ func SetAside(dir string) (string, error) {
 	}
 }
 
-// Aside returns where SetAside has last moved the metadata of dir, or "".
+// Aside returns the path to which SetAside last moved dir, or "".
 func Aside(dir string) string {
 	last := ""
 	for n := 1; ; n++ {
@@ -127,7 +123,7 @@ func Aside(dir string) string {
 
 func asideName(dir string, n int) string { return fmt.Sprintf("%s.aside-%d", filepath.Clean(dir), n) }
 
-// recovery is the stores of a stopped node, and how far their log goes.
+// recovery holds the open stores of a stopped node, and the position of its last log entry.
 type recovery struct {
 	cfg RecoverConfig
 	log *slog.Logger
@@ -135,7 +131,7 @@ type recovery struct {
 	state       *state.State
 	logs        *logStore
 	snaps       *snapshotStore
-	failed      error // of the disk
+	diskErr     error // fatal errors reported by the stores
 	index, term uint64
 }
 
@@ -144,7 +140,7 @@ func (r *recovery) run() (out Recovered, err error) {
 		return out, fmt.Errorf("%s holds no metadata: %w", r.cfg.Dir, err)
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	if err := r.open(); err != nil {
+	if err := r.openStores(); err != nil {
 		return out, err
 	}
 	if r.cfg.Verify || !r.cfg.DryRun {
@@ -152,32 +148,32 @@ func (r *recovery) run() (out Recovered, err error) {
 			return out, err
 		}
 	}
-	if out, err = r.look(); err != nil || r.cfg.DryRun {
+	if out, err = r.preview(); err != nil || r.cfg.DryRun {
 		return out, err
 	}
-	if err := r.begin(); err != nil {
+	if err := r.markAndReplayLog(); err != nil {
 		return out, err
 	}
-	if err := r.newEpoch(out); err != nil {
+	if err := r.appendNewEpoch(out); err != nil {
 		return out, err
 	}
-	if err := r.voteAlone(); err != nil {
+	if err := r.snapshotAsSoleVoter(); err != nil {
 		return out, err
 	}
 	out.Cluster = r.state.Cluster()
-	return out, r.end()
+	return out, r.finish()
 }
 
-func (r *recovery) step(name string) {
-	if r.cfg.atStep != nil {
-		r.cfg.atStep(name)
+func (r *recovery) reachStep(name string) {
+	if r.cfg.onStep != nil {
+		r.cfg.onStep(name)
 	}
 }
 
-// open opens the stores; the state first, since the log would wait for another
-// process that has it. For a dry run nothing may be written.
-func (r *recovery) open() (err error) {
-	fatal := func(err error) { r.failed = errors.Join(r.failed, err) }
+// openStores opens the state, log and snapshots; a dry run must not write to them. The state comes
+// first because it fails if another process is using it, whereas the log would block.
+func (r *recovery) openStores() (err error) {
+	fatal := func(err error) { r.diskErr = errors.Join(r.diskErr, err) }
 	open := state.Open
 	if r.cfg.DryRun {
 		open = state.OpenReadOnly
@@ -185,7 +181,7 @@ func (r *recovery) open() (err error) {
 	if r.state, err = open(state.Config{Dir: filepath.Join(r.cfg.Dir, "state"), Log: r.log, Fatal: fatal}); err != nil {
 		return err
 	}
-	if r.logs, err = openLog(filepath.Join(r.cfg.Dir, "raft"), newRaftLog(r.log), usualBounds(), fatal); err != nil {
+	if r.logs, err = openLogStore(filepath.Join(r.cfg.Dir, "raft"), newRaftLogger(r.log), defaultLimits(), fatal); err != nil {
 		return err
 	}
 	dir := filepath.Join(r.cfg.Dir, "snapshots")
@@ -193,15 +189,15 @@ func (r *recovery) open() (err error) {
 		r.snaps = &snapshotStore{dir: dir, state: r.state, log: r.log, opened: make(map[string]*sharedCheckpoint)}
 		return nil
 	}
-	r.logs.before, r.logs.applied = r.state.Sync, r.state.Applied
+	r.logs.syncState, r.logs.applied = r.state.Sync, r.state.Applied
 	if r.snaps, err = newSnapshotStore(dir, r.state, r.log); err != nil {
 		return err
 	}
-	return checkStores(r.state, r.logs, r.snaps)
+	return checkAndRepairStores(r.state, r.logs, r.snaps)
 }
 
 func (r *recovery) close() error {
-	errs := []error{r.failed}
+	errs := []error{r.diskErr}
 	if r.state != nil {
 		errs = append(errs, r.state.Close())
 	}
@@ -211,26 +207,26 @@ func (r *recovery) close() error {
 	return errors.Join(errs...)
 }
 
-// begin makes the state what look saw. From here on the node cannot start
-// before the recovery is done.
-func (r *recovery) begin() error {
+// markAndReplayLog creates recoveringFile and applies the rest of the log. From here on, the node
+// cannot start until the recovery finishes.
+func (r *recovery) markAndReplayLog() error {
 	if err := durable.WriteFile(filepath.Join(r.cfg.Dir, recoveringFile), nil); err != nil {
 		return err
 	}
-	r.step("begun")
-	err := r.eachEntry(r.state.Applied(), r.apply)
-	r.step("applied")
+	r.reachStep("begun")
+	err := r.forEachEntryAfter(r.state.Applied(), r.applyEntry)
+	r.reachStep("applied")
 	return err
 }
 
-func (r *recovery) apply(l *raft.Log) error {
-	r.state.ApplyBatch([]state.Entry{entryOf(l)}) // the result was answered before, if it was needed
+func (r *recovery) applyEntry(l *raft.Log) error {
+	r.state.ApplyBatch([]state.Entry{toStateEntry(l)}) // no client is waiting for the result
 	return r.state.Failure()
 }
 
-// newEpoch appends the entry that begins it, as a leader of the last term
-// would, and applies it.
-func (r *recovery) newEpoch(found Recovered) error {
+// appendNewEpoch appends and applies the entry that starts the new epoch, as a leader of the last
+// term would.
+func (r *recovery) appendNewEpoch(found Recovered) error {
 	op := &wire.Recover{Epoch: uint64(found.Cluster.Epoch.Next())}
 	for _, m := range found.Kept {
 		op.Keep = append(op.Keep, m.ID)
@@ -244,34 +240,35 @@ func (r *recovery) newEpoch(found Recovered) error {
 	if err := r.logs.StoreLog(l); err != nil {
 		return err
 	}
-	r.step("appended")
-	if err := r.apply(l); err != nil {
+	r.reachStep("appended")
+	if err := r.applyEntry(l); err != nil {
 		return err
 	}
 	if r.state.Cluster().Epoch != Epoch(op.Epoch) {
 		return errors.New("the new epoch was refused")
 	}
-	r.step("decided")
+	r.reachStep("decided")
 	return nil
 }
 
-// voteAlone makes a snapshot by which this node is the only voter, and empties
-// the log: others get all from the snapshot, and so nothing of the old epoch.
-func (r *recovery) voteAlone() error {
+// snapshotAsSoleVoter writes a snapshot in which this node is the only voter, and empties the log.
+// Other members then receive the snapshot, and no entries of the old epoch.
+func (r *recovery) snapshotAsSoleVoter() error {
 	voter := raft.Server{ID: raft.ServerID(r.cfg.ID), Address: raft.ServerAddress(r.cfg.ID)}
 	conf := raft.Configuration{Servers: []raft.Server{voter}}
 	if err := takeSnapshot(r.state, r.snaps, state.Position{Term: r.term, Index: r.index}, conf, r.index); err != nil {
 		return err
 	}
-	r.step("snapshot")
+	r.reachStep("snapshot")
 	if err := emptyLog(r.logs, r.index); err != nil {
 		return err
 	}
-	r.step("emptied")
+	r.reachStep("emptied")
 	return nil
 }
 
-func (r *recovery) end() error {
+// finish closes the stores and deletes recoveringFile.
+func (r *recovery) finish() error {
 	if err := r.close(); err != nil {
 		return err
 	}

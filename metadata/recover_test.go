@@ -155,7 +155,7 @@ func hashFolder(t *testing.T, dir string) string {
 func TestRecoverCrash(t *testing.T) {
 	m, one, _ := wrecked(t)
 	images := map[string]string{} // step to copy of the folder
-	_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, atStep: func(step string) {
+	_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, onStep: func(step string) {
 		images[step] = t.TempDir()
 		copyDir(t, images[step], one.dir)
 	}})
@@ -220,7 +220,7 @@ func TestRecoverReplays(t *testing.T) {
 // A snapshot that came and was not taken in yet counts too.
 func TestRecoverWithSnapshot(t *testing.T) {
 	m := newMesh(t)
-	m.bounds.trailing = 4
+	m.bounds.trailingLogs = 4
 	for range 4 {
 		m.add("z")
 	}

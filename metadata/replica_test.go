@@ -91,7 +91,7 @@ func encoded(t testing.TB, cmd *wire.Command) []byte {
 
 func founding(mesh string, epoch Epoch) *wire.Command {
 	m := Member{ID: "1", Name: "n", Key: fmt.Appendf(nil, "%-32s", "k"), Zone: "z", Weight: 1, Level: 1}
-	return memberOp(m, &Cluster{ID: mesh, Epoch: epoch, Replicas: 3})
+	return newMemberCommand(m, &Cluster{ID: mesh, Epoch: epoch, Replicas: 3})
 }
 
 func linking(repo, blob string) *wire.Command {
@@ -101,7 +101,7 @@ func linking(repo, blob string) *wire.Command {
 
 // tagging puts a manifest that is made from its tag.
 func tagging(repo, tag string) *wire.Command {
-	return manifestOp(Put{Repo: repo, Tags: []string{tag, "latest"}, Body: []byte(tag), Manifest: oci.Manifest{
+	return newManifestCommand(Put{Repo: repo, Tags: []string{tag, "latest"}, Body: []byte(tag), Manifest: oci.Manifest{
 		MediaType: oci.TypeImage, Digest: digest.FromString(tag), Size: int64(len(tag)),
 	}})
 }

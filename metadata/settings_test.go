@@ -189,7 +189,7 @@ func TestLinking(t *testing.T) {
 // A newcomer has the settings from a snapshot, and they outlive restarts.
 func TestSettingsTravel(t *testing.T) {
 	m := newMesh(t)
-	m.bounds.trailing = 4
+	m.bounds.trailingLogs = 4
 	for range 2 {
 		m.add("z")
 	}

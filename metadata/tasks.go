@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// tasks owns goroutines: all end with its life, and close waits for them.
-type tasks struct {
-	mu    sync.Mutex
-	ended bool
-	wg    sync.WaitGroup
-	end   context.CancelFunc
-	bind  func(f func(context.Context)) func()                            // f, given this life
-	limit func(ctx context.Context) (context.Context, context.CancelFunc) // ctx, ending with this life at the latest
+// taskGroup owns goroutines: close cancels their context and waits for them.
+type taskGroup struct {
+	mu           sync.Mutex
+	closed       bool
+	wg           sync.WaitGroup
+	cancel       context.CancelFunc
+	bind         func(f func(context.Context)) func()                            // binds f to the group's context
+	withShutdown func(ctx context.Context) (context.Context, context.CancelFunc) // derives a context that close also cancels
 }
 
-func newTasks() *tasks {
+func newTaskGroup() *taskGroup {
 	life, end := context.WithCancel(context.Background())
-	return &tasks{
-		end:  end,
-		bind: func(f func(context.Context)) func() { return func() { f(life) } },
-		limit: func(ctx context.Context) (context.Context, context.CancelFunc) {
+	return &taskGroup{
+		cancel: end,
+		bind:   func(f func(context.Context)) func() { return func() { f(life) } },
+		withShutdown: func(ctx context.Context) (context.Context, context.CancelFunc) {
 			ctx, cancel := context.WithCancel(ctx)
 			stop := context.AfterFunc(life, cancel)
 			return ctx, func() { stop(); cancel() }
@@ -29,83 +29,84 @@ func newTasks() *tasks {
 	}
 }
 
-// start runs f, unless t was closed.
-func (t *tasks) start(f func(ctx context.Context)) bool {
+// start runs f in a new goroutine. It returns false if the group is closed.
+func (t *taskGroup) start(f func(ctx context.Context)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ended {
+	if t.closed {
 		return false
 	}
 	t.wg.Go(t.bind(f))
 	return true
 }
 
-// enter lets a caller's goroutine in, as a task that is not t's own: close
-// waits until it has called leave. The context ends with t.
-func (t *tasks) enter(ctx context.Context) (_ context.Context, leave func(), err error) {
-	if err := t.hold(); err != nil {
+// enter registers the calling goroutine with the group, so that close waits until it calls leave.
+// close also cancels the returned context.
+func (t *taskGroup) enter(ctx context.Context) (_ context.Context, leave func(), err error) {
+	if err := t.acquire(); err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := t.limit(ctx)
+	ctx, cancel := t.withShutdown(ctx)
 	return ctx, func() { cancel(); t.release() }, nil
 }
 
-// hold is enter for callers that hardly ever wait, and take their context from
-// limit where they do: close waits until release.
-func (t *tasks) hold() error {
+// acquire is a cheaper enter for callers that rarely block; they use withShutdown when they do.
+// close waits until release is called.
+func (t *taskGroup) acquire() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ended {
+	if t.closed {
 		return errClosed
 	}
 	t.wg.Add(1)
 	return nil
 }
 
-func (t *tasks) release() { t.wg.Done() }
+func (t *taskGroup) release() { t.wg.Done() }
 
-func (t *tasks) isEnded() bool {
+func (t *taskGroup) isClosed() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.ended
+	return t.closed
 }
 
-func (t *tasks) close() {
+func (t *taskGroup) close() {
 	t.mu.Lock()
-	t.ended = true
+	t.closed = true
 	t.mu.Unlock()
-	t.end()
+	t.cancel()
 	t.wg.Wait()
 }
 
-// rounds lets any number of callers share calls of run, one at a time. A
-// caller always waits for the *next* call, never for one that has begun: what
-// a round proves holds for the moment it began, and a read that came later, or
-// a retry, has no part in it (etcd-io/etcd#20418).
-type rounds[T any] struct {
-	own  *tasks
-	time func() time.Duration // how long one may last
-	run  func(ctx context.Context) (T, error)
+// callBatcher shares each call of run among many callers, one call at a time. Unlike with single
+// flight, a caller always waits for the next call and never joins a running one. A result holds only
+// for the moment its call began, so it is invalid for a later read or retry (etcd-io/etcd#20418).
+type callBatcher[T any] struct {
+	tasks   *taskGroup
+	timeout func() time.Duration // returns the time limit for one call
+	run     func(ctx context.Context) (T, error)
 
 	mu      sync.Mutex
 	running bool
-	next    *round[T]
+	next    *batchedCall[T]
 }
 
-type round[T any] struct {
+// batchedCall is one call of run. val and err are valid once done is closed.
+type batchedCall[T any] struct {
 	done chan struct{}
 	val  T
 	err  error
 }
 
-func (r *rounds[T]) join(ctx context.Context) (T, error) {
+// awaitNext returns the result of a call of run that starts after awaitNext was called.
+func (r *callBatcher[T]) awaitNext(ctx context.Context) (T, error) {
 	r.mu.Lock()
 	if r.next == nil {
-		r.next = &round[T]{done: make(chan struct{})}
+		r.next = &batchedCall[T]{done: make(chan struct{})}
 	}
-	mine := r.next
+	call := r.next
 	if !r.running {
-		r.running = r.own.start(r.loop)
+		r.running = r.tasks.start(r.loop)
 	}
 	ok := r.running
 	r.mu.Unlock()
@@ -114,46 +115,47 @@ func (r *rounds[T]) join(ctx context.Context) (T, error) {
 		return none, errClosed
 	}
 	select {
-	case <-mine.done:
-		return mine.val, mine.err
+	case <-call.done:
+		return call.val, call.err
 	case <-ctx.Done():
 		return none, ctx.Err()
 	}
 }
 
-func (r *rounds[T]) loop(ctx context.Context) {
+// loop makes calls until no caller is waiting.
+func (r *callBatcher[T]) loop(ctx context.Context) {
 	for {
 		r.mu.Lock()
-		mine := r.next
+		call := r.next
 		r.next = nil
-		r.running = mine != nil
+		r.running = call != nil
 		r.mu.Unlock()
-		if mine == nil {
+		if call == nil {
 			return
 		}
-		limited, cancel := context.WithTimeout(ctx, r.time())
-		mine.val, mine.err = r.run(limited)
+		limited, cancel := context.WithTimeout(ctx, r.timeout())
+		call.val, call.err = r.run(limited)
 		cancel()
-		close(mine.done)
+		close(call.done)
 	}
 }
 
-// watchers are told who leads, each time raft learns it. told runs on raft's
-// main goroutine, so a watcher must return at once.
-type watchers struct {
-	mu   sync.Mutex
-	last int
-	all  map[int]func(leader string)
+// leaderWatchers holds callbacks for leader changes. They run on Raft's main goroutine, so they must
+// not block.
+type leaderWatchers struct {
+	mu     sync.Mutex
+	lastID int
+	all    map[int]func(leader string)
 }
 
-func (w *watchers) add(f func(leader string)) (remove func()) {
+func (w *leaderWatchers) add(f func(leader string)) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.all == nil {
 		w.all = make(map[int]func(string))
 	}
-	w.last++
-	n := w.last
+	w.lastID++
+	n := w.lastID
 	w.all[n] = f
 	return func() {
 		w.mu.Lock()
@@ -162,7 +164,7 @@ func (w *watchers) add(f func(leader string)) (remove func()) {
 	}
 }
 
-func (w *watchers) told(leader string) {
+func (w *leaderWatchers) notify(leader string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, f := range w.all {

@@ -10,285 +10,282 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Members join and leave by entries of the log, and the leader makes Raft's
-// configuration follow, one change at a time: every member is at least a
-// non-voter, the right ones vote (electorate.go), and a removed member leaves
-// the configuration after it has lost its vote (leave.go). As the last step, a
-// leader in the wrong zone hands over.
+// Members join and leave through log entries, and the leader reconciles the Raft configuration with
+// them, one change at a time. Every member becomes at least a non-voter, the chosen ones become
+// voters (voters_plan.go), and a removed member leaves the configuration after its demotion
+// (members_remove.go). Finally, a leader outside the preferred zones transfers leadership.
 
-// step is one change of raft's configuration.
-type step struct {
-	id   string
-	vote bool // give it a vote, or take it
+// voterChange is the promotion or demotion of one server.
+type voterChange struct {
+	id      string
+	promote bool // false means demote
 }
 
-// nextStep returns the next change on the way from voters, the leader first, to
-// picked. ready says which members have caught up and may get a vote. A leader
-// that is not picked hands over to the first voter that is, which then takes
-// its vote.
+// nextVoterChange returns the next step from the current voters, leader first, towards picked. ready
+// reports whether a member has caught up and may be promoted. A leader that is not picked transfers
+// leadership to the first picked voter, which then demotes it.
 //
-// A voter that is down leaves before its successor comes: until it does it only
-// raises the quorum, and with one more voter, itself able to fail, it would
-// raise it further. A live one leaves after. A first vote is given only if the
-// second of the pair can follow at once.
-func nextStep(voters, picked []string, alive map[string]bool, ready func(id string) bool) (step, bool) {
-	leave := without(voters, picked)
-	come := without(picked, voters)
-	fit := slices.DeleteFunc(slices.Clone(come), func(id string) bool { return !ready(id) })
-	for _, id := range leave {
-		if !alive[id] && (len(come) == 0 || len(fit) > 0) {
-			return step{id, false}, true
+// A dead voter is demoted before its replacement is promoted: it only raises the quorum, and one
+// more voter that can fail would raise it further. A live voter is demoted afterwards. To grow by
+// two voters, the first is promoted only if the second can follow immediately.
+func nextVoterChange(voters, picked []string, alive map[string]bool, ready func(id string) bool) (voterChange, bool) {
+	toDemote := without(voters, picked)
+	toPromote := without(picked, voters)
+	promotable := slices.DeleteFunc(slices.Clone(toPromote), func(id string) bool { return !ready(id) })
+	for _, id := range toDemote {
+		if !alive[id] && (len(toPromote) == 0 || len(promotable) > 0) {
+			return voterChange{id, false}, true
 		}
 	}
-	if len(fit) > 1 || len(fit) == 1 && (len(voters)%2 == 0 || len(leave) > 0) {
-		return step{fit[0], true}, true
+	if len(promotable) > 1 || len(promotable) == 1 && (len(voters)%2 == 0 || len(toDemote) > 0) {
+		return voterChange{promotable[0], true}, true
 	}
-	if len(come) == 0 && len(leave) > 0 {
-		return step{leave[len(leave)-1], false}, true
+	if len(toPromote) == 0 && len(toDemote) > 0 {
+		return voterChange{toDemote[len(toDemote)-1], false}, true
 	}
-	return step{}, false
+	return voterChange{}, false
 }
 
+// without returns the elements of a that are not in b.
 func without(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(id string) bool { return slices.Contains(b, id) })
 }
 
-// tending is what the leader remembers between two looks at the voters.
-type tending struct {
-	term     uint64
-	seen     map[string]sighting
-	even     time.Time // since when the number of voters is even; zero: it is not
-	promoted string    // the last one given a vote
-	parting  map[string]time.Time
-	stay     time.Time // until then this node keeps the lead, although it belongs elsewhere
+// reconcileState is what the leader remembers between reconcile passes within one term.
+type reconcileState struct {
+	term          uint64
+	liveness      map[string]memberLiveness
+	evenSince     time.Time // when the number of voters became even; zero while it is odd
+	promoted      string    // ID of the most recently promoted voter
+	removedSince  map[string]time.Time
+	keepLeadUntil time.Time // no transfer to a preferred zone before this time
 }
 
-// leadAtLeast is how long a leader stays where the lead does not belong, in
-// Timing.Stable: so the lead does not swing between zones whose link comes and
-// goes.
-const leadAtLeast = 5
+// minLeadPeriods is how long a leader outside the preferred zones keeps leadership, in multiples of
+// Timing.Stable. It stops leadership from flapping between zones with an unstable link.
+const minLeadPeriods = 5
 
-// sighting is a member's liveness, changed only after it lasted.
-type sighting struct {
-	alive  bool
-	says   bool      // what gossip said at the last look,
-	since  time.Time // and has said since then, for all this leader knows
-	losses int       // how often it counted as down
+// memberLiveness debounces the liveness that gossip reports: alive changes only after a report has
+// been stable.
+type memberLiveness struct {
+	alive       bool
+	gossipAlive bool      // latest report from gossip
+	since       time.Time // when this leader first saw the current value of gossipAlive
+	flaps       int       // number of times alive turned false
 }
 
-// maxLosses bounds how much longer a member must be there, each time that it was
-// gone, before it counts as alive: twice as long for each.
-const maxLosses = 5
+// maxFlapPenalty caps the flaps that are counted. Each flap after the first doubles the time that a
+// member must be up to count as alive.
+const maxFlapPenalty = 5
 
-// look takes over what gossip says and returns which members count as alive. A
-// voter counts as alive until it was down for long enough. The more often a
-// member was down, the longer it has to be back: otherwise votes would follow
-// an unstable link.
-func (t *tending) look(members []Member, alive, voters []string, now time.Time, lasting time.Duration) map[string]bool {
-	steady := make(map[string]bool)
+// updateLiveness records the current gossip view, and returns which members count as alive. A voter
+// counts as alive until it has been down for stablePeriod. The more often a member has been down,
+// the longer it must be up again; otherwise votes would follow an unstable link.
+func (t *reconcileState) updateLiveness(members []Member, alive, voters []string, now time.Time, stablePeriod time.Duration) map[string]bool {
+	stable := make(map[string]bool)
 	for _, m := range members {
-		s, known := t.seen[m.ID]
+		s, known := t.liveness[m.ID]
 		if !known {
 			s.alive = slices.Contains(voters, m.ID)
 		}
-		if says := slices.Contains(alive, m.ID); !known || says != s.says {
-			s.says, s.since = says, now
+		if gossipAlive := slices.Contains(alive, m.ID); !known || gossipAlive != s.gossipAlive {
+			s.gossipAlive, s.since = gossipAlive, now
 		}
 		switch {
-		case s.says && !s.alive && now.Sub(s.since) >= lasting<<max(0, min(s.losses, maxLosses)-1):
+		case s.gossipAlive && !s.alive && now.Sub(s.since) >= stablePeriod<<max(0, min(s.flaps, maxFlapPenalty)-1):
 			s.alive = true
-		case !s.says && s.alive && now.Sub(s.since) >= lasting:
+		case !s.gossipAlive && s.alive && now.Sub(s.since) >= stablePeriod:
 			s.alive = false
-			s.losses++
+			s.flaps++
 		}
-		t.seen[m.ID] = s
-		steady[m.ID] = s.alive
+		t.liveness[m.ID] = s
+		stable[m.ID] = s.alive
 	}
-	return steady
+	return stable
 }
 
-// lasted reports whether gossip has called the member alive, or gone, for as
-// long as this leader looks and for d at least.
-func (t *tending) lasted(id string, alive bool, now time.Time, d time.Duration) bool {
-	s, known := t.seen[id]
-	return known && s.says == alive && now.Sub(s.since) >= d
+// hasBeenInStateFor reports whether this leader has seen gossip report the member as alive, or as
+// down, continuously for at least d.
+func (t *reconcileState) hasBeenInStateFor(id string, alive bool, now time.Time, d time.Duration) bool {
+	s, known := t.liveness[id]
+	return known && s.gossipAlive == alive && now.Sub(s.since) >= d
 }
 
-// odd returns the step that ends an even number of voters which has lasted too
-// long: the first of a pair goes again when the second did not follow.
-func (t *tending) odd(voters []string, now time.Time, patience time.Duration) (step, bool) {
+// demotionForEvenCount returns a demotion if the number of voters has been even for timeout. It
+// prefers to undo the last promotion, whose second half did not follow.
+func (t *reconcileState) demotionForEvenCount(voters []string, now time.Time, timeout time.Duration) (voterChange, bool) {
 	if len(voters)%2 == 1 {
-		t.even = time.Time{}
-		return step{}, false
+		t.evenSince = time.Time{}
+		return voterChange{}, false
 	}
-	if t.even.IsZero() {
-		t.even = now
+	if t.evenSince.IsZero() {
+		t.evenSince = now
 	}
-	if now.Sub(t.even) < patience {
-		return step{}, false
+	if now.Sub(t.evenSince) < timeout {
+		return voterChange{}, false
 	}
 	if slices.Contains(voters[1:], t.promoted) {
-		return step{t.promoted, false}, true
+		return voterChange{t.promoted, false}, true
 	}
-	return step{voters[len(voters)-1], false}, true
+	return voterChange{voters[len(voters)-1], false}, true
 }
 
-// tendVoters is the leader's loop over raft's configuration.
-func (c *Catalog) tendVoters(ctx context.Context) {
+// reconcileLoop calls reconcileMembership periodically and on demand, while this node is the leader.
+func (c *Catalog) reconcileLoop(ctx context.Context) {
 	tick := time.NewTicker(c.cfg.Timing.Tick)
 	defer tick.Stop()
-	var t tending
+	var t reconcileState
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-c.voting:
+		case <-c.reconcileDue:
 		}
 		if c.raft.State() != raft.Leader {
-			t = tending{}
+			t = reconcileState{}
 			continue
 		}
 		if term := c.raft.CurrentTerm(); t.term != term {
-			t = tending{
-				term: term, seen: make(map[string]sighting), parting: make(map[string]time.Time),
-				stay: time.Now().Add(leadAtLeast * c.cfg.Timing.Stable),
+			t = reconcileState{
+				term: term, liveness: make(map[string]memberLiveness), removedSince: make(map[string]time.Time),
+				keepLeadUntil: time.Now().Add(minLeadPeriods * c.cfg.Timing.Stable),
 			}
 		}
-		changed, err := c.tend(ctx, &t)
+		changed, err := c.reconcileMembership(ctx, &t)
 		switch {
-		case err != nil && ctx.Err() == nil: // the next tick tries again
+		case err != nil && ctx.Err() == nil: // the next tick retries
 			c.log.Warn("could not change the voters; retrying", "error", err)
 		case changed:
-			wake(c.pulses) // so that the others hear that it is committed
-			wake(c.voting) // there may be more to do
+			wake(c.barrierDue)   // announce the commit to the followers
+			wake(c.reconcileDue) // further changes may be needed
 		}
 	}
 }
 
-// tend makes at most one change.
-func (c *Catalog) tend(ctx context.Context, t *tending) (changed bool, err error) {
-	c.changing.Lock()
-	defer c.changing.Unlock()
-	if !c.knowsAll() {
+// reconcileMembership makes at most one change to the Raft configuration, the leadership or blob
+// ownership.
+func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (changed bool, err error) {
+	c.reconfigureMu.Lock()
+	defer c.reconfigureMu.Unlock()
+	if !c.isCaughtUpLeader() {
 		return false, nil
 	}
 	members, alive := c.state.Members(), c.cfg.Alive()
-	voters, others := c.servers()
+	voters, nonVoters := c.servers()
 	for _, m := range members {
-		if slices.Contains(alive, m.ID) && !slices.Contains(voters, m.ID) && !slices.Contains(others, m.ID) {
-			return true, c.reconfigure(ctx, "add non-voter", m.ID, func() raft.Future {
-				return c.raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.ID), 0, enqueueTime)
+		if slices.Contains(alive, m.ID) && !slices.Contains(voters, m.ID) && !slices.Contains(nonVoters, m.ID) {
+			return true, c.changeRaftConfig(ctx, "add non-voter", m.ID, func() raft.Future {
+				return c.raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.ID), 0, enqueueTimeout)
 			})
 		}
 	}
-	slices.SortFunc(voters, func(a, b string) int { // the leader first, which is this node
+	slices.SortFunc(voters, func(a, b string) int { // sort this node, the leader, first
 		return cmp.Or(cmp.Compare(btoi(b == c.cfg.ID), btoi(a == c.cfg.ID)), cmp.Compare(a, b))
 	})
-	if len(voters) == 0 || voters[0] != c.cfg.ID || len(members) == 0 { // the first node leads before the entry that makes it a member
+	if len(voters) == 0 || voters[0] != c.cfg.ID || len(members) == 0 { // a new mesh has a leader before it has members
 		return false, nil
 	}
 	now := time.Now()
-	if id := t.removedFor(members, others, now, c.cfg.Timing.Stable); id != "" {
-		return true, c.dropServer(ctx, id)
+	if id := t.nextServerToRemove(members, nonVoters, now, c.cfg.Timing.Stable); id != "" {
+		return true, c.removeRaftServer(ctx, id)
 	}
-	steady := t.look(members, alive, voters, now, c.cfg.Timing.Stable)
-	steady[c.cfg.ID] = true
-	changed, err = c.tendVotes(ctx, t, members, voters, others, steady)
+	stableAlive := t.updateLiveness(members, alive, voters, now, c.cfg.Timing.Stable)
+	stableAlive[c.cfg.ID] = true
+	changed, err = c.reconcileVoters(ctx, t, members, voters, nonVoters, stableAlive)
 	if changed || err != nil {
 		return changed, err
 	}
-	return c.tendStanding(ctx, t, members, now)
+	return c.reconcileOwnership(ctx, t, members, now)
 }
 
-// knowsAll reports whether this node leads and has applied all that is
-// committed: what an earlier leader was told about members it must not undo.
-func (c *Catalog) knowsAll() bool {
-	_, index, err := c.committed()
+// isCaughtUpLeader reports whether this node is the leader and has applied all committed commands.
+// Before that, it could undo membership changes made under an earlier leader.
+func (c *Catalog) isCaughtUpLeader() bool {
+	_, index, err := c.lastCommittedCommand()
 	return err == nil && c.state.Applied() >= index
 }
 
-// tendVotes gives or takes a vote, or hands over what this leader should not
-// keep.
-func (c *Catalog) tendVotes(ctx context.Context, t *tending, members []Member, voters, others []string, steady map[string]bool) (changed bool, err error) {
+// reconcileVoters promotes or demotes one member, or transfers leadership if another voter should
+// lead.
+func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, members []Member, voters, nonVoters []string, stableAlive map[string]bool) (changed bool, err error) {
 	now := time.Now()
-	staying := c.leaving.without(members, now)
-	picked := pickVoters(staying, steady, voters)
-	if len(picked) == 0 { // all members are to leave: none can
+	staying := c.demotions.excludeFrom(members, now)
+	picked := pickVoters(staying, stableAlive, voters)
+	if len(picked) == 0 { // all members are being demoted, which is impossible
 		return false, nil
 	}
-	better := heirs(staying, picked, voters, func(id string) bool { return t.lasted(id, true, now, c.cfg.Timing.Stable) })
-	if len(better) > 0 && (!slices.Contains(picked, c.cfg.ID) || now.After(t.stay)) {
-		t.stay = now.Add(leadAtLeast * c.cfg.Timing.Stable)
-		return true, c.handOver(ctx, better)
+	better := leaderCandidates(staying, picked, voters, func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) })
+	if len(better) > 0 && (!slices.Contains(picked, c.cfg.ID) || now.After(t.keepLeadUntil)) {
+		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
+		return true, c.transferLeadership(ctx, better)
 	}
-	next, ok := t.odd(voters, now, c.cfg.Timing.Pair)
+	next, ok := t.demotionForEvenCount(voters, now, c.cfg.Timing.Pair)
 	if !ok {
-		next, ok = nextStep(voters, picked, steady, func(id string) bool {
-			return slices.Contains(others, id) && c.caughtUp(ctx, id, c.cfg.Timing.Tick)
+		next, ok = nextVoterChange(voters, picked, stableAlive, func(id string) bool {
+			return slices.Contains(nonVoters, id) && c.isMemberCaughtUp(ctx, id, c.cfg.Timing.Tick)
 		})
 	}
 	switch {
-	case !ok || !next.vote && next.id == c.cfg.ID: // who leads has handed over first
+	case !ok || !next.promote && next.id == c.cfg.ID: // the leader is demoted only by its successor
 		return false, nil
-	case next.vote:
+	case next.promote:
 		t.promoted = next.id
-		return true, c.reconfigure(ctx, "promote to voter", next.id, func() raft.Future {
-			return c.raft.AddVoter(raft.ServerID(next.id), raft.ServerAddress(next.id), 0, enqueueTime)
+		return true, c.changeRaftConfig(ctx, "promote to voter", next.id, func() raft.Future {
+			return c.raft.AddVoter(raft.ServerID(next.id), raft.ServerAddress(next.id), 0, enqueueTimeout)
 		})
 	}
-	if err := c.suffice(ctx, without(voters, []string{next.id})); err != nil {
+	if err := c.checkQuorumReachable(ctx, without(voters, []string{next.id})); err != nil {
 		return false, fmt.Errorf("demote to non-voter (member %s): %w", next.id, err)
 	}
-	return true, c.reconfigure(ctx, "demote to non-voter", next.id, func() raft.Future {
-		return c.raft.DemoteVoter(raft.ServerID(next.id), 0, enqueueTime)
+	return true, c.changeRaftConfig(ctx, "demote to non-voter", next.id, func() raft.Future {
+		return c.raft.DemoteVoter(raft.ServerID(next.id), 0, enqueueTimeout)
 	})
 }
 
-// succession returns the voters that are there, those of the zones where the lead
-// belongs first.
-func succession(members []Member, voters []string, there func(id string) bool) []string {
-	e := newElectorate(members, voters)
-	var main, others []string
+// liveVotersByPreference returns the live voters, those in the preferred zones first.
+func liveVotersByPreference(members []Member, voters []string, isAlive func(id string) bool) []string {
+	e := newVoterPlan(members, voters)
+	var preferred, others []string
 	for _, m := range members {
 		switch {
-		case !slices.Contains(voters, m.ID) || !there(m.ID):
-		case e.main[m.Zone]:
-			main = append(main, m.ID)
+		case !slices.Contains(voters, m.ID) || !isAlive(m.ID):
+		case e.preferredZones[m.Zone]:
+			preferred = append(preferred, m.ID)
 		default:
 			others = append(others, m.ID)
 		}
 	}
-	return append(main, others...)
+	return append(preferred, others...)
 }
 
-// heirs returns the voters that should lead rather than the first of voters, who
-// does: all that are picked where it is not, and those of the zones where the lead
-// belongs where it is in none of them.
-func heirs(members []Member, picked, voters []string, there func(id string) bool) []string {
-	heirs := slices.DeleteFunc(succession(members, voters, there), func(id string) bool {
+// leaderCandidates returns the live, picked voters that should take over from the leader, voters[0].
+// If the leader is not picked, that is all of them. If it is outside the preferred zones, it is
+// those inside. Otherwise there are none.
+func leaderCandidates(members []Member, picked, voters []string, isAlive func(id string) bool) []string {
+	candidates := slices.DeleteFunc(liveVotersByPreference(members, voters, isAlive), func(id string) bool {
 		return id == voters[0] || !slices.Contains(picked, id)
 	})
 	if !slices.Contains(picked, voters[0]) {
-		return heirs
+		return candidates
 	}
-	main := newElectorate(members, voters).main
-	belongs := func(id string) bool {
-		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id && main[m.Zone] })
+	preferred := newVoterPlan(members, voters).preferredZones
+	inPreferredZone := func(id string) bool {
+		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id && preferred[m.Zone] })
 	}
-	if belongs(voters[0]) {
+	if inPreferredZone(voters[0]) {
 		return nil
 	}
-	return slices.DeleteFunc(heirs, func(id string) bool { return !belongs(id) })
+	return slices.DeleteFunc(candidates, func(id string) bool { return !inPreferredZone(id) })
 }
 
-// suffice returns nil if a majority of voters answers now. A change of raft's
-// configuration counts at once: without them it could not even be committed,
-// nor undone.
-func (c *Catalog) suffice(ctx context.Context, voters []string) error {
-	ctx, cancel := context.WithTimeout(ctx, c.answerTime(voters...))
+// checkQuorumReachable returns nil if a majority of the given voters responds now. A configuration
+// change takes effect immediately, so without a majority of the new voters it could be neither
+// committed nor undone.
+func (c *Catalog) checkQuorumReachable(ctx context.Context, voters []string) error {
+	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(voters...))
 	defer cancel()
-	return c.askVoters(ctx, c.raft.CurrentTerm(), voters)
+	return c.confirmTermWithQuorum(ctx, c.raft.CurrentTerm(), voters)
 }
 
 func btoi(b bool) int {
@@ -298,18 +295,20 @@ func btoi(b bool) int {
 	return 0
 }
 
-func (c *Catalog) reconfigure(ctx context.Context, what, id string, ask func() raft.Future) error {
+// changeRaftConfig logs a configuration change or leadership transfer for member id, runs call, and
+// waits for the result.
+func (c *Catalog) changeRaftConfig(ctx context.Context, what, id string, call func() raft.Future) error {
 	c.log.Info(what, "member", id)
-	if err := c.await(ctx, ask); err != nil {
+	if err := c.awaitFuture(ctx, call); err != nil {
 		return fmt.Errorf("%s (member %s): %w", what, id, err)
 	}
 	return nil
 }
 
-// caughtUp reports whether the member id answers in time and holds all that is
-// committed now: with a vote, or the lead, the mesh will at once depend on it.
-func (c *Catalog) caughtUp(ctx context.Context, id string, within time.Duration) bool {
-	_, index, err := c.committed()
+// isMemberCaughtUp reports whether member id confirms in time that it has applied all committed
+// commands. The mesh depends on a new voter or leader immediately, so it must not lag.
+func (c *Catalog) isMemberCaughtUp(ctx context.Context, id string, within time.Duration) bool {
+	_, index, err := c.lastCommittedCommand()
 	if err != nil {
 		return false
 	}

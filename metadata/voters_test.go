@@ -95,10 +95,10 @@ func TestNextStep(t *testing.T) {
 				delete(alive, id)
 			}
 			ready := set(tc.ready)
-			s, ok := nextStep(strings.Fields(tc.voters), strings.Fields(tc.picked), alive, func(id string) bool { return ready[id] })
+			s, ok := nextVoterChange(strings.Fields(tc.voters), strings.Fields(tc.picked), alive, func(id string) bool { return ready[id] })
 			got := ""
 			switch {
-			case ok && s.vote:
+			case ok && s.promote:
 				got = "+" + s.id
 			case ok:
 				got = "-" + s.id
@@ -110,7 +110,7 @@ func TestNextStep(t *testing.T) {
 	}
 }
 
-// From wherever it starts, nextStep arrives at what was picked, never takes the
+// From wherever it starts, nextVoterChange arrives at what was picked, never takes the
 // leader's vote, and has an even number of voters only in passing.
 func TestStepsArrive(t *testing.T) {
 	everyone := strings.Fields("a b c d e f g")
@@ -124,11 +124,11 @@ func TestStepsArrive(t *testing.T) {
 			}
 			picked, even := strings.Fields(want), 0
 			for range 20 {
-				s, ok := nextStep(voters, picked, set("a b c d e f g"), func(string) bool { return true })
+				s, ok := nextVoterChange(voters, picked, set("a b c d e f g"), func(string) bool { return true })
 				if !ok {
 					break
 				}
-				if s.vote {
+				if s.promote {
 					voters = append(voters, s.id)
 				} else {
 					voters = without(voters, []string{s.id})
@@ -153,8 +153,8 @@ func TestStepsArrive(t *testing.T) {
 func TestTending(t *testing.T) {
 	var now time.Time
 	at := func(seconds int) time.Time { return now.Add(time.Duration(seconds) * time.Second) }
-	look := func(d *tending, second int, alive string) string {
-		steady := d.look(people("a1 a2 a3"), strings.Fields(alive), []string{"a1", "a2"}, at(second), 2*time.Second)
+	look := func(d *reconcileState, second int, alive string) string {
+		steady := d.updateLiveness(people("a1 a2 a3"), strings.Fields(alive), []string{"a1", "a2"}, at(second), 2*time.Second)
 		var ids []string
 		for id, ok := range steady {
 			if ok {
@@ -166,7 +166,7 @@ func TestTending(t *testing.T) {
 	}
 	t.Run("liveness counts once it lasts", func(t *testing.T) {
 		now = time.Now()
-		d := &tending{seen: make(map[string]sighting)}
+		d := &reconcileState{liveness: make(map[string]memberLiveness)}
 		for _, s := range []struct {
 			second      int
 			alive, want string
@@ -187,7 +187,7 @@ func TestTending(t *testing.T) {
 	})
 	t.Run("how long somebody has been there, or gone", func(t *testing.T) {
 		now = time.Now()
-		d := &tending{seen: make(map[string]sighting)}
+		d := &reconcileState{liveness: make(map[string]memberLiveness)}
 		for _, s := range []struct {
 			second     int
 			alive      string
@@ -204,10 +204,10 @@ func TestTending(t *testing.T) {
 			look(d, s.second, s.alive)
 			var back, gone []string
 			for _, id := range []string{"a1", "a2", "a3", "a4"} {
-				if d.lasted(id, true, at(s.second), 2*time.Second) {
+				if d.hasBeenInStateFor(id, true, at(s.second), 2*time.Second) {
 					back = append(back, id)
 				}
-				if d.lasted(id, false, at(s.second), 2*time.Second) {
+				if d.hasBeenInStateFor(id, false, at(s.second), 2*time.Second) {
 					gone = append(gone, id)
 				}
 			}
@@ -218,7 +218,7 @@ func TestTending(t *testing.T) {
 	})
 	t.Run("who is gone often must be there for longer", func(t *testing.T) {
 		now = time.Now()
-		d := &tending{seen: make(map[string]sighting)}
+		d := &reconcileState{liveness: make(map[string]memberLiveness)}
 		second := 0
 		for _, want := range []int{2, 4, 8, 16, 32, 32} { // seconds until it counts as alive
 			look(d, second, "a1")
@@ -236,7 +236,7 @@ func TestTending(t *testing.T) {
 	})
 	t.Run("an even number ends", func(t *testing.T) {
 		now = time.Now()
-		d := &tending{promoted: "b"}
+		d := &reconcileState{promoted: "b"}
 		for _, s := range []struct {
 			second int
 			voters string
@@ -246,8 +246,8 @@ func TestTending(t *testing.T) {
 			{11, "a", ""}, {12, "a c", ""}, {21, "a c", ""}, {22, "a c", "c"},
 			{23, "a c d e", "e"}, {24, "a b c d", "b"},
 		} {
-			step, _ := d.odd(strings.Fields(s.voters), at(s.second), 10*time.Second)
-			if step.id != s.want || step.vote {
+			step, _ := d.demotionForEvenCount(strings.Fields(s.voters), at(s.second), 10*time.Second)
+			if step.id != s.want || step.promote {
 				t.Errorf("at %d s, %s: %+v, want %q", s.second, s.voters, step, s.want)
 			}
 		}
@@ -372,24 +372,24 @@ func TestNoVote(t *testing.T) {
 // are others.
 func TestDeference(t *testing.T) {
 	owed := true
-	d := &deference{round: 50 * time.Millisecond, owed: func() bool { return owed }}
+	d := &electionDelay{electionTimeout: 50 * time.Millisecond, hasPreferredVoter: func() bool { return owed }}
 	for range 2 {
-		if !d.holds(7) {
+		if !d.shouldWait(7) {
 			t.Error("it stands at once")
 		}
 	}
 	owed = false
-	if d.holds(7) {
+	if d.shouldWait(7) {
 		t.Error("it waits for nobody")
 	}
 	owed = true
 	eventually(t, "it stands in the next round", func() error {
-		if d.holds(7) {
+		if d.shouldWait(7) {
 			return errors.New("it still waits")
 		}
 		return nil
 	})
-	if !d.holds(8) {
+	if !d.shouldWait(8) {
 		t.Error("it stands at once in the next term")
 	}
 }

@@ -1,0 +1,48 @@
+package metadata
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// electionDelay gives voters in the preferred zones a head start in elections. While one of them is
+// alive, other voters skip one round of pre-votes. Otherwise a remote node could win by chance, and
+// all writes would cross its link until it transferred leadership. A delayed node still votes for
+// others.
+type electionDelay struct {
+	electionTimeout   time.Duration // minimum length of an election round
+	hasPreferredVoter func() bool   // reports whether another voter should campaign first
+
+	mu                        sync.Mutex
+	term                      uint64
+	firstAttempt, lastAttempt time.Time // when this node first and last tried to campaign in term
+}
+
+// shouldWait reports whether this node must hold back its campaign for term.
+func (d *electionDelay) shouldWait(term uint64) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := time.Now()
+	if d.term != term || now.Sub(d.lastAttempt) > 4*d.electionTimeout { // a new term or a long gap starts a new delay
+		d.term, d.firstAttempt = term, now
+	}
+	d.lastAttempt = now
+	return now.Sub(d.firstAttempt) < d.electionTimeout && d.hasPreferredVoter()
+}
+
+// hasVoterInPreferredZone reports whether a live voter is in a preferred zone while this node is
+// not.
+func (c *Catalog) hasVoterInPreferredZone() bool {
+	members, alive := c.state.Members(), c.cfg.Alive()
+	voters, _ := c.servers()
+	e := newVoterPlan(members, voters)
+	found := false
+	for _, m := range members {
+		if m.ID == c.cfg.ID && e.preferredZones[m.Zone] {
+			return false
+		}
+		found = found || e.preferredZones[m.Zone] && slices.Contains(voters, m.ID) && slices.Contains(alive, m.ID)
+	}
+	return found
+}

@@ -1,0 +1,125 @@
+package metadata
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// This file decides which members own blobs. The leader marks a member as out after a long outage,
+// so that others replace its copies, and clears the mark when it returns. A member that is to be
+// removed is drained first: it then owns nothing, but others can still fetch the blobs that it
+// holds.
+
+// Drain starts or cancels draining a member. A draining member owns no blobs, so its copies move to
+// other members. Drain returns ErrDenied if id is not a member, or if no other member would own
+// blobs.
+func (c *Catalog) Drain(ctx context.Context, id string, on bool) error {
+	_, err := c.write(ctx, newStandingCommand(&wire.Standing{Id: id, Draining: &on}))
+	return wrapWrite("drain member", err)
+}
+
+func newStandingCommand(op *wire.Standing) *wire.Command {
+	return &wire.Command{Version: 1, Op: &wire.Command_Standing{Standing: op}}
+}
+
+// nextOwnershipChange returns one member to mark as out, or as no longer out. isUp and isDown report
+// whether a member has been up, or down, for long enough.
+//
+// Blobs should move when a machine is lost, but not when a link is down. So the remaining owners
+// must be enough for the number of copies, and hold more than half of the total weight. A zone of
+// two or more members keeps one owner, even if all are down. A member without weight may still store
+// blobs pinned in its zone, so it is marked as out if another member of the zone is up to take over.
+func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, replicas int) (id string, out, ok bool) {
+	owners, weight, totalWeight := 0, uint64(0), uint64(0)
+	zone, zoneOwners := make(map[string]int), make(map[string]int)
+	for _, m := range members {
+		if m.Out && isUp(m.ID) {
+			return m.ID, false, true
+		}
+		if m.Draining || m.Weight == 0 {
+			continue
+		}
+		totalWeight += uint64(m.Weight)
+		zone[m.Zone]++
+		if m.Owns() {
+			owners++
+			weight += uint64(m.Weight)
+			zoneOwners[m.Zone]++
+		}
+	}
+	for _, m := range members {
+		switch {
+		case m.Weight == 0 && !m.Out && !m.Draining && isDown(m.ID) && slices.ContainsFunc(members, func(o Member) bool {
+			return o.Zone == m.Zone && !o.Draining && !isDown(o.ID) && isUp(o.ID)
+		}):
+			return m.ID, true, true
+		case !m.Owns() || !isDown(m.ID):
+		case owners <= replicas:
+		case 2*(weight-uint64(m.Weight)) <= totalWeight:
+		case zone[m.Zone] > 1 && zoneOwners[m.Zone] == 1:
+		default:
+			return m.ID, true, true
+		}
+	}
+	return "", false, false
+}
+
+// reconcileOwnership proposes at most one change from nextOwnershipChange. Outages are counted only
+// from this node's election.
+func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, members []Member, now time.Time) (changed bool, err error) {
+	isUp := func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) }
+	isDown := func(id string) bool { return t.hasBeenInStateFor(id, false, now, c.cfg.OutAfter) }
+	id, out, ok := nextOwnershipChange(members, isUp, isDown, c.state.Cluster().Replicas)
+	if !ok {
+		return false, nil
+	}
+	cmd := newStandingCommand(&wire.Standing{Id: id, Out: &out})
+	if c.state.Level() < state.Needs(cmd) {
+		return false, nil
+	}
+	what := "let the member own blobs again"
+	if out {
+		what = "stop the member from owning blobs"
+	}
+	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == id }) // always found, because id comes from members
+	c.log.Info(what, "member", members[at].Name, "id", id, "zone", members[at].Zone)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	done, err := c.proposeAsLeader(ctx, cmd)
+	if err == nil {
+		err = done.err()
+	}
+	return true, wrapWrite(what, err)
+}
+
+// announceNoVoteLoop writes Config.NoVote to this node's member record: at startup, or once every
+// member has the required feature level.
+func (c *Catalog) announceNoVoteLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.noVoteCheckDue:
+		}
+		for !c.isNoVoteUpToDate() && ctx.Err() == nil {
+			if _, err := c.write(ctx, newStandingCommand(&wire.Standing{Id: c.cfg.ID, NoVote: &c.cfg.NoVote})); err != nil {
+				select {
+				case <-ctx.Done():
+				case <-time.After(c.cfg.Timing.Stable):
+				}
+			}
+		}
+	}
+}
+
+// isNoVoteUpToDate reports whether there is nothing to announce: the member record matches
+// Config.NoVote, the feature level is too low, or this node is not a member.
+func (c *Catalog) isNoVoteUpToDate() bool {
+	members := c.state.Members()
+	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID })
+	return at < 0 || members[at].NoVote == c.cfg.NoVote || c.state.Level() < state.LevelOptional
+}

@@ -1,0 +1,198 @@
+package metadata
+
+//lint:file-ignore SA1019 the deprecated Leader field carries the append time of the previous entry
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// This file checks inbound Raft RPCs before Raft sees them.
+//
+// Raft treats two entries with the same index and term as identical, because each term has one
+// leader. That holds only while voters keep what they have stored. A voter restored from an older
+// copy has forgotten its vote, so two diverging logs can have different leaders in the same term.
+// Entries are therefore also compared by the time at which their leader appended them, which Raft
+// stores and sends with each entry.
+
+// filterInboundRPCs passes inbound RPCs to Raft, except those that interceptRPC answers. It runs
+// until the stream layer is closed.
+func (c *Catalog) filterInboundRPCs() {
+	in := c.trans.NetworkTransport.Consumer()
+	for {
+		select {
+		case rpc := <-in:
+			if c.interceptRPC(rpc) {
+				continue
+			}
+			select {
+			case c.trans.inbox <- rpc:
+			case <-c.streams.done:
+				return
+			}
+		case <-c.streams.done:
+			return
+		}
+	}
+}
+
+// interceptRPC answers an RPC that Raft must not see, and reports whether it did: a vote request
+// from a candidate that a resync rules out, or entries from a diverged log.
+func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
+	term := c.raft.CurrentTerm()
+	switch a := rpc.Command.(type) {
+	case *raft.RequestVoteRequest:
+		if c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
+			return false
+		}
+		rpc.Respond(&raft.RequestVoteResponse{Term: term}, nil)
+	case *raft.RequestPreVoteRequest:
+		if c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
+			return false
+		}
+		rpc.Respond(&raft.RequestPreVoteResponse{Term: term}, nil)
+	case *raft.AppendEntriesRequest:
+		if a.Term < term { // Raft rejects a stale term itself
+			return false
+		}
+		return c.rejectDivergentAppend(rpc, a)
+	default:
+		return false
+	}
+	return true
+}
+
+// rejectDivergentAppend rejects entries from a log that has diverged from this node's in a way that
+// Raft would not notice, and reports whether it did.
+func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesRequest) bool {
+	index, term := c.logs.findDivergentEntry(a)
+	first, err := c.logs.FirstIndex()
+	switch {
+	case err != nil:
+		return false
+	case index > a.LeaderCommitIndex && term == a.Term:
+		// The term had another leader before this one, and the conflicting entries are not committed
+		// yet. Force a new term, in which the voters choose between the logs.
+		rpc.Respond(&raft.AppendEntriesResponse{Term: a.Term + 1}, nil)
+		return true
+	case index > 0:
+		err = state.Overwritten(a.Term, "the leader has another entry %d of term %d", index, term)
+	case a.PrevLogEntry == 0 && len(a.Entries) > 0 && (first > 1 || first == 0 && a.LeaderCommitIndex < c.lastDispatchedCommand()):
+		// The leader searched its whole log and found no entry in common with this node. Raft would
+		// reject these entries forever, or start a log that ends before the state.
+		err = state.Overwritten(a.Term, "the leader begins at entry 1, and entry %d was applied", c.lastDispatchedCommand())
+	default:
+		return false
+	}
+	c.state.Fatal(err)
+	rpc.Respond(nil, err)
+	return true
+}
+
+// findDivergentEntry returns the index and term of the first entry in a that this node has from a
+// different leader of the same term, or 0 and 0.
+func (s *logStore) findDivergentEntry(a *raft.AppendEntriesRequest) (index, term uint64) {
+	if appendedAt, ok := prevEntryTime(a); ok {
+		if t, here := s.termAndAppendTime(a.PrevLogEntry); t == a.PrevLogTerm && here != appendedAt {
+			return a.PrevLogEntry, t
+		}
+	}
+	last, err := s.LastIndex()
+	if err != nil {
+		return 0, 0
+	}
+	for _, l := range a.Entries {
+		if l.Index > last {
+			break
+		}
+		t, appendedAt := s.termAndAppendTime(l.Index)
+		if t != l.Term { // Raft resolves a conflict of terms itself
+			break
+		}
+		if appendedAt != l.AppendedAt.UnixNano() {
+			return l.Index, t
+		}
+	}
+	return 0, 0
+}
+
+// attachPrevEntryTime adds the append time of the previous entry to a request, which otherwise
+// identifies that entry only by index and term. The time is sent in the deprecated Leader field.
+// Raft reads that field only if the header has no address, and every version of flotilla sets one.
+
+func (s *logStore) attachPrevEntryTime(a *raft.AppendEntriesRequest) {
+	if term, made := s.termAndAppendTime(a.PrevLogEntry); term == a.PrevLogTerm && term != 0 && len(a.Addr) > 0 {
+		a.Leader = binary.BigEndian.AppendUint64(nil, uint64(made))
+	}
+}
+
+// prevEntryTime returns the time that attachPrevEntryTime added to a, if any.
+func prevEntryTime(a *raft.AppendEntriesRequest) (made int64, ok bool) {
+	if len(a.Leader) != 8 || a.PrevLogEntry == 0 {
+		return 0, false
+	}
+	return int64(binary.BigEndian.Uint64(a.Leader)), true
+}
+
+// lastDispatchedCommand returns the index of the last command that the state has applied or that
+// Raft has queued for it.
+func (c *Catalog) lastDispatchedCommand() uint64 {
+	index := c.state.Applied()
+	if r := c.startedRaft.Load(); r != nil {
+		if last, ok := c.logs.lastCommandUpTo(r.AppliedIndex()); ok {
+			index = max(index, last)
+		}
+	}
+	return index
+}
+
+// checkSnapshotCoversApplied returns nil if the leader's snapshot, which ends at end, contains
+// everything applied on this node. After a shorter snapshot the state would be ahead, with no way to
+// check that the leader's next entries are the ones already applied.
+func (c *Catalog) checkSnapshotCoversApplied(end state.Position) error {
+	dispatched := c.lastDispatchedCommand()
+	term := c.logs.termAt(dispatched)
+	if term == 0 {
+		term = c.state.Last().Term
+	}
+	if end.Index > dispatched || end.Index == dispatched && end.Term == term {
+		return nil
+	}
+	leader, err := c.logs.GetUint64([]byte(termKey))
+	if err != nil {
+		return err
+	}
+	return state.Overwritten(leader, "the leader's snapshot ends at entry %d of term %d, and entry %d of term %d was applied", end.Index, end.Term, dispatched, term)
+}
+
+// Consumer implements raft.Transport.
+func (t *transport) Consumer() <-chan raft.RPC { return t.inbox }
+
+var errResyncing = errors.New("this node has not yet fetched the metadata that it discarded")
+
+// RequestVote implements raft.Transport. During a resync, it does not campaign until the log has
+// caught up.
+func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if end := (state.Position{Term: args.LastLogTerm, Index: args.LastLogIndex}); !t.isEligibleLeader(end) {
+		return fmt.Errorf("ask for a vote: %w", errResyncing)
+	}
+	return t.NetworkTransport.RequestVote(id, target, args, resp)
+}
+
+// RequestPreVote implements raft.WithPreVote. It applies the same check as RequestVote, and
+// electionDelay.
+func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if end := (state.Position{Term: args.LastLogTerm, Index: args.LastLogIndex}); !t.isEligibleLeader(end) {
+		return fmt.Errorf("ask for a vote: %w", errResyncing)
+	}
+	if t.electionDelay.shouldWait(args.Term) {
+		resp.Term = args.Term // answer as if the vote was refused
+		return nil
+	}
+	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
+}

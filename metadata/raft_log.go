@@ -1,0 +1,440 @@
+package metadata
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// logStore is Raft's log store and stable store: raft-wal with a watchdog.
+//
+// Raft handles disk errors, but a leader whose append hangs keeps sending heartbeats while nothing
+// commits (hashicorp/raft#503). So a write that lasts hungTicks is fatal. A failed write is fatal
+// too, because a second fsync may falsely succeed after a failed one. A full disk is not fatal: Raft
+// steps down and retries.
+//
+// logStore also caches what Raft does not expose about each entry: its term, its size, and the last
+// command at or before it.
+type logStore struct {
+	walStore
+	fatal          func(error)
+	syncState      func() error  // makes the state durable before the log drops old entries
+	sizeCheckDue   chan struct{} // capacity 1; signalled after every sizeCheckBytes of appends
+	closed         chan struct{} // closed by Close
+	sizeCheckBytes int
+
+	applied        func() uint64       // returns the state's applied index
+	lastDispatched func() uint64       // Catalog.lastDispatchedCommand; nil when Raft is not running
+	onAppend       func(time.Duration) // receives the duration of each append; may be nil
+	sealed         atomic.Bool         // a resync will discard the log, so appends must not be acknowledged
+	verified       atomic.Bool         // the log passed its checks at startup, so corruption is now fatal
+
+	watchdogMu    sync.Mutex
+	pendingWrites map[*string]int // watchdog ticks elapsed for each write in progress
+
+	mu              sync.Mutex
+	first           uint64      // index of the entry in infos[0]
+	infos           []entryInfo // entries appended by this process that are still in the log
+	prevCommand     uint64      // index of the last command before first; valid if hasPrevCommand
+	hasPrevCommand  bool
+	bytesSinceCheck int // bytes appended since sizeCheckDue was last signalled
+}
+
+// walStore is the part of raft-wal that logStore uses.
+type walStore interface {
+	raft.LogStore
+	raft.StableStore
+	io.Closer
+}
+
+var errSealed = errors.New("this node is about to discard its log")
+
+// entryInfo is the cached summary of a log entry.
+type entryInfo struct {
+	term        uint64
+	appendedAt  int64  // when the leader appended the entry, in Unix nanoseconds
+	lastCommand uint64 // index of the last command at or before the entry; 0 if that precedes the cache
+	size        uint32
+}
+
+const hungTicks = 10 // watchdog ticks, one second each, after which a write counts as hung
+
+// termKey is the stable store key under which Raft keeps its current term.
+const termKey = "CurrentTerm"
+
+// emptiedKey is the stable store key for the state's applied index at the time the log was last
+// emptied.
+const emptiedKey = "flotilla-emptied"
+
+func openLogStore(dir string, log raftLogger, b limits, fatal func(error)) (*logStore, error) {
+	w, err := wal.Open(dir, wal.WithSegmentSize(b.segmentSize), wal.WithLogger(log))
+	if err != nil {
+		return nil, fmt.Errorf("open raft log: %w", err)
+	}
+	s := &logStore{walStore: w, fatal: fatal, sizeCheckBytes: b.maxLogBytes / 16, pendingWrites: make(map[*string]int), sizeCheckDue: make(chan struct{}, 1), closed: make(chan struct{})}
+	s.sizeCheckDue <- struct{}{} // check the size of the existing log too
+	return s, nil
+}
+
+// IsMonotonic implements raft.MonotonicLogStore, as raft-wal does.
+func (s *logStore) IsMonotonic() bool { return true }
+
+func (s *logStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+
+func (s *logStore) StoreLogs(logs []*raft.Log) error {
+	began := time.Now()
+	err := s.watchedWrite("append to the raft log", func() error { return s.walStore.StoreLogs(withChecksums(logs)) })
+	if err == nil && s.onAppend != nil {
+		s.onAppend(time.Since(began))
+	}
+	if err == nil && s.sealed.Load() { // check after the append: scheduleResync seals the log and then reads its end
+		return errSealed
+	}
+	if err == nil {
+		s.cacheEntryInfo(logs)
+	}
+	return err
+}
+
+func (s *logStore) Set(key, val []byte) error {
+	return s.watchedWrite("write raft's vote or term", func() error { return s.walStore.Set(key, val) })
+}
+
+// SetUint64 implements raft.StableStore. On failure it reports a fatal error and blocks until Close.
+// Raft panics if it cannot save its term, and the node must not continue with a term that it would
+// forget.
+func (s *logStore) SetUint64(key []byte, val uint64) error {
+	const what = "write raft's vote or term"
+	err := s.watchedWrite(what, func() error { return s.walStore.SetUint64(key, val) })
+	if err != nil {
+		s.fatal(fmt.Errorf("%s: %w", what, err))
+		<-s.closed
+	}
+	return err
+}
+
+// Close closes the store. Call it once, after Raft has stopped or failed to start.
+func (s *logStore) Close() error {
+	close(s.closed)
+	return s.walStore.Close()
+}
+
+// DeleteRange implements raft.LogStore. Raft calls it to truncate the tail, when a new leader
+// replaces uncommitted entries, and to compact the head after a snapshot. The snapshot has already
+// made the state durable; syncing again is cheap and does not rely on Raft's behaviour.
+//
+// Raft empties the log after receiving a snapshot, even one that ends before the log does. The
+// applied index is saved then, because no entry remains to show that the log ever reached it.
+func (s *logStore) DeleteRange(lo, hi uint64) error {
+	first, err := s.FirstIndex()
+	if err != nil {
+		return err
+	}
+	if lo <= first {
+		if err := s.prepareCompaction(hi); err != nil {
+			return err
+		}
+	} else if err := s.checkTruncateTail(lo); err != nil {
+		s.fatal(err)
+		return err
+	}
+	err = s.watchedWrite("truncate the raft log", func() error { return s.walStore.DeleteRange(lo, hi) })
+	if err != nil {
+		// The log may now be shorter on disk than in memory, and then rejects all appends even when
+		// there is space again. Only reopening it repairs that.
+		s.fatal(fmt.Errorf("truncate the raft log: %w", err))
+		return err
+	}
+	s.evictEntryInfo(lo, hi)
+	return nil
+}
+
+// checkTruncateTail returns an error if truncating from lo would replace entries that were applied
+// here. Raft never replaces committed entries, unless members were restored from older copies of
+// their disks.
+func (s *logStore) checkTruncateTail(lo uint64) error {
+	if s.lastDispatched == nil {
+		return nil
+	}
+	dispatched := s.lastDispatched()
+	if lo > dispatched {
+		return nil
+	}
+	term, err := s.GetUint64([]byte(termKey)) // the term of the leader that causes the truncation
+	if err != nil {
+		return err
+	}
+	return state.Overwritten(term, "the leader has another entry %d, and entry %d was applied", lo, dispatched)
+}
+
+// prepareCompaction syncs the state before the entries up to hi are deleted. If that empties the
+// log, it also saves the applied index.
+func (s *logStore) prepareCompaction(hi uint64) error {
+	if s.syncState != nil {
+		if err := s.syncState(); err != nil {
+			return err
+		}
+	}
+	last, err := s.LastIndex()
+	if err != nil || hi < last || s.applied == nil {
+		return err
+	}
+	return s.SetUint64([]byte(emptiedKey), s.applied())
+}
+
+// appliedWhenEmptied returns the state's applied index at the time the log was last emptied, or 0 if
+// it never was.
+func (s *logStore) appliedWhenEmptied() (uint64, error) { return s.GetUint64([]byte(emptiedKey)) }
+
+// watchedWrite runs the write f under the watchdog, and treats a disk failure as fatal.
+func (s *logStore) watchedWrite(what string, f func() error) error {
+	s.watchdogMu.Lock()
+	s.pendingWrites[&what] = 0
+	s.watchdogMu.Unlock()
+	err := f()
+	s.watchdogMu.Lock()
+	delete(s.pendingWrites, &what)
+	s.watchdogMu.Unlock()
+	if isDiskFailure(err) {
+		s.fatal(fmt.Errorf("%s: %w", what, err))
+	}
+	return err
+}
+
+// isDiskFailure reports whether err is an I/O error, as opposed to a full disk or a misuse by Raft.
+// It includes wal.ErrSealed: a segment stays sealed if the next one could not be created, and only
+// reopening the log repairs that.
+func isDiskFailure(err error) bool {
+	var errno syscall.Errno
+	switch {
+	case err == nil, errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return false
+	default:
+		return errors.Is(err, wal.ErrSealed) || errors.As(err, &errno)
+	}
+}
+
+// runWatchdog reports a fatal error when a write lasts hungTicks. It counts ticks rather than
+// elapsed time, so that a process suspended for a minute sees only one tick.
+func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+		}
+		var hung string
+		s.watchdogMu.Lock()
+		for what := range s.pendingWrites {
+			if s.pendingWrites[what]++; s.pendingWrites[what] >= hungTicks {
+				hung = *what
+			}
+		}
+		s.watchdogMu.Unlock()
+		if hung != "" {
+			s.fatal(fmt.Errorf("%s: no answer from the disk for %d s", hung, hungTicks))
+			return
+		}
+	}
+}
+
+// cacheEntryInfo adds appended entries to the cache, and signals sizeCheckDue when enough bytes have
+// accumulated.
+func (s *logStore) cacheEntryInfo(logs []*raft.Log) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range logs {
+		if n := uint64(len(s.infos)); n == 0 || l.Index != s.first+n { // first append, or a gap after a snapshot restore
+			s.infos, s.first, s.hasPrevCommand = nil, l.Index, false
+		}
+		m := entryInfo{term: l.Term, appendedAt: l.AppendedAt.UnixNano(), size: uint32(len(l.Data))}
+		if n := len(s.infos); n > 0 {
+			m.lastCommand = s.infos[n-1].lastCommand
+		}
+		if l.Type == raft.LogCommand {
+			m.lastCommand = l.Index
+		}
+		s.infos = append(s.infos, m)
+		s.bytesSinceCheck += len(l.Data)
+	}
+	if s.bytesSinceCheck >= s.sizeCheckBytes {
+		s.bytesSinceCheck = 0
+		wake(s.sizeCheckDue)
+	}
+}
+
+// evictEntryInfo removes the deleted entries lo to hi from the cache.
+func (s *logStore) evictEntryInfo(lo, hi uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := uint64(len(s.infos))
+	switch {
+	case n == 0 || hi < s.first || lo >= s.first+n:
+	case lo > s.first: // the tail was truncated
+		s.infos = s.infos[:lo-s.first]
+	case hi >= s.first+n-1: // all cached entries were deleted
+		s.infos, s.first, s.hasPrevCommand = nil, 0, false
+	default: // the head was compacted
+		if c := s.infos[hi-s.first].lastCommand; c != 0 {
+			s.prevCommand, s.hasPrevCommand = c, true
+		}
+		s.infos = append([]entryInfo(nil), s.infos[hi+1-s.first:]...)
+		s.first = hi + 1
+	}
+}
+
+// cachedEntryInfo returns the summary of the entry at index, if it is cached.
+func (s *logStore) cachedEntryInfo(index uint64) (entryInfo, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if index < s.first || index-s.first >= uint64(len(s.infos)) {
+		return entryInfo{}, false
+	}
+	return s.infos[index-s.first], true
+}
+
+// termAt returns the term of the entry at index, or 0 if it is not in the log.
+func (s *logStore) termAt(index uint64) uint64 {
+	term, _ := s.termAndAppendTime(index)
+	return term
+}
+
+// termAndAppendTime returns the term of the entry at index and the time at which its leader appended
+// it, or 0 and 0 if it is not in the log.
+func (s *logStore) termAndAppendTime(index uint64) (term uint64, appendedAt int64) {
+	if m, ok := s.cachedEntryInfo(index); ok {
+		return m.term, m.appendedAt
+	}
+	var l raft.Log
+	if s.GetLog(index, &l) != nil {
+		return 0, 0
+	}
+	return l.Term, l.AppendedAt.UnixNano()
+}
+
+// lastCommandUpTo returns the index of the last command at or before index. It returns false if the
+// log has none, in which case the preceding snapshot contains them all.
+func (s *logStore) lastCommandUpTo(index uint64) (uint64, bool) {
+	m, ok := s.cachedEntryInfo(index)
+	if !ok {
+		return s.scanBackForCommand(index)
+	}
+	if m.lastCommand != 0 {
+		return m.lastCommand, true
+	}
+	s.mu.Lock()
+	below, base, known := s.first-1, s.prevCommand, s.hasPrevCommand
+	s.mu.Unlock()
+	if known {
+		return base, true
+	}
+	base, known = s.scanBackForCommand(below)
+	if known {
+		s.mu.Lock()
+		if s.first == below+1 {
+			s.prevCommand, s.hasPrevCommand = base, true
+		}
+		s.mu.Unlock()
+	}
+	return base, known
+}
+
+// scanBackForCommand is like lastCommandUpTo, but reads the log from disk.
+func (s *logStore) scanBackForCommand(index uint64) (uint64, bool) {
+	first, err := s.FirstIndex()
+	for ; err == nil && first > 0 && index >= first; index-- {
+		var l raft.Log
+		if s.GetLog(index, &l) != nil {
+			return 0, false
+		}
+		if l.Type == raft.LogCommand {
+			return index, true
+		}
+	}
+	return 0, false
+}
+
+// countNewestWithin returns how many of the newest entries fit into limit bytes, and whether that is
+// the whole log.
+func (s *logStore) countNewestWithin(limit int) (n uint64, all bool) {
+	first, err := s.FirstIndex()
+	if err != nil || first == 0 {
+		return 0, true
+	}
+	last, err := s.LastIndex()
+	if err != nil {
+		return 0, true
+	}
+	for i := last; i >= first; i-- {
+		size := 0
+		if m, ok := s.cachedEntryInfo(i); ok {
+			size = int(m.size)
+		} else {
+			var l raft.Log
+			if s.GetLog(i, &l) != nil { // deleted concurrently
+				return n, true
+			}
+			size = len(l.Data)
+		}
+		if limit -= size; limit < 0 {
+			return n, false
+		}
+		n++
+	}
+	return n, true
+}
+
+// limitLogSizeLoop limits the log by bytes, since Raft limits only the number of entries. When the
+// log exceeds maxLogBytes, it compacts it to half that size.
+func (c *Catalog) limitLogSizeLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.logs.sizeCheckDue:
+		}
+		if _, all := c.logs.countNewestWithin(c.limits.maxLogBytes); all {
+			continue
+		}
+		half, _ := c.logs.countNewestWithin(c.limits.maxLogBytes / 2)
+		if err := c.compactLog(ctx, half); err != nil {
+			c.log.Info("could not shorten the Raft log; retrying", "error", err)
+			select { // for example, a configuration change is in progress
+			case <-ctx.Done():
+				return
+			case <-time.After(5 * time.Second):
+				wake(c.logs.sizeCheckDue)
+			}
+		}
+	}
+}
+
+// compactLog makes Raft take a snapshot that leaves at most keep entries in the log.
+func (c *Catalog) compactLog(ctx context.Context, keep uint64) error {
+	conf := c.raft.ReloadableConfig()
+	conf.TrailingLogs = min(keep, c.limits.trailingLogs)
+	if err := c.raft.ReloadConfig(conf); err != nil {
+		return err
+	}
+	err := c.awaitFuture(ctx, func() raft.Future { return c.raft.Snapshot() })
+	conf.TrailingLogs = c.limits.trailingLogs
+	return errors.Join(err, c.raft.ReloadConfig(conf))
+}
+
+// wake signals c, a channel of capacity 1, without blocking.
+func wake(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,21 @@
+package metadata
+
+import (
+	"context"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// Outline describes a manifest with its tags, parent indexes and children in one repository.
+type Outline = state.Outline
+
+// Outline describes the manifest of repo whose digest starts with prefix, which must be unambiguous.
+// Callers use the result to decide what to delete, so it fails unless the replica is confirmed to be
+// current.
+func (c *Catalog) Outline(ctx context.Context, repo, prefix string) (Outline, error) {
+	if err := c.Sync(ctx); err != nil {
+		return Outline{}, err
+	}
+	o, err := c.state.Outline(repo, prefix)
+	return o, wrapRead("manifest", err)
+}

@@ -1,0 +1,213 @@
+package metadata
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// A node cannot repair metadata that is corrupt or has diverged from the mesh, because
+// applied entries cannot be undone. It resyncs instead: it discards its state, snapshots
+// and log, and fetches them from the leader like a new member. Exported names and the
+// marker file call this a renewal. A resync begins at startup, so a running node that
+// needs one writes a marker and exits.
+//
+// Unlike a new member, the node may be a voter, and the entries that it discards may have
+// counted towards a quorum. Therefore:
+//
+//   - It keeps Raft's term and vote.
+//   - Until it has caught up, it votes for no candidate, including itself, whose log ends
+//     before Floor. With its old log it would have refused them.
+//   - Until then it uses the members from its old metadata, because the start of the log
+//     may list none of the current ones. If they are unreadable too, it gets them from
+//     another member (RenewAmong).
+//
+// The only voter has no node to resync from, and exits with an error.
+
+// resyncMarker is the content of resyncFile, which exists from the decision to resync until the node
+// has caught up. Its field names are the stored JSON format.
+type resyncMarker struct {
+	Why     string
+	Floor   state.Position
+	Emptied bool // the old metadata is deleted; any present metadata came from the leader
+	Cluster Cluster
+	Members []Member
+}
+
+const resyncFile = "renewal.json"
+
+// scheduleResync writes the marker that makes the next start resync, and returns the error to show
+// to the operator. It first seals the log, so that this node acknowledges no further entries.
+func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
+	if c.logs != nil {
+		c.logs.sealed.Store(true)
+		c.logs.verified.Store(false) // the node is already exiting, so report no further corruption
+	}
+	if len(without(voters, []string{c.cfg.ID})) == 0 {
+		return fmt.Errorf("%w; no other voter has the metadata: start this node with an empty data folder and restore a backup into it (flotilla restore)", u)
+	}
+	r := resyncMarker{Why: u.Error(), Floor: u.Floor}
+	known := u.Known
+	if known == nil && c.state != nil {
+		known = c.state.Shown()
+	}
+	if known != nil {
+		r.Cluster, r.Members = known.Cluster, known.Members
+	}
+	err := error(nil)
+	if r.Floor == (state.Position{}) {
+		r.Floor, err = c.lastLogPosition()
+	}
+	if old := c.resync.Load(); old != nil && r.Floor.Before(old.Floor) { // an earlier resync has not restored the whole log yet
+		r.Floor = old.Floor
+	}
+	if err == nil {
+		err = r.write(c.cfg.Dir)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; it cannot be discarded: %w", u, err)
+	}
+	return fmt.Errorf("%w; when this node starts again, it fetches the metadata from the leader", u)
+}
+
+// lastLogPosition returns the position of the last log entry or of the newest snapshot, whichever is
+// later.
+func (c *Catalog) lastLogPosition() (state.Position, error) {
+	last, err := c.logs.LastIndex()
+	if err != nil {
+		return state.Position{}, err
+	}
+	end := state.Position{Term: c.logs.termAt(last), Index: last}
+	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listMetas()
+	if err == nil && len(metas) > 0 && end.Before(state.Position{Term: metas[0].Term, Index: metas[0].Index}) {
+		end = state.Position{Term: metas[0].Term, Index: metas[0].Index}
+	}
+	return end, err
+}
+
+func (c *Catalog) snapshotDir() string { return filepath.Join(c.cfg.Dir, "snapshots") }
+
+func (r *resyncMarker) write(dir string) error {
+	b, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(filepath.Join(dir, resyncFile), b)
+}
+
+// readResyncMarker returns the marker in dir, or nil if no resync is pending.
+func readResyncMarker(dir string) (*resyncMarker, error) {
+	b, err := os.ReadFile(filepath.Join(dir, resyncFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	r := new(resyncMarker)
+	if err == nil {
+		err = json.Unmarshal(b, r)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", resyncFile, err)
+	}
+	return r, nil
+}
+
+// startPendingResync discards the local metadata if a marker requests it, and enters resync mode.
+// Call it before opening the stores. It is safe to repeat after a crash.
+func (c *Catalog) startPendingResync(fatal func(error)) error {
+	r, err := readResyncMarker(c.cfg.Dir)
+	if r == nil || err != nil {
+		return err
+	}
+	if !r.Emptied {
+		c.log.Warn("this node discards its metadata and fetches it from the leader", "reason", r.Why)
+		if err := c.discardMetadata(fatal); err != nil {
+			return fmt.Errorf("discard the metadata: %w", err)
+		}
+		r.Emptied = true
+		if err := r.write(c.cfg.Dir); err != nil {
+			return fmt.Errorf("discard the metadata: %w", err)
+		}
+	}
+	c.resync.Store(r)
+	return nil
+}
+
+// discardMetadata deletes the state, the snapshots and all log entries. It keeps Raft's term and
+// vote.
+func (c *Catalog) discardMetadata(fatal func(error)) error {
+	for _, dir := range []string{filepath.Join(c.cfg.Dir, "state"), c.snapshotDir()} {
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
+	}
+	if err := durable.SyncFolder(c.cfg.Dir); err != nil {
+		return err
+	}
+	logs, err := openLogStore(c.raftDir(), newRaftLogger(c.log), c.limits, fatal)
+	if err != nil {
+		return err
+	}
+	end, err := logs.LastIndex()
+	if err == nil && end > 0 {
+		err = emptyLog(logs, end)
+	}
+	if err == nil {
+		err = logs.SetUint64([]byte(emptiedKey), 0)
+	}
+	return errors.Join(err, logs.Close())
+}
+
+// RenewAmong supplies the members for a resync that could not read them from the old metadata;
+// otherwise it does nothing. Call it before any of them is allowed a Raft connection, so that the
+// resync cannot finish concurrently.
+func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
+	old := c.resync.Load()
+	if old == nil || len(old.Members) > 0 {
+		return nil
+	}
+	r := *old
+	r.Cluster, r.Members = mesh, members
+	if err := r.write(c.cfg.Dir); err != nil {
+		return fmt.Errorf("write %s: %w", resyncFile, err)
+	}
+	c.resync.Store(&r)
+	c.state.ShowMeanwhile(&state.Roster{Cluster: mesh, Members: members})
+	wake(c.membersChanged)
+	return nil
+}
+
+// finishResync waits until this node has caught up, then deletes the marker and leaves resync mode.
+func (c *Catalog) finishResync(ctx context.Context) {
+	if c.catchUpWithRetry(ctx) != nil {
+		return // the next start continues the resync
+	}
+	if err := errors.Join(os.Remove(filepath.Join(c.cfg.Dir, resyncFile)), durable.SyncFolder(c.cfg.Dir)); err != nil {
+		c.log.Warn("cannot delete renewal.json; the next start deletes it", "error", err)
+	}
+	c.state.ShowMeanwhile(nil)
+	c.resync.Store(nil)
+	wake(c.membersChanged)
+	c.log.Info("this node has fetched the metadata from the leader")
+}
+
+// isEligibleLeader reports whether this node may vote for a candidate whose log ends at end. During
+// a resync, that log must reach the marker's Floor.
+func (c *Catalog) isEligibleLeader(end state.Position) bool {
+	r := c.resync.Load()
+	return r == nil || !end.Before(r.Floor)
+}
+
+// Renewing returns the reason for the running resync, or "" if there is none.
+func (c *Catalog) Renewing() string {
+	if r := c.resync.Load(); r != nil {
+		return r.Why
+	}
+	return ""
+}

@@ -1,0 +1,368 @@
+package metadata
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// snapshotStore keeps the two newest snapshots, each in its own directory. A local snapshot is a
+// checkpoint: hard links to the database files, created in milliseconds at any size. It is encoded
+// as a stream only when a follower needs it. A received snapshot is stored as the stream, after
+// verification.
+type snapshotStore struct {
+	dir                string
+	state              *state.State
+	log                *slog.Logger
+	checkCoversApplied func(end state.Position) error // validates a received snapshot; nil skips the check
+
+	mu         sync.Mutex
+	lastNumber uint64                       // last number given to a snapshot or temporary directory
+	opened     map[string]*sharedCheckpoint // checkpoints being streamed, which must not be deleted
+}
+
+const (
+	keepSnapshots = 2
+
+	tmpSuffix     = ".tmp"
+	metaFile      = "meta.json"
+	streamFile    = "stream"
+	checkpointDir = "db"
+)
+
+// snapshotMeta is the content of a snapshot's meta.json.
+type snapshotMeta struct {
+	raft.SnapshotMeta
+	Number  uint64 // increases with each snapshot in this store
+	Applied uint64 // the snapshot contains at least the commands up to this index
+}
+
+var _ raft.SnapshotStore = (*snapshotStore)(nil)
+
+// newSnapshotStore opens the snapshots in dir, creating it if necessary. dir must be on the same
+// file system as s, because checkpoints are hard links.
+func newSnapshotStore(dir string, s *state.State, log *slog.Logger) (*snapshotStore, error) {
+	t := &snapshotStore{dir: dir, state: s, log: log, opened: make(map[string]*sharedCheckpoint)}
+	if err := t.prepareDir(); err != nil {
+		return nil, fmt.Errorf("open snapshots: %w", err)
+	}
+	return t, nil
+}
+
+// prepareDir creates the directory, deletes temporary entries, and initializes lastNumber.
+func (t *snapshotStore) prepareDir() error {
+	if err := os.MkdirAll(t.dir, 0o700); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(t.dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries { // delete the leftovers of a crash
+		if strings.HasSuffix(e.Name(), tmpSuffix) {
+			t.removeDir(e.Name())
+		}
+	}
+	metas, err := t.listMetas()
+	for _, m := range metas {
+		t.lastNumber = max(t.lastNumber, m.Number)
+	}
+	return err
+}
+
+// restoreIfNewer restores the newest snapshot if it is ahead of the state. That happens if the
+// process exited between receiving and restoring it. Raft could do this at startup, but on failure
+// it falls back to an older snapshot, and resumes at an index that the state has passed.
+//
+// A corrupt received snapshot is deleted. That is safe: Raft has not acknowledged it, and neither
+// the log nor the state has changed since.
+func (t *snapshotStore) restoreIfNewer() error {
+	for {
+		due, err := t.isNewerThanState()
+		if err != nil || !due {
+			return err
+		}
+		metas, err := t.listMetas()
+		if err != nil {
+			return err
+		}
+		id := metas[0].ID
+		if err = t.restore(id); !errors.Is(err, state.ErrStream) {
+			return err
+		}
+		t.log.Error("deleted a received snapshot that is damaged; if it came from flotilla restore, restore the backup again", "id", id, "error", err)
+		t.mu.Lock()
+		err = t.deleteSnapshotLocked(id)
+		t.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (t *snapshotStore) restore(id string) error {
+	_, stream, err := t.Open(id)
+	if err != nil {
+		return err
+	}
+	return errors.Join(t.state.Restore(stream), stream.Close())
+}
+
+// isNewerThanState reports whether the newest snapshot contains commands that the state lacks.
+func (t *snapshotStore) isNewerThanState() (bool, error) {
+	metas, err := t.listMetas()
+	if err != nil || len(metas) == 0 {
+		return false, err
+	}
+	return t.state.Applied() < metas[0].Applied, nil
+}
+
+// List implements raft.SnapshotStore. It leaves the size of checkpoints unset; Open computes it.
+func (t *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
+	metas, err := t.listMetas()
+	if err != nil {
+		return nil, fmt.Errorf("list snapshots: %w", err)
+	}
+	list := make([]*raft.SnapshotMeta, len(metas))
+	for i := range metas {
+		list[i] = &metas[i].SnapshotMeta
+	}
+	return list, nil
+}
+
+// listMetas returns the metadata of all usable snapshots, newest first.
+func (t *snapshotStore) listMetas() ([]snapshotMeta, error) {
+	entries, err := os.ReadDir(t.dir)
+	if err != nil {
+		return nil, err
+	}
+	var all []snapshotMeta
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), tmpSuffix) {
+			continue
+		}
+		m, err := t.readMeta(e.Name())
+		if errors.As(err, new(syscall.Errno)) && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err // do not skip after a system error such as EMFILE: this may be the newest snapshot
+		}
+		if err != nil {
+			t.log.Warn("a snapshot cannot be used", "id", e.Name(), "error", err)
+			continue
+		}
+		all = append(all, m)
+	}
+	slices.SortFunc(all, func(a, b snapshotMeta) int {
+		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index), cmp.Compare(b.Number, a.Number))
+	})
+	return all, nil
+}
+
+func (t *snapshotStore) readMeta(id string) (m snapshotMeta, err error) {
+	b, err := os.ReadFile(filepath.Join(t.dir, id, metaFile))
+	if err != nil {
+		return m, err
+	}
+	if err := json.Unmarshal(b, &m); err != nil {
+		return m, err
+	}
+	if m.ID != id || m.Version != 1 {
+		return m, fs.ErrInvalid
+	}
+	return m, nil
+}
+
+// Create implements raft.SnapshotStore.
+func (t *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
+	configurationIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+	if version != 1 {
+		return nil, fmt.Errorf("make snapshot: unknown version %d", version)
+	}
+	t.mu.Lock()
+	t.lastNumber++
+	n := t.lastNumber
+	t.mu.Unlock()
+	k := &snapshotSink{store: t, meta: snapshotMeta{Number: n, SnapshotMeta: raft.SnapshotMeta{
+		Version: version, ID: fmt.Sprintf("%d-%d-%d", term, index, n), Index: index, Term: term,
+		Configuration: configuration, ConfigurationIndex: configurationIndex,
+	}}}
+	k.dir = filepath.Join(t.dir, k.meta.ID+tmpSuffix)
+	if err := os.Mkdir(k.dir, 0o700); err != nil {
+		return nil, fmt.Errorf("make snapshot: %w", err)
+	}
+	return k, nil
+}
+
+// Open implements raft.SnapshotStore.
+func (t *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	m, err := t.readMeta(id)
+	if err != nil {
+		return nil, nil, fmt.Errorf("open snapshot: %w", err)
+	}
+	stream, err := os.Open(filepath.Join(t.dir, id, streamFile))
+	if err == nil {
+		return &m.SnapshotMeta, stream, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, fmt.Errorf("open snapshot: %w", err)
+	}
+	r, size, err := t.openCheckpointStream(id)
+	if err != nil {
+		return nil, nil, fmt.Errorf("open snapshot: %w", err)
+	}
+	m.Size = size
+	return &m.SnapshotMeta, r, nil
+}
+
+// sharedCheckpoint is an open checkpoint with a count of its readers.
+type sharedCheckpoint struct {
+	*state.Checkpoint
+	readers int
+}
+
+// openCheckpointStream returns the stream of checkpoint id, and its size. Concurrent readers share
+// the checkpoint, so the size is computed only once.
+func (t *snapshotStore) openCheckpointStream(id string) (io.ReadCloser, int64, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.opened[id]
+	if c == nil {
+		at, err := t.state.OpenCheckpoint(filepath.Join(t.dir, id, checkpointDir))
+		if err != nil {
+			return nil, 0, err
+		}
+		c = &sharedCheckpoint{Checkpoint: at}
+		t.opened[id] = c
+	}
+	c.readers++
+	r, err := c.Stream()
+	if err != nil {
+		return nil, 0, errors.Join(err, t.releaseCheckpointLocked(id))
+	}
+	return &checkpointStream{ReadCloser: r, store: t, id: id}, c.Size, nil
+}
+
+// createBackup returns a stream of the current state. It reads from a temporary checkpoint, so a
+// slow reader blocks nothing. The checkpoint is deleted when the stream is closed, or at the next
+// start.
+func (t *snapshotStore) createBackup() (*Backup, error) {
+	name, err := t.makeTempDir("backup")
+	if err != nil {
+		return nil, err
+	}
+	r, size, err := t.checkpointAndStream(name)
+	if err != nil {
+		t.removeDir(name)
+		return nil, err
+	}
+	t.mu.Lock()
+	at := t.opened[name].Checkpoint // stays open until r is closed
+	t.mu.Unlock()
+	return &Backup{Size: size, checkpoint: at, ReadCloser: &backupStream{Reader: r, cleanup: sync.OnceValue(func() error {
+		err := r.Close()
+		t.removeDir(name)
+		return err
+	})}}, nil
+}
+
+// backupStream deletes its temporary checkpoint on Close.
+type backupStream struct {
+	io.Reader
+	cleanup func() error
+}
+
+// Close implements io.Closer.
+func (b *backupStream) Close() error { return b.cleanup() }
+
+// makeTempDir creates a directory in the store that the next start deletes, and returns its name.
+func (t *snapshotStore) makeTempDir(prefix string) (name string, err error) {
+	t.mu.Lock()
+	t.lastNumber++
+	name = fmt.Sprintf("%s-%d%s", prefix, t.lastNumber, tmpSuffix)
+	t.mu.Unlock()
+	return name, os.Mkdir(filepath.Join(t.dir, name), 0o700)
+}
+
+func (t *snapshotStore) checkpointAndStream(name string) (io.ReadCloser, int64, error) {
+	if err := t.state.MakeCheckpoint(filepath.Join(t.dir, name, checkpointDir), 0); err != nil {
+		return nil, 0, err
+	}
+	return t.openCheckpointStream(name)
+}
+
+// releaseCheckpointLocked drops one reader of a checkpoint, and closes it after the last. t.mu must
+// be held.
+func (t *snapshotStore) releaseCheckpointLocked(id string) error {
+	c := t.opened[id]
+	if c.readers--; c.readers > 0 {
+		return nil
+	}
+	delete(t.opened, id)
+	err := c.Close()
+	t.deleteOldLocked()
+	return err
+}
+
+// deleteOldLocked deletes all snapshots except the newest keepSnapshots and those being streamed.
+// t.mu must be held.
+func (t *snapshotStore) deleteOldLocked() {
+	metas, err := t.listMetas()
+	if err != nil {
+		t.log.Warn("cannot list old snapshots", "error", err)
+	}
+	for i, m := range metas {
+		if i < keepSnapshots || t.opened[m.ID] != nil {
+			continue
+		}
+		if err := t.deleteSnapshotLocked(m.ID); err != nil {
+			t.log.Warn("cannot delete an old snapshot", "error", err)
+		}
+	}
+}
+
+// deleteSnapshotLocked renames a snapshot before deleting it, so that a crash leaves no partial
+// snapshot that looks complete. t.mu must be held.
+func (t *snapshotStore) deleteSnapshotLocked(id string) error {
+	if err := os.Rename(filepath.Join(t.dir, id), filepath.Join(t.dir, id+tmpSuffix)); err != nil {
+		return err
+	}
+	t.removeDir(id + tmpSuffix)
+	return nil
+}
+
+func (t *snapshotStore) removeDir(name string) {
+	if err := os.RemoveAll(filepath.Join(t.dir, name)); err != nil {
+		t.log.Warn("cannot delete an old snapshot", "error", err)
+	}
+}
+
+// checkpointStream is the stream of a shared checkpoint. Close releases the checkpoint.
+type checkpointStream struct {
+	io.ReadCloser
+	store *snapshotStore
+	id    string
+	once  sync.Once
+}
+
+// Close implements io.Closer.
+func (c *checkpointStream) Close() (err error) {
+	c.once.Do(func() {
+		c.store.mu.Lock()
+		defer c.store.mu.Unlock()
+		err = errors.Join(c.ReadCloser.Close(), c.store.releaseCheckpointLocked(c.id))
+	})
+	return err
+}

@@ -1,0 +1,49 @@
+package metadata
+
+import "github.com/flotilla-registry/flotilla/metadata/state"
+
+// These aliases let other packages use the data types of package state without importing it.
+type (
+	Blob              = state.Blob
+	ChangeKind        = state.ChangeKind
+	Candidate         = state.Candidate
+	Cluster           = state.Cluster
+	Epoch             = state.Epoch
+	Freshness         = state.Freshness
+	Look              = state.Look
+	Manifest          = state.Manifest
+	Member            = state.Member
+	NameChange        = state.NameChange
+	Page              = state.Page
+	RepositorySummary = state.RepositorySummary
+	Setting           = state.Setting
+	TagDetails        = state.TagDetails
+	Want              = state.Want
+)
+
+// FeatureLevel is the highest feature level that this version supports.
+const FeatureLevel = state.FeatureLevel
+
+// The values of ChangeKind.
+const (
+	TagSet          = state.TagSet
+	TagRemoved      = state.TagRemoved
+	ManifestDeleted = state.ManifestDeleted
+)
+
+// The values of Candidate.Kind.
+const (
+	CandidateLink     = state.CandidateLink
+	CandidateManifest = state.CandidateManifest
+)
+
+// The values of Look.
+const (
+	Further   = state.Further
+	Elsewhere = state.Elsewhere
+	Enough    = state.Enough
+)
+
+// AnyTag is reported by Homes in place of the remaining tags when a search reaches its limit. It is
+// not a valid tag.
+const AnyTag = state.AnyTag
