@@ -1,54 +1,55 @@
-// Package arith packs bits that can be foreseen, so that most of them take next to no space.
-// It is an arithmetic coder; what to expect of a bit is up to its callers.
+// Package arith is a binary arithmetic coder. Callers supply the probability of each bit, and a
+// well-predicted bit takes almost no space.
 package arith
 
 import "io"
 
-// Coder writes bits, or reads them again by the same calls in the same order. It begins with
-// Write or Read.
+// Coder encodes bits, or decodes them through the same sequence of calls. Start it with Write or
+// Read.
 type Coder struct {
-	Out []byte // what was written
+	Out []byte // encoded bytes so far
 
-	// Low ends what was written: its first bytes follow Out, or those of any number up to
-	// the next one that Out leaves open.
+	// Low is the lower bound of the current interval. To finish encoding, append it to Out in
+	// big-endian order, or enough bytes of any other value in the interval.
 	Low  uint32
 	high uint32
 
-	in  io.ByteReader // nil while writing
-	at  uint32        // the number that is read
-	err error
+	in    io.ByteReader // nil while encoding
+	value uint32        // the 32 bits of input being decoded
+	err   error
 }
 
-// Write begins to write behind out.
+// Write starts encoding. The output is appended to out.
 func (c *Coder) Write(out []byte) { *c = Coder{Out: out, high: 1<<32 - 1} }
 
-// Read begins to read. Behind the end of in there are zeros, and Err says so.
+// Read starts decoding from in. Past the end of in, the coder reads zeros and Err returns the error.
 func (c *Coder) Read(in io.ByteReader) {
 	*c = Coder{Out: c.Out, high: 1<<32 - 1, in: in}
 	for range 4 {
-		c.shift()
+		c.shiftInByte()
 	}
 }
 
-// Reads reports whether bits are read.
+// Reads reports whether the coder is decoding.
 func (c *Coder) Reads() bool { return c.in != nil }
 
-// Err returns the first error of what is read.
+// Err returns the first error from the input.
 func (c *Coder) Err() error { return c.err }
 
-func (c *Coder) shift() {
+func (c *Coder) shiftInByte() {
 	b, err := c.in.ReadByte()
 	if err != nil && c.err == nil {
 		c.err = err
 	}
-	c.at = c.at<<8 | uint32(b)
+	c.value = c.value<<8 | uint32(b)
 }
 
-// Bit writes a bit, or returns the next one. It is expected to be 1 in so many of 65536 cases.
-func (c *Coder) Bit(bit int32, ones uint32) int32 {
-	middle := c.Low + uint32(uint64(c.high-c.Low)*uint64(ones)>>16)
+// Bit encodes bit or, when decoding, ignores it and decodes one. It returns the bit. probOne is the
+// probability of a 1, in units of 1/65536.
+func (c *Coder) Bit(bit int32, probOne uint32) int32 {
+	middle := c.Low + uint32(uint64(c.high-c.Low)*uint64(probOne)>>16)
 	if c.in != nil {
-		if bit = 0; c.at <= middle {
+		if bit = 0; c.value <= middle {
 			bit = 1
 		}
 	}
@@ -59,7 +60,7 @@ func (c *Coder) Bit(bit int32, ones uint32) int32 {
 	}
 	for (c.Low^c.high)>>24 == 0 {
 		if c.in != nil {
-			c.shift()
+			c.shiftInByte()
 		} else {
 			c.Out = append(c.Out, byte(c.high>>24))
 		}

@@ -1,31 +1,33 @@
-// Package delta says how one text differs from another, so that a machine that has the
-// one can make the other from the difference. Its texts are uncompressed layers: a new version
-// of an image is mostly the old one, with pieces moved, changed and added.
+// Package delta computes and applies binary deltas in the style of bsdiff. A delta turns
+// a base, which the receiver has, into a target. Both are uncompressed layers: a new
+// version of an image is mostly the old one, with parts moved, changed and added.
 //
-//	index.go    Index: where a piece of the base may be found
-//	match.go    which pieces of the text are copies from the base
-//	near.go     shorter pieces near the last copy
-//	frame.go    the bytes of a frame, and their bounds
-//	columns.go  in which order the numbers of a frame are coded
-//	model.go    which byte is to be expected next
-//	writer.go   a text becomes a delta
-//	reader.go   a delta becomes a text
-//	sketch.go   which of several bases is most like a text
+//	index.go         Index: a hash index of the base
+//	near_index.go    a finer index around the current match
+//	match.go         finds approximate matches between target and base
+//	frame.go         the format and limits of a frame
+//	column_coder.go  the order in which a frame's columns are entropy-coded
+//	model.go         the context-mixing model that predicts each byte
+//	writer.go        encodes a target as a delta
+//	reader.go        applies a delta to a base
+//	sketch.go        estimates which base is most similar to a target
 //
-// It does no I/O but through the readers and writers that it is given, and starts no
-// goroutine.
+// The package does I/O only through the readers and writers that it is given, and starts
+// no goroutines.
 //
-// # The delta
+// # Format
 //
-// A delta is a sequence of frames and a mark at its end. Each frame makes FrameSize of
-// the text, the last one less. It is a list of copies from the base, each followed by bytes
-// that are new. A copy need not be exact: the frame has the difference of each byte, which
-// is nearly always 0. So a program whose addresses have moved is still a copy.
+// A delta is a sequence of frames and an end marker. Each frame produces FrameSize bytes
+// of the target; the last may produce fewer. A frame is a list of copies from the base,
+// each followed by literal bytes. A copy may be approximate: the frame stores the
+// bytewise difference, which is nearly always zero. So a program whose addresses have
+// shifted still matches its old version.
 //
-// The new bytes are compressed with zstd. The rest is numbers, in which zstd finds little:
-// addresses that moved by the same distance, for one, differ by other bytes where a carry comes
-// in. A model that expects each byte from those before it makes them a quarter shorter.
+// The literals are compressed with zstd. The other columns are numbers, which zstd
+// compresses poorly: addresses that moved by the same distance, for example, give
+// different byte differences wherever a carry occurs. A context-mixing model with an
+// arithmetic coder makes these columns a quarter smaller.
 //
-// All of it comes from another machine. The reader checks each number before it uses it,
-// and holds no more than one frame, whatever that says.
+// A delta comes from another machine, so it is untrusted. The reader validates every
+// value before it uses it, and never holds more than one frame.
 package delta

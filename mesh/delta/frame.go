@@ -6,38 +6,43 @@ import (
 	"hash/crc32"
 )
 
-// FrameSize is how much text a frame is about. It can be made as soon as the frame is there.
+// FrameSize is the number of target bytes that one frame produces. A reader can output them as soon
+// as it has received the frame.
 const FrameSize = 4 << 20
 
-// A frame starts with a head of three numbers in 4 bytes each: how long its numbers are on
-// the wire, and its new bytes, and the CRC-32 of all columns. Each column holds one kind of
-// number or byte. The numbers begin with how many entries and runs there are; see numbers.code.
-// The new bytes of all frames are one zstd stream.
+// The columns of a frame, each with one kind of value. An entry is a copy from the base, followed by
+// literal bytes. A run is a stretch of equal bytes and then of differing bytes; runs cover the
+// copied bytes and continue across entries.
+//
+// On the wire, a frame starts with three 4-byte integers: the size of the coded columns, the size of
+// the compressed literals, and the CRC-32 of all columns. The coded columns begin with the numbers
+// of entries and runs; see columnCoder.codeFrame. The literals of all frames form one zstd stream.
 const (
-	skips   = iota // of each entry: how far behind the end of the last copy this one begins in the base,
-	copies         // its length,
-	gaps           // and how many new bytes follow it
-	sames          // of each run: how many copied bytes are as in the base,
-	changes        // and how many after them are not, over all copies
-	values         // what these are more than in the base, modulo 256
-	fresh          // the new bytes
-	columns
+	colSkip       = iota // per entry: signed distance in the base from the end of the previous copy
+	colCopyLen           // per entry: length of the copy
+	colLiteralLen        // per entry: number of literal bytes after the copy
+	colEqualLen          // per run: number of copied bytes that equal the base
+	colDiffLen           // per run: number of following bytes that differ from the base
+	colDiff              // per differing byte: target minus base, modulo 256
+	colLiteral           // the literal bytes
+	numColumns
 )
 
 const (
-	headLen = 12
-	// maxNumbers bounds all columns of numbers. A frame with more is sent as new bytes.
-	maxNumbers = 1 << 20
-	// maxPacked is how long numbers and new bytes may be on the wire, each. What does not
-	// compress gets a few percent longer.
-	maxPacked = 2 * FrameSize
+	frameHeaderSize = 12
+	// maxVarintBytes bounds the total size of a frame's varint columns. A frame that would exceed it
+	// is sent as literals.
+	maxVarintBytes = 1 << 20
+	// maxSectionSize bounds the wire size of the coded columns, and of the literals. It allows for
+	// incompressible data, which grows by a few percent.
+	maxSectionSize = 2 * FrameSize
 )
 
-// ErrDamaged says that a delta is none, or was made from another base.
+// ErrDamaged means that a delta is corrupt, or was made for a different base.
 var ErrDamaged = errors.New("the delta is damaged")
 
-// frame is the columns of a frame, or what is left of them.
-type frame [columns][]byte
+// frame holds the columns of one frame. Reading a value removes it from the front of its column.
+type frame [numColumns][]byte
 
 func (f *frame) reset() {
 	for i := range f {
@@ -45,26 +50,26 @@ func (f *frame) reset() {
 	}
 }
 
-func (f *frame) put(column, n int) { f[column] = binary.AppendUvarint(f[column], uint64(n)) }
+func (f *frame) appendUvarint(column, n int) { f[column] = binary.AppendUvarint(f[column], uint64(n)) }
 
-// size returns how long the columns of numbers are.
-func (f *frame) size() (n int) {
-	for _, c := range f[:values] {
+// varintBytes returns the total size of the varint columns.
+func (f *frame) varintBytes() (n int) {
+	for _, c := range f[:colDiff] {
 		n += len(c)
 	}
 	return n
 }
 
-// count returns how many numbers a column has.
-func (f *frame) count(column int) (n int) {
+// countVarints returns the number of varints in a column.
+func (f *frame) countVarints(column int) (n int) {
 	for _, b := range f[column] {
-		n += int(^b >> 7) // the last byte of each is below 128
+		n += int(^b >> 7) // only the last byte of a varint is below 128
 	}
 	return n
 }
 
-// take takes a number off a column, which is no more than a frame's text.
-func (f *frame) take(column int) (int, error) {
+// popUvarint removes and returns the first value of a column. A value above FrameSize is an error.
+func (f *frame) popUvarint(column int) (int, error) {
 	n, k := binary.Uvarint(f[column])
 	if k <= 0 || n > FrameSize {
 		return 0, ErrDamaged
@@ -73,11 +78,11 @@ func (f *frame) take(column int) (int, error) {
 	return int(n), nil
 }
 
-// total returns the sum of a column, which is no more than a frame's text.
-func (f *frame) total(column int) (sum int, err error) {
+// sumColumn returns the sum of a column's values. A sum above FrameSize is an error.
+func (f *frame) sumColumn(column int) (sum int, err error) {
 	rest := *f
 	for len(rest[column]) > 0 {
-		n, err := rest.take(column)
+		n, err := rest.popUvarint(column)
 		if sum += n; err != nil || sum > FrameSize {
 			return 0, ErrDamaged
 		}

@@ -7,68 +7,68 @@ import (
 )
 
 const (
-	// seedLen is how many bytes have to be equal for a copy to be found.
+	// seedLen is the number of equal bytes that the index needs to find a match.
 	seedLen = 24
-	// minStep is how far apart the indexed places are in a small base.
-	minStep = 8
-	// maxPlaces bounds how many there are in a large one, and maxWidth the slots, of 4 bytes
-	// each: with half as many as places little is missed, since copies go on.
-	maxPlaces = 4 << 20
-	maxWidth  = 21
+	// minStride is the distance between indexed positions in a small base.
+	minStride = 8
+	// maxPositions bounds the indexed positions of a large base, and maxTableBits the hash table,
+	// whose slots have 4 bytes. Half as many slots as positions miss little, because one hit is
+	// extended to the whole match.
+	maxPositions = 4 << 20
+	maxTableBits = 21
 )
 
-// Index finds pieces of a base, for one writer at a time.
+// Index is a hash index of a base, used to find matches. It supports one writer at a time.
 type Index struct {
-	base  []byte
-	step  int
-	slots []uint32 // by hash: which step of the base, from 1 on; 0 is none
-	shift int      // what is left of a hash chooses the slot
+	base      []byte
+	stride    int
+	slots     []uint32 // by hash: position/stride + 1, or 0 if empty
+	hashShift int      // right shift that turns a hash into a slot number
 
 	writer writer
 }
 
-// NewIndex returns an index of a base's text, which takes 8 MiB at most. It reads the
-// base now and while a writer is written to, always in the caller's goroutine. So a caller
-// that maps a file can handle a page that cannot be read.
+// NewIndex indexes an uncompressed base, using at most 8 MiB. The base is read here and during calls
+// to the writer, always in the caller's goroutine. So a caller that maps a file can recover from a
+// fault on an unreadable page.
 func NewIndex(base []byte) *Index {
 	x := &Index{}
 	x.Reset(base)
 	return x
 }
 
-// Reset has x index another base. It does so in the memory that x has, and so does the next
-// writer: the two take some 30 MiB.
+// Reset indexes another base. It reuses the memory of x and of its writer, about 30 MiB together.
 func (x *Index) Reset(base []byte) {
-	step := max(minStep, (len(base)+maxPlaces-1)/maxPlaces)
-	width := min(maxWidth, max(10, bits.Len(uint(len(base)/step))))
-	x.base, x.step, x.shift = base, step, 64-width
-	if cap(x.slots) < 1<<width {
-		x.slots = make([]uint32, 1<<width)
+	stride := max(minStride, (len(base)+maxPositions-1)/maxPositions)
+	tableBits := min(maxTableBits, max(10, bits.Len(uint(len(base)/stride))))
+	x.base, x.stride, x.hashShift = base, stride, 64-tableBits
+	if cap(x.slots) < 1<<tableBits {
+		x.slots = make([]uint32, 1<<tableBits)
 	} else {
-		x.slots = x.slots[:1<<width]
+		x.slots = x.slots[:1<<tableBits]
 		clear(x.slots)
 	}
-	for at, n := 0, uint32(1); at+seedLen <= len(base); at, n = at+step, n+1 {
-		// The first one stays: of many equal pieces, as zeros are, it has most behind it.
-		if slot := &x.slots[x.slot(base[at:])]; *slot == 0 {
+	for at, n := 0, uint32(1); at+seedLen <= len(base); at, n = at+stride, n+1 {
+		// Keep the first occurrence: in repetitive data, such as zeros, it gives the longest match.
+		if slot := &x.slots[x.hashSeed(base[at:])]; *slot == 0 {
 			*slot = n
 		}
 	}
 }
 
-func (x *Index) slot(seed []byte) uint64 {
+func (x *Index) hashSeed(seed []byte) uint64 {
 	a := binary.LittleEndian.Uint64(seed) * 0x9E3779B97F4A7C15
 	b := binary.LittleEndian.Uint64(seed[8:]) * 0xC2B2AE3D27D4EB4F
 	c := binary.LittleEndian.Uint64(seed[16:]) * 0x165667B19E3779F9
-	return (a ^ bits.RotateLeft64(b, 23) ^ bits.RotateLeft64(c, 41)) * 0x9E3779B97F4A7C15 >> x.shift
+	return (a ^ bits.RotateLeft64(b, 23) ^ bits.RotateLeft64(c, 41)) * 0x9E3779B97F4A7C15 >> x.hashShift
 }
 
-// find returns where in the base the first seedLen bytes of text are.
-func (x *Index) find(text []byte) (at int, ok bool) {
-	n := x.slots[x.slot(text)]
+// findSeed returns a position in the base that matches the first seedLen bytes of target.
+func (x *Index) findSeed(target []byte) (at int, ok bool) {
+	n := x.slots[x.hashSeed(target)]
 	if n == 0 {
 		return 0, false
 	}
-	at = int(n-1) * x.step
-	return at, bytes.Equal(text[:seedLen], x.base[at:at+seedLen])
+	at = int(n-1) * x.stride
+	return at, bytes.Equal(target[:seedLen], x.base[at:at+seedLen])
 }

@@ -6,158 +6,162 @@ import (
 )
 
 const (
-	// minGain is how many more bytes another copy has to get right than the current one
-	// would: an entry in the list is not free.
+	// minGain is how many more bytes a new match must cover than the current one, to pay for its
+	// entry.
 	minGain = 8
-	// lookAhead is how far that is compared.
+	// lookAhead is the number of bytes over which two matches are compared.
 	lookAhead = 4 << 10
-	// patience is by how much a copy may get worse towards its start before the search for
-	// a better start ends.
-	patience = 200
-	// minSame is how many equal bytes end a change.
-	minSame = 3
-	// nearGain is how many more of the next nearAhead bytes a copy nearby has to get right.
-	nearGain  = 12
-	nearAhead = 64
+	// maxScoreDrop ends the backward extension of a match when its score falls this far below the
+	// best.
+	maxScoreDrop = 200
+	// minEqualRun is the number of equal bytes that ends a stretch of differing bytes.
+	minEqualRun = 3
+	// A match from the nearIndex must cover nearMinGain more of the next nearLookAhead bytes than
+	// the current match.
+	nearMinGain   = 12
+	nearLookAhead = 64
 )
 
-// matcher finds the copies in the text of one frame. It follows one copy at a time, and
-// ends it where another fits better.
+// matcher finds approximate matches between the base and one frame of the target, as bsdiff does. It
+// follows one alignment at a time, and switches when another fits better.
 type matcher struct {
 	*Index
 	frame
-	near nearby
-	text []byte
-	done int // so much of text is in the frame
-	end  int // of the last copy in the base
-	same int // bytes at the end of the copies that are as in the base
+	near        nearIndex
+	target      []byte
+	emitted     int // number of target bytes already added to the frame
+	lastCopyEnd int // end of the last copy in the base
+	equalRun    int // length of the current run of equal bytes, not yet in the frame
 }
 
-// shift says how much further on in the base the bytes of a copy are than in the text.
-type shift struct {
-	by    int
-	known bool
+// alignment maps the target onto the base: target[i] corresponds to base[i+offset].
+type alignment struct {
+	offset int
+	valid  bool
 }
 
-// from returns the base from where the byte i of the text is copied from, or nothing.
-func (m *matcher) from(i int, s shift) []byte {
-	if at := i + s.by; s.known && at >= 0 && at < len(m.base) {
+// alignedBase returns the base from the position that s aligns with target[i], or nil if there is
+// none.
+func (m *matcher) alignedBase(i int, s alignment) []byte {
+	if at := i + s.offset; s.valid && at >= 0 && at < len(m.base) {
 		return m.base[at:]
 	}
 	return nil
 }
 
-// match fills the frame, and follows a copy from the beginning on, as it ended in the
-// frame before. It returns the last copy as the next frame sees it.
-func (m *matcher) match(text []byte, s shift) shift {
+// buildFrame fills the frame for target, starting with the alignment s from the previous frame. It
+// returns the final alignment, adjusted for the next frame.
+func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	m.reset()
 	m.near.reset()
-	m.text, m.done, m.end, m.same = text, 0, 0, 0
-	for i := 0; i+seedLen <= len(text); {
-		if n := common(text[i:], m.from(i, s)); n >= seedLen {
+	m.target, m.emitted, m.lastCopyEnd, m.equalRun = target, 0, 0, 0
+	for i := 0; i+seedLen <= len(target); {
+		if n := commonPrefixLen(target[i:], m.alignedBase(i, s)); n >= seedLen {
 			i += n
 			continue
 		}
-		at, ok := m.better(i, s)
+		at, ok := m.findBetterMatch(i, s)
 		if !ok {
 			i++
 			continue
 		}
-		other := shift{by: at - i, known: true}
-		m.turn(i, s, other)
+		other := alignment{offset: at - i, valid: true}
+		m.emitEntry(i, s, other)
 		s = other
-		i += max(1, common(text[i:min(i+lookAhead, len(text))], m.base[at:]))
+		i += max(1, commonPrefixLen(target[i:min(i+lookAhead, len(target))], m.base[at:]))
 	}
-	m.turn(len(text), s, shift{})
-	if m.same > 0 {
-		m.put(sames, m.same)
-		m.put(changes, 0)
+	m.emitEntry(len(target), s, alignment{})
+	if m.equalRun > 0 {
+		m.appendUvarint(colEqualLen, m.equalRun)
+		m.appendUvarint(colDiffLen, 0)
 	}
-	if m.size() > maxNumbers {
+	if m.varintBytes() > maxVarintBytes {
 		m.reset()
-		m.entry(0, 0, len(text))
-		m.frame[fresh] = append(m.frame[fresh], text...)
+		m.appendEntry(0, 0, len(target))
+		m.frame[colLiteral] = append(m.frame[colLiteral], target...)
 	}
-	s.by += len(text)
+	s.offset += len(target)
 	return s
 }
 
-// better returns where in the base a copy for i begins that fits better than the one that is
-// followed.
-func (m *matcher) better(i int, now shift) (at int, ok bool) {
-	if at, ok = m.find(m.text[i:]); ok {
-		n := common(m.text[i:min(i+lookAhead, len(m.text))], m.base[at:])
-		if n >= right(m.text[i:i+n], m.from(i, now))+minGain {
+// findBetterMatch returns a base position that matches the target at i better than the current
+// alignment does.
+func (m *matcher) findBetterMatch(i int, current alignment) (at int, ok bool) {
+	if at, ok = m.findSeed(m.target[i:]); ok {
+		n := commonPrefixLen(m.target[i:min(i+lookAhead, len(m.target))], m.base[at:])
+		if n >= countEqualBytes(m.target[i:i+n], m.alignedBase(i, current))+minGain {
 			return at, true
 		}
 	}
-	if !now.known {
+	if !current.valid {
 		return 0, false
 	}
-	if at, ok = m.near.find(m.base, m.text, i, i+now.by); !ok {
+	if at, ok = m.near.findSeed(m.base, m.target, i, i+current.offset); !ok {
 		return 0, false
 	}
-	ahead := m.text[i:min(i+nearAhead, len(m.text))]
-	return at, right(ahead, m.base[at:]) >= right(ahead, m.from(i, now))+nearGain
+	ahead := m.target[i:min(i+nearLookAhead, len(m.target))]
+	return at, countEqualBytes(ahead, m.base[at:]) >= countEqualBytes(ahead, m.alignedBase(i, current))+nearMinGain
 }
 
-// turn puts the text into the frame up to about i, where the copy next is found to fit
-// better than the copy now.
-func (m *matcher) turn(i int, now, next shift) {
-	stop := m.done + forward(m.text[m.done:i], m.from(m.done, now))
-	start := i - m.backward(i, next)
+// emitEntry adds the entry for the current alignment, because next fits better at position i. It
+// extends the current match forward and the next one backward; the bytes between them become
+// literals.
+func (m *matcher) emitEntry(i int, current, next alignment) {
+	stop := m.emitted + extendForward(m.target[m.emitted:i], m.alignedBase(m.emitted, current))
+	start := i - m.extendBackward(i, next)
 	if stop > start {
-		stop = start + m.cut(start, stop, now, next)
+		stop = start + m.splitOverlap(start, stop, current, next)
 		start = stop
 	}
-	if start == m.done {
+	if start == m.emitted {
 		return
 	}
 	skip := 0
-	if stop > m.done {
-		at := m.done + now.by
-		skip, m.end = at-m.end, at+stop-m.done
-		m.copy(m.text[m.done:stop], m.base[at:])
+	if stop > m.emitted {
+		at := m.emitted + current.offset
+		skip, m.lastCopyEnd = at-m.lastCopyEnd, at+stop-m.emitted
+		m.appendDiff(m.target[m.emitted:stop], m.base[at:])
 	}
-	m.entry(skip, stop-m.done, start-stop)
-	m.frame[fresh] = append(m.frame[fresh], m.text[stop:start]...)
-	m.done = start
+	m.appendEntry(skip, stop-m.emitted, start-stop)
+	m.frame[colLiteral] = append(m.frame[colLiteral], m.target[stop:start]...)
+	m.emitted = start
 }
 
-func (m *matcher) entry(skip, copied, more int) {
-	m.frame[skips] = binary.AppendVarint(m.frame[skips], int64(skip))
-	m.put(copies, copied)
-	m.put(gaps, more)
+func (m *matcher) appendEntry(skip, copied, literals int) {
+	m.frame[colSkip] = binary.AppendVarint(m.frame[colSkip], int64(skip))
+	m.appendUvarint(colCopyLen, copied)
+	m.appendUvarint(colLiteralLen, literals)
 }
 
-// copy notes how text differs from old, which is as long or longer.
-func (m *matcher) copy(text, old []byte) {
+// appendDiff records the bytewise difference between target and old as runs. old must be at least as
+// long as target.
+func (m *matcher) appendDiff(target, old []byte) {
 	for {
-		n := common(text, old)
-		m.same += n
-		if text, old = text[n:], old[n:]; len(text) == 0 {
+		n := commonPrefixLen(target, old)
+		m.equalRun += n
+		if target, old = target[n:], old[n:]; len(target) == 0 {
 			return
 		}
 		n = 1
-		for n < len(text) && common(text[n:min(n+minSame, len(text))], old[n:]) < minSame {
+		for n < len(target) && commonPrefixLen(target[n:min(n+minEqualRun, len(target))], old[n:]) < minEqualRun {
 			n++
 		}
-		m.put(sames, m.same)
-		m.put(changes, n)
-		m.same = 0
-		for k, b := range text[:n] {
-			m.frame[values] = append(m.frame[values], b-old[k])
+		m.appendUvarint(colEqualLen, m.equalRun)
+		m.appendUvarint(colDiffLen, n)
+		m.equalRun = 0
+		for k, b := range target[:n] {
+			m.frame[colDiff] = append(m.frame[colDiff], b-old[k])
 		}
-		text, old = text[n:], old[n:]
+		target, old = target[n:], old[n:]
 	}
 }
 
-// forward returns for how many bytes it pays to take text for a copy of old: most of them
-// have to be equal.
-func forward(text, old []byte) (n int) {
+// extendForward returns the length of the best approximate match at the start of target and old.
+// Each equal byte scores +1, and each differing byte -1.
+func extendForward(target, old []byte) (n int) {
 	best, score := 0, 0
-	for k := 0; k < min(len(text), len(old)); {
-		if same := common(text[k:], old[k:]); same > 0 {
+	for k := 0; k < min(len(target), len(old)); {
+		if same := commonPrefixLen(target[k:], old[k:]); same > 0 {
 			k += same
 			if score += same; score > best {
 				best, n = score, k
@@ -170,11 +174,11 @@ func forward(text, old []byte) (n int) {
 	return n
 }
 
-// backward returns how many bytes before i belong to the copy that was found there.
-func (m *matcher) backward(i int, s shift) (n int) {
+// extendBackward returns how many bytes before i should be added to the match with alignment s.
+func (m *matcher) extendBackward(i int, s alignment) (n int) {
 	best, score := 0, 0
-	for k := 1; s.known && i-k >= m.done && i-k+s.by >= 0 && score > best-patience; k++ {
-		if m.text[i-k] != m.base[i-k+s.by] {
+	for k := 1; s.valid && i-k >= m.emitted && i-k+s.offset >= 0 && score > best-maxScoreDrop; k++ {
+		if m.target[i-k] != m.base[i-k+s.offset] {
 			score--
 		} else if score++; score > best {
 			best, n = score, k
@@ -183,12 +187,12 @@ func (m *matcher) backward(i int, s shift) (n int) {
 	return n
 }
 
-// cut returns how much of the text from start to stop, which both copies have, is better
-// taken from the copy now.
-func (m *matcher) cut(start, stop int, now, next shift) (n int) {
-	a, b := m.from(start, now), m.from(start, next)
+// splitOverlap divides target[start:stop], which both matches cover. It returns how many bytes
+// should go to the current match.
+func (m *matcher) splitOverlap(start, stop int, current, next alignment) (n int) {
+	a, b := m.alignedBase(start, current), m.alignedBase(start, next)
 	best, score := 0, 0
-	for k, c := range m.text[start:stop] {
+	for k, c := range m.target[start:stop] {
 		if c == a[k] {
 			score++
 		}
@@ -202,25 +206,25 @@ func (m *matcher) cut(start, stop int, now, next shift) (n int) {
 	return n
 }
 
-// right returns how many bytes of text are equal in old.
-func right(text, old []byte) (n int) {
-	for k := range min(len(text), len(old)) {
-		if text[k] == old[k] {
+// countEqualBytes returns the number of positions at which target and old are equal.
+func countEqualBytes(target, old []byte) (n int) {
+	for k := range min(len(target), len(old)) {
+		if target[k] == old[k] {
 			n++
 		}
 	}
 	return n
 }
 
-// common returns how many bytes are equal from the beginning on.
-func common(a, b []byte) (n int) {
-	most := min(len(a), len(b))
-	for ; n+8 <= most; n += 8 {
+// commonPrefixLen returns the length of the common prefix of a and b.
+func commonPrefixLen(a, b []byte) (n int) {
+	limit := min(len(a), len(b))
+	for ; n+8 <= limit; n += 8 {
 		if x := binary.LittleEndian.Uint64(a[n:]) ^ binary.LittleEndian.Uint64(b[n:]); x != 0 {
 			return n + bits.TrailingZeros64(x)/8
 		}
 	}
-	for n < most && a[n] == b[n] {
+	for n < limit && a[n] == b[n] {
 		n++
 	}
 	return n

@@ -6,27 +6,25 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/arith"
 )
 
-// model expects bytes from those before them, and gets better with each. Sender and
-// receiver have the same one: it counts in whole numbers only, which are alike on all machines.
-//
-// Several views of what came before each have their own guess for the next bit. A guess
-// that was right more often counts for more.
+// model is a context-mixing model in the style of PAQ. Several contexts each predict the next bit,
+// and a mixer weights the predictions by their past accuracy. It uses only integer arithmetic, so
+// sender and receiver compute the same values on any machine.
 type model struct {
-	chances [1 << chanceBits]uint16 // of a 1, in 4096, and below that how often it was seen, up to 15
-	weights [maxMoods * 32][views]int32
+	counters [1 << counterBits]uint16 // upper 12 bits: probability of a 1; lower 4 bits: observation count, up to 15
+	weights  [numWeightSets * 32][numContexts]int32
 }
 
 const (
-	chanceBits = 21
-	views      = 5
-	// maxMoods is how many sets of weights there are.
-	maxMoods = 16
+	counterBits = 21
+	numContexts = 5
+	// numWeightSets is the number of mixer weight sets that a caller can select from.
+	numWeightSets = 16
 )
 
-// reset forgets what m has seen.
+// reset restores the initial probabilities and weights.
 func (m *model) reset() {
-	for i := range m.chances {
-		m.chances[i] = 2048 << 4
+	for i := range m.counters {
+		m.counters[i] = 2048 << 4
 	}
 	for i := range m.weights {
 		for k := range m.weights[i] {
@@ -35,55 +33,57 @@ func (m *model) reset() {
 	}
 }
 
-// slots returns where a view has its guesses for 4 bits.
-func slots(view uint64) uint32 { return uint32(view*0x9E3779B97F4A7C15>>(64-chanceBits)) &^ 15 }
-
-// byte has the coder write a byte, or read the next one, which it returns.
-func (m *model) byte(c *arith.Coder, b byte, seen *[views]uint64, mood int) byte {
-	var at [views]uint32
-	for i, view := range seen {
-		at[i] = slots(view)
-	}
-	high := m.half(c, int32(b>>4), &at, mood*2)
-	for i, view := range seen {
-		at[i] = slots(view + uint64(high+1)<<56)
-	}
-	return byte(high<<4 | m.half(c, int32(b&15), &at, mood*2+1))
+// contextBucket returns the index of the 16 counters that a context uses for one nibble.
+func contextBucket(context uint64) uint32 {
+	return uint32(context*0x9E3779B97F4A7C15>>(64-counterBits)) &^ 15
 }
 
-// half is for 4 bits.
-func (m *model) half(c *arith.Coder, b int32, at *[views]uint32, mood int) int32 {
-	weights := (*[16][views]int32)(m.weights[mood*16:])
-	node := int32(1) // the bits so far, after a 1
+// codeByte encodes b or decodes the next byte, depending on c, and returns the byte.
+func (m *model) codeByte(c *arith.Coder, b byte, contexts *[numContexts]uint64, weightSet int) byte {
+	var buckets [numContexts]uint32
+	for i, context := range contexts {
+		buckets[i] = contextBucket(context)
+	}
+	high := m.codeNibble(c, int32(b>>4), &buckets, weightSet*2)
+	for i, context := range contexts {
+		buckets[i] = contextBucket(context + uint64(high+1)<<56)
+	}
+	return byte(high<<4 | m.codeNibble(c, int32(b&15), &buckets, weightSet*2+1))
+}
+
+// codeNibble encodes or decodes four bits, and updates the model after each.
+func (m *model) codeNibble(c *arith.Coder, b int32, buckets *[numContexts]uint32, weightSet int) int32 {
+	weights := (*[16][numContexts]int32)(m.weights[weightSet*16:])
+	node := int32(1) // the bits so far, after a leading 1
 	for k := 3; k >= 0; k-- {
 		w := &weights[node&15]
-		var guesses [views]int32
+		var inputs [numContexts]int32
 		sum := int32(0)
-		for i := range guesses {
-			guesses[i] = int32(stretched[m.chances[at[i]|uint32(node)&15]>>4])
-			sum += guesses[i] * (w[i] >> 4) >> 4
+		for i := range inputs {
+			inputs[i] = int32(stretchTable[m.counters[buckets[i]|uint32(node)&15]>>4])
+			sum += inputs[i] * (w[i] >> 4) >> 4
 		}
-		ones := squash(sum >> 8)
-		bit := c.Bit(b>>k&1, uint32(ones)<<4)
+		probOne := squash(sum >> 8)
+		bit := c.Bit(b>>k&1, uint32(probOne)<<4)
 
-		wrong := (bit<<12 - ones) * learning
-		for i, guess := range guesses {
-			w[i] += (guess*wrong + 1<<13) >> 14
-			chance := &m.chances[at[i]|uint32(node)&15]
-			times := *chance & 15
-			old := int32(*chance >> 4)
-			old += (bit*4095 - old) * steps[times] >> 16
-			*chance = uint16(old)<<4 | min(times+1, 15)
+		scaledError := (bit<<12 - probOne) * learningRate
+		for i, input := range inputs {
+			w[i] += (input*scaledError + 1<<13) >> 14
+			counter := &m.counters[buckets[i]|uint32(node)&15]
+			count := *counter & 15
+			old := int32(*counter >> 4)
+			old += (bit*4095 - old) * adaptRates[count] >> 16
+			*counter = uint16(old)<<4 | min(count+1, 15)
 		}
 		node = node<<1 | bit
 	}
 	return node & 15
 }
 
-const learning = 6
+const learningRate = 6
 
-// steps is how far a guess moves towards a bit, in 65536, after it has seen so many.
-var steps = func() (s [16]int32) {
+// adaptRates maps a counter's observation count to its adaptation rate, in units of 1/65536.
+var adaptRates = func() (s [16]int32) {
 	for i := range s {
 		s[i] = int32(1 << 17 / min(2*i+3, 10))
 	}
@@ -95,15 +95,16 @@ var steps = func() (s [16]int32) {
 var logistic = [33]int32{1, 2, 4, 6, 10, 17, 27, 45, 74, 120, 194, 311, 488, 747, 1102, 1546, 2048,
 	2550, 2994, 3349, 3608, 3785, 3902, 3976, 4022, 4051, 4069, 4079, 4086, 4090, 4092, 4094, 4095}
 
-// squash returns the chance, in 4096, for the sum of guesses, in 256.
+// squash is the logistic function. It maps log-odds in units of 1/256 to a probability in units of
+// 1/4096.
 func squash(sum int32) int32 {
 	sum = min(max(sum, -2047), 2047) + 2048
 	i, part := sum>>7, sum&127
 	return (logistic[i]*(128-part) + logistic[i+1]*part + 64) >> 7
 }
 
-// stretched is the inverse of squash.
-var stretched = func() (s [4096]int16) {
+// stretchTable is the inverse of squash.
+var stretchTable = func() (s [4096]int16) {
 	next := int32(0)
 	for sum := int32(-2047); sum <= 2047; sum++ {
 		for ; next <= squash(sum); next++ {
@@ -116,56 +117,57 @@ var stretched = func() (s [4096]int16) {
 	return s
 }()
 
-// past is what came before in a sequence of bytes.
-type past struct {
-	last   uint64 // bytes, the newest one in the lowest bits
-	bytes  [1 << pastBits]byte
-	n      uint32
-	places [1 << placeBits]uint32 // by hash of the last bytes: what came after them
-	from   uint32                 // follows what was last as now
-	same   int                    // bytes before that are as now
+// history holds the recent bytes of one stream, and a match model that predicts the next byte from
+// an earlier repetition.
+type history struct {
+	last      uint64 // the last eight bytes, with the newest in the lowest bits
+	bytes     [1 << historyBits]byte
+	n         uint32
+	positions [1 << positionBits]uint32 // by hash of the last minRepeatLen bytes: the position after their latest occurrence
+	repeatPos uint32                    // position of the byte that the current repetition predicts
+	repeatLen int                       // length of the current repetition; 0 for none
 }
 
 const (
-	pastBits  = 18
-	placeBits = 16
-	// minAlike is how many bytes make a repetition.
-	minAlike = 4
-	maxAlike = 31
+	historyBits  = 18
+	positionBits = 16
+	// minRepeatLen is the shortest repetition that the match model uses.
+	minRepeatLen = 4
+	maxRepeatLen = 31
 )
 
-// add notes the next byte.
-func (p *past) add(b byte) {
-	if p.same > 0 && p.at(p.from) == b {
-		p.from, p.same = p.from+1, min(p.same+1, maxAlike)
+// add appends b and updates the match model.
+func (p *history) add(b byte) {
+	if p.repeatLen > 0 && p.byteAt(p.repeatPos) == b {
+		p.repeatPos, p.repeatLen = p.repeatPos+1, min(p.repeatLen+1, maxRepeatLen)
 	} else {
-		p.same = 0
+		p.repeatLen = 0
 	}
-	p.bytes[p.n%(1<<pastBits)] = b
+	p.bytes[p.n%(1<<historyBits)] = b
 	p.n++
 	p.last = p.last<<8 | uint64(b)
-	place := &p.places[p.last<<(64-8*minAlike)*0x9E3779B97F4A7C15>>(64-placeBits)]
-	if p.same == 0 {
-		p.from = *place
-		for p.same < maxAlike && uint32(p.same) < p.from && p.n-p.from < 1<<pastBits-maxAlike && p.at(p.from-1-uint32(p.same)) == p.at(p.n-1-uint32(p.same)) {
-			p.same++
+	slot := &p.positions[p.last<<(64-8*minRepeatLen)*0x9E3779B97F4A7C15>>(64-positionBits)]
+	if p.repeatLen == 0 {
+		p.repeatPos = *slot
+		for p.repeatLen < maxRepeatLen && uint32(p.repeatLen) < p.repeatPos && p.n-p.repeatPos < 1<<historyBits-maxRepeatLen && p.byteAt(p.repeatPos-1-uint32(p.repeatLen)) == p.byteAt(p.n-1-uint32(p.repeatLen)) {
+			p.repeatLen++
 		}
-		if p.same < minAlike {
-			p.same = 0
+		if p.repeatLen < minRepeatLen {
+			p.repeatLen = 0
 		}
 	}
-	*place = p.n
+	*slot = p.n
 }
 
-func (p *past) at(n uint32) byte { return p.bytes[n%(1<<pastBits)] }
+func (p *history) byteAt(n uint32) byte { return p.bytes[n%(1<<historyBits)] }
 
-// views returns what tells most of the next byte, besides where it stands: none to three
-// bytes before it, and what followed when it was as now for longer.
-func (p *past) views(where uint64) (v [views]uint64, mood int) {
-	where <<= 40
-	v = [views]uint64{where, where | p.last&0xff | 1<<32, where | p.last&0xffff | 2<<32, where | p.last&0xffffff | 3<<32, 4 << 32}
-	if p.same > 0 {
-		v[4] |= uint64(p.at(p.from))<<8 | uint64(p.same)
+// contexts returns the model's contexts for the next byte: orders 0 to 3, each combined with tag,
+// and the match model's prediction. weightSet grows with the length of the repetition.
+func (p *history) contexts(tag uint64) (v [numContexts]uint64, weightSet int) {
+	tag <<= 40
+	v = [numContexts]uint64{tag, tag | p.last&0xff | 1<<32, tag | p.last&0xffff | 2<<32, tag | p.last&0xffffff | 3<<32, 4 << 32}
+	if p.repeatLen > 0 {
+		v[4] |= uint64(p.byteAt(p.repeatPos))<<8 | uint64(p.repeatLen)
 	}
-	return v, bits.Len(uint(p.same) / 4)
+	return v, bits.Len(uint(p.repeatLen) / 4)
 }

@@ -12,49 +12,50 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/arith"
 )
 
-// NewReader returns the text that a delta makes of a base. It trusts no number in the
-// delta: a frame gives FrameSize at most, and copies lie within the base.
+// NewReader returns a reader that applies delta to base, and yields the target. It validates all
+// values in the delta: a frame produces at most FrameSize bytes, and copies must lie within the
+// base.
 //
-// io.EOF says that the delta is complete; nothing behind its end is read then. Where it
-// ends early the error is io.ErrUnexpectedEOF. ErrDamaged says that it is no delta, or one
-// of another base. Errors of base and delta are returned as they are, wrapped.
+// Read returns io.EOF at the delta's end marker, and reads nothing beyond it. It returns
+// io.ErrUnexpectedEOF for a truncated delta, and ErrDamaged for one that is corrupt or was made for
+// another base. Errors from base and delta are wrapped.
 func NewReader(base io.ReaderAt, size int64, delta io.Reader) *Reader {
 	d := &Reader{}
 	d.Reset(base, size, delta)
 	return d
 }
 
-// Reader is the text that a delta makes of a base, see NewReader.
+// Reader reconstructs a target from a base and a delta. See NewReader.
 type Reader struct {
-	base    window
-	delta   io.Reader
-	part    part // of the frame that is read
-	ahead   *bufio.Reader
-	numbers *numbers
-	unzip   *zstd.Decoder // of the new bytes, from frame to frame
-	whole   frame
-	state
+	base     baseCache
+	delta    io.Reader
+	section  sectionReader // the section of the frame that is being read
+	buffered *bufio.Reader
+	columns  *columnCoder
+	unzip    *zstd.Decoder // decompresses the literals; its state continues across frames
+	decoded  frame
+	readerState
 }
 
-// state is where a reader is in its delta.
-type state struct {
-	frame   frame // what is left of Reader.whole
-	made    int   // of its text, once the copy at hand is
-	at      int64 // in the base
-	copied  int   // what is left of a copy,
-	more    int   // and of the new bytes behind it
-	same    int   // copied bytes to come that are as in the base,
-	changed int   // and how many after them are not
-	err     error
+// readerState is a Reader's position in the current frame.
+type readerState struct {
+	frame        frame // unread part of Reader.decoded
+	produced     int   // target bytes of this frame, up to the end of the current entry
+	basePos      int64 // position in the base
+	copyLeft     int   // bytes left in the current copy
+	literalsLeft int   // literal bytes left after the current copy
+	equalLeft    int   // equal bytes left in the current run
+	diffLeft     int   // differing bytes left in the current run
+	err          error
 }
 
-// Reset begins with another delta, as NewReader does, in the memory that d has.
+// Reset starts reading another delta, as NewReader does, but reuses d's memory.
 func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) {
-	d.base = window{r: base, size: size, buf: d.base.buf[:0]}
-	d.delta, d.part, d.state = delta, part{}, state{}
-	if d.numbers != nil {
-		d.numbers.reset()
-		d.err = d.unzip.Reset(&d.part)
+	d.base = baseCache{r: base, size: size, buf: d.base.buf[:0]}
+	d.delta, d.section, d.readerState = delta, sectionReader{}, readerState{}
+	if d.columns != nil {
+		d.columns.reset()
+		d.err = d.unzip.Reset(&d.section)
 	}
 }
 
@@ -62,19 +63,19 @@ func (d *Reader) Read(p []byte) (n int, err error) {
 	for n < len(p) && d.err == nil {
 		k := 0
 		switch {
-		case d.copied > 0 && d.same+d.changed == 0:
-			d.err = d.takeTwo(sames, &d.same, &d.changed)
-		case d.copied > 0:
-			k, d.err = d.copy(p[n:])
-		case d.more > 0:
-			k = copy(p[n:], d.frame[fresh][:d.more])
-			d.more, d.frame[fresh] = d.more-k, d.frame[fresh][k:]
-		case len(d.frame[copies]) > 0:
-			d.err = d.entry()
-		case n > 0: // the next frame may take a while
+		case d.copyLeft > 0 && d.equalLeft+d.diffLeft == 0:
+			d.err = d.popPair(colEqualLen, &d.equalLeft, &d.diffLeft)
+		case d.copyLeft > 0:
+			k, d.err = d.copyFromBase(p[n:])
+		case d.literalsLeft > 0:
+			k = copy(p[n:], d.frame[colLiteral][:d.literalsLeft])
+			d.literalsLeft, d.frame[colLiteral] = d.literalsLeft-k, d.frame[colLiteral][k:]
+		case len(d.frame[colCopyLen]) > 0:
+			d.err = d.startNextEntry()
+		case n > 0: // return what is ready; the next frame may block
 			return n, nil
 		default:
-			d.err = d.receive()
+			d.err = d.readFrame()
 		}
 		n += k
 	}
@@ -84,151 +85,153 @@ func (d *Reader) Read(p []byte) (n int, err error) {
 	return 0, d.err
 }
 
-// takeTwo takes a number off a column, and one off the next.
-func (d *Reader) takeTwo(column int, a, b *int) (err error) {
-	if *a, err = d.frame.take(column); err == nil {
-		*b, err = d.frame.take(column + 1)
+// popPair removes one value from column into a, and one from the next column into b.
+func (d *Reader) popPair(column int, a, b *int) (err error) {
+	if *a, err = d.frame.popUvarint(column); err == nil {
+		*b, err = d.frame.popUvarint(column + 1)
 	}
 	if err == nil && *a+*b == 0 {
-		err = ErrDamaged // what takes bytes but gives none could go on for long
+		err = ErrDamaged // an empty entry or run would cost work without producing output
 	}
 	return err
 }
 
-// entry begins the next copy.
-func (d *Reader) entry() error {
-	skip, k := binary.Varint(d.frame[skips])
+// startNextEntry loads and validates the next entry of the frame.
+func (d *Reader) startNextEntry() error {
+	skip, k := binary.Varint(d.frame[colSkip])
 	if k <= 0 {
 		return ErrDamaged
 	}
-	d.frame[skips] = d.frame[skips][k:]
-	if err := d.takeTwo(copies, &d.copied, &d.more); err != nil {
+	d.frame[colSkip] = d.frame[colSkip][k:]
+	if err := d.popPair(colCopyLen, &d.copyLeft, &d.literalsLeft); err != nil {
 		return err
 	}
-	d.made += d.copied + d.more
-	if d.made > FrameSize || d.more > len(d.frame[fresh]) || skip < -d.at || skip > d.base.size-d.at-int64(d.copied) {
+	d.produced += d.copyLeft + d.literalsLeft
+	if d.produced > FrameSize || d.literalsLeft > len(d.frame[colLiteral]) || skip < -d.basePos || skip > d.base.size-d.basePos-int64(d.copyLeft) {
 		return ErrDamaged
 	}
-	d.at += skip
+	d.basePos += skip
 	return nil
 }
 
-// copy gives what it can of a copy.
-func (d *Reader) copy(p []byte) (int, error) {
-	run := &d.same
-	if d.same == 0 {
-		run = &d.changed
+// copyFromBase fills p from the current copy, up to the end of the current equal or differing
+// stretch.
+func (d *Reader) copyFromBase(p []byte) (int, error) {
+	run := &d.equalLeft
+	if d.equalLeft == 0 {
+		run = &d.diffLeft
 	}
-	old, err := d.base.read(d.at, min(len(p), d.copied, *run))
+	old, err := d.base.readAt(d.basePos, min(len(p), d.copyLeft, *run))
 	if err != nil {
 		return 0, fmt.Errorf("read the base of a delta: %w", err)
 	}
 	n := copy(p, old)
-	if run == &d.changed {
-		if n > len(d.frame[values]) {
+	if run == &d.diffLeft {
+		if n > len(d.frame[colDiff]) {
 			return 0, ErrDamaged
 		}
-		for k, v := range d.frame[values][:n] {
+		for k, v := range d.frame[colDiff][:n] {
 			p[k] += v
 		}
-		d.frame[values] = d.frame[values][n:]
+		d.frame[colDiff] = d.frame[colDiff][n:]
 	}
 	*run -= n
-	d.at, d.copied = d.at+int64(n), d.copied-n
+	d.basePos, d.copyLeft = d.basePos+int64(n), d.copyLeft-n
 	return n, nil
 }
 
-// receive takes in the next frame.
-func (d *Reader) receive() error {
-	var head [headLen]byte
-	if _, err := io.ReadFull(d.delta, head[:]); err != nil {
-		return early(err)
+// readFrame reads, decodes and verifies the next frame. It returns io.EOF at the end marker.
+func (d *Reader) readFrame() error {
+	var header [frameHeaderSize]byte
+	if _, err := io.ReadFull(d.delta, header[:]); err != nil {
+		return wrapReadError(err)
 	}
-	if head == [headLen]byte{} {
+	if header == [frameHeaderSize]byte{} {
 		return io.EOF
 	}
-	ofNumbers, ofFresh := binary.BigEndian.Uint32(head[:]), binary.BigEndian.Uint32(head[4:])
-	if max(ofNumbers, ofFresh) > maxPacked {
+	columnsSize, literalsSize := binary.BigEndian.Uint32(header[:]), binary.BigEndian.Uint32(header[4:])
+	if max(columnsSize, literalsSize) > maxSectionSize {
 		return ErrDamaged
 	}
-	if d.numbers == nil {
+	if d.columns == nil {
 		var err error
-		if d.unzip, err = zstd.NewReader(&d.part, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(FrameSize)); err != nil {
+		if d.unzip, err = zstd.NewReader(&d.section, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(FrameSize)); err != nil {
 			return err
 		}
-		d.numbers = newNumbers()
-		d.ahead = bufio.NewReader(&d.part)
-		// What is not used of these takes no memory.
-		d.whole[values], d.whole[fresh] = make([]byte, 0, FrameSize), make([]byte, 0, FrameSize)
+		d.columns = newColumnCoder()
+		d.buffered = bufio.NewReader(&d.section)
+		// Untouched pages of these buffers use no physical memory.
+		d.decoded[colDiff], d.decoded[colLiteral] = make([]byte, 0, FrameSize), make([]byte, 0, FrameSize)
 	}
-	d.whole.reset()
-	d.part = part{r: d.delta, left: int(ofNumbers)}
-	err := d.readNumbers()
-	if err == nil && d.part.left > 0 {
+	d.decoded.reset()
+	d.section = sectionReader{r: d.delta, left: int(columnsSize)}
+	err := d.readColumns()
+	if err == nil && d.section.left > 0 {
 		err = ErrDamaged
 	}
 	if err == nil {
-		d.part.left = int(ofFresh)
-		err = d.readFresh()
+		d.section.left = int(literalsSize)
+		err = d.readLiterals()
 	}
 	switch {
-	case d.part.err != nil:
-		return early(d.part.err)
+	case d.section.err != nil:
+		return wrapReadError(d.section.err)
 	case err != nil && !errors.Is(err, ErrDamaged):
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
-	case err != nil || d.part.left > 0 || d.whole.checksum() != binary.BigEndian.Uint32(head[8:]):
+	case err != nil || d.section.left > 0 || d.decoded.checksum() != binary.BigEndian.Uint32(header[8:]):
 		return ErrDamaged
 	}
-	d.frame = d.whole
-	d.made, d.at, d.same, d.changed = 0, 0, 0, 0
+	d.frame = d.decoded
+	d.produced, d.basePos, d.equalLeft, d.diffLeft = 0, 0, 0, 0
 	return nil
 }
 
-// readNumbers reads all columns but the new bytes.
-func (d *Reader) readNumbers() error {
-	d.ahead.Reset(&d.part)
-	entries, err := binary.ReadUvarint(d.ahead)
+// readColumns decodes all columns of the frame except the literals.
+func (d *Reader) readColumns() error {
+	d.buffered.Reset(&d.section)
+	entries, err := binary.ReadUvarint(d.buffered)
 	if err != nil {
 		return err
 	}
-	runs, err := binary.ReadUvarint(d.ahead)
+	runs, err := binary.ReadUvarint(d.buffered)
 	if err != nil {
 		return err
 	}
-	if entries == 0 || entries > maxNumbers || runs > maxNumbers || 3*entries+2*runs > maxNumbers {
+	if entries == 0 || entries > maxVarintBytes || runs > maxVarintBytes || 3*entries+2*runs > maxVarintBytes {
 		return ErrDamaged
 	}
 	var c arith.Coder
-	c.Read(d.ahead)
-	if err := d.numbers.code(&c, &d.whole, int(entries), int(runs)); err != nil {
+	c.Read(d.buffered)
+	if err := d.columns.codeFrame(&c, &d.decoded, int(entries), int(runs)); err != nil {
 		return err
 	}
-	if d.ahead.Buffered() > 0 {
+	if d.buffered.Buffered() > 0 {
 		return ErrDamaged
 	}
 	return nil
 }
 
-// readFresh reads the new bytes.
-func (d *Reader) readFresh() error {
-	n, err := d.whole.total(gaps)
+// readLiterals decompresses the literals of the frame.
+func (d *Reader) readLiterals() error {
+	n, err := d.decoded.sumColumn(colLiteralLen)
 	if err != nil || n == 0 {
 		return err
 	}
-	d.whole[fresh] = d.whole[fresh][:n]
-	_, err = io.ReadFull(d.unzip, d.whole[fresh])
+	d.decoded[colLiteral] = d.decoded[colLiteral][:n]
+	_, err = io.ReadFull(d.unzip, d.decoded[colLiteral])
 	return err
 }
 
-// part reads so many bytes of r, and keeps the error that r had before their end.
-type part struct {
+// sectionReader limits r to one section of a frame. It records an error that r returns before the
+// section's end.
+type sectionReader struct {
 	r    io.Reader
 	left int
 	err  error
 }
 
 // Read implements io.Reader.
-func (p *part) Read(b []byte) (int, error) {
+func (p *sectionReader) Read(b []byte) (int, error) {
 	if p.left == 0 {
 		return 0, io.EOF
 	}
@@ -239,8 +242,9 @@ func (p *part) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// early tells the end of a delta that is not complete from other errors of its reader.
-func early(err error) error {
+// wrapReadError wraps a read error. It turns io.EOF into io.ErrUnexpectedEOF, because only the end
+// marker ends a delta.
+func wrapReadError(err error) error {
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
@@ -248,30 +252,31 @@ func early(err error) error {
 }
 
 const (
-	// shortest and longest are how much of the base is read at once. Most copies are short,
-	// and begin near the end of the last one.
-	shortest = 4 << 10
-	longest  = 64 << 10
+	// minBaseRead and maxBaseRead bound one read from the base. Most copies are short, and start
+	// near the end of the previous one.
+	minBaseRead = 4 << 10
+	maxBaseRead = 64 << 10
 )
 
-// window is the piece of a base that was read last.
-type window struct {
+// baseCache buffers the most recently read range of the base.
+type baseCache struct {
 	r    io.ReaderAt
 	size int64
 	at   int64
 	buf  []byte
 }
 
-// read returns n bytes from at on, or as many as there are at hand.
-func (w *window) read(at int64, n int) ([]byte, error) {
+// readAt returns between 1 and n bytes of the base from offset at. The slice is valid until the next
+// call.
+func (w *baseCache) readAt(at int64, n int) ([]byte, error) {
 	if at < w.at || at >= w.at+int64(len(w.buf)) {
 		if w.buf == nil {
-			w.buf = make([]byte, longest)
+			w.buf = make([]byte, maxBaseRead)
 		}
-		most := min(int64(min(max(n, shortest), longest)), w.size-at)
-		k, err := w.r.ReadAt(w.buf[:most], at)
+		length := min(int64(min(max(n, minBaseRead), maxBaseRead)), w.size-at)
+		k, err := w.r.ReadAt(w.buf[:length], at)
 		if w.at, w.buf = at, w.buf[:k]; k == 0 {
-			return nil, fmt.Errorf("%d bytes at %d: %w", n, at, early(err))
+			return nil, fmt.Errorf("%d bytes at %d: %w", n, at, wrapReadError(err))
 		}
 	}
 	have := w.buf[at-w.at:]

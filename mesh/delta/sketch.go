@@ -6,28 +6,28 @@ import (
 )
 
 const (
-	// sketchText is how much of a text its sketch is made from.
-	sketchText = 2 << 20
-	// One place in 1<<sketchBits is in the sketch. The content chooses them, so they are the
-	// same wherever a piece of text has moved to.
+	// sketchInputSize is the number of leading bytes from which a sketch is made.
+	sketchInputSize = 2 << 20
+	// A sketch samples one position in 1<<sketchBits. The choice depends on the content, so the same
+	// positions are sampled after data has moved.
 	sketchBits = 9
-	// maxSketch is four times as many places as are expected.
-	maxSketch = 4 * sketchText >> sketchBits
+	// maxSketchLen caps a sketch at four times its expected length.
+	maxSketchLen = 4 * sketchInputSize >> sketchBits
 )
 
-// Sketch is a sample of the beginning of a text. It tells which of several bases is most like
-// that text, at a small part of the cost of a delta.
+// Sketch is a sorted sample of rolling hashes from the start of an uncompressed stream. Comparing
+// sketches finds the most similar base at a fraction of the cost of a delta.
 type Sketch []uint64
 
-// NewSketch reads the beginning of a text.
-func NewSketch(text io.Reader) (Sketch, error) {
+// NewSketch computes a sketch from the first 2 MiB of stream.
+func NewSketch(stream io.Reader) (Sketch, error) {
 	var s sketcher
-	_, err := io.Copy(&s, io.LimitReader(text, sketchText))
-	slices.Sort(s.found)
-	return slices.Compact(s.found), err
+	_, err := io.Copy(&s, io.LimitReader(stream, sketchInputSize))
+	slices.Sort(s.samples)
+	return slices.Compact(s.samples), err
 }
 
-// Share returns how many percent of s are in the base too.
+// Share returns the percentage of s's hashes that also occur in base.
 func (s Sketch) Share(base Sketch) int {
 	n := 0
 	for _, h := range s {
@@ -39,17 +39,17 @@ func (s Sketch) Share(base Sketch) int {
 }
 
 type sketcher struct {
-	hash  uint64 // of the last 32 bytes: earlier ones are shifted out
-	last  uint64 // that was taken; a run of one byte counts once
-	found Sketch
+	hash    uint64 // rolling hash of the last 32 bytes
+	last    uint64 // last sampled hash, so that a run of one byte is sampled once
+	samples Sketch
 }
 
 func (s *sketcher) Write(p []byte) (int, error) {
 	for _, c := range p {
 		mixed := (uint64(c) + 1) * 0x9e3779b97f4a7c15
 		s.hash = s.hash<<2 + (mixed ^ mixed>>29)
-		if s.hash>>(64-sketchBits) == 0 && s.hash != s.last && len(s.found) < maxSketch {
-			s.found, s.last = append(s.found, s.hash), s.hash
+		if s.hash>>(64-sketchBits) == 0 && s.hash != s.last && len(s.samples) < maxSketchLen {
+			s.samples, s.last = append(s.samples, s.hash), s.hash
 		}
 	}
 	return len(p), nil

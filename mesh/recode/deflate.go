@@ -1,29 +1,29 @@
 package recode
 
-// What RFC 1951 fixes, and what both the reading and the writing of it share.
+// This file has the constants and tables of DEFLATE (RFC 1951), shared by reading and writing.
 
-// token is one step of a deflate stream: a literal byte, or a copy with its length in
-// the upper half and its distance in the lower.
+// token is an LZ77 token: a literal byte, or a match with its length in the upper 16 bits and its
+// distance in the lower 16.
 type token uint32
 
-func copyOf(length, distance int) token { return token(length<<16 | distance) }
+func matchToken(length, distance int) token { return token(length<<16 | distance) }
 
-func (t token) literal() bool { return t < 1<<16 }
-func (t token) length() int   { return int(t >> 16) }
-func (t token) distance() int { return int(t & 0xffff) }
+func (t token) isLiteral() bool { return t < 1<<16 }
+func (t token) length() int     { return int(t >> 16) }
+func (t token) distance() int   { return int(t & 0xffff) }
 
-// size is how much text the token stands for.
-func (t token) size() int { return max(1, int(t>>16)) }
+// uncompressedSize returns the number of bytes that the token expands to.
+func (t token) uncompressedSize() int { return max(1, int(t>>16)) }
 
 const (
-	window     = 32 << 10 // how far back copies reach
-	longestRun = 258      // the longest copy
-	endOfBlock = 256      // the symbol
-	literals   = 286      // symbols for literals, the end, and lengths
-	distances  = 30
+	windowSize       = 32 << 10 // maximum distance of a match
+	maxMatch         = 258      // maximum length of a match
+	endOfBlock       = 256      // symbol that ends a block
+	numLitLenSymbols = 286      // size of the literal/length alphabet
+	numDistSymbols   = 30
 )
 
-// How a block is stored.
+// Block types (BTYPE), RFC 1951 section 3.2.3.
 const (
 	kindStored = iota
 	kindFixed
@@ -34,14 +34,14 @@ var (
 	lengthBase  = [29]uint16{3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 15, 17, 19, 23, 27, 31, 35, 43, 51, 59, 67, 83, 99, 115, 131, 163, 195, 227, 258}
 	lengthExtra = [29]uint8{0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 5, 0}
 
-	distanceBase  = [distances]uint16{1, 2, 3, 4, 5, 7, 9, 13, 17, 25, 33, 49, 65, 97, 129, 193, 257, 385, 513, 769, 1025, 1537, 2049, 3073, 4097, 6145, 8193, 12289, 16385, 24577}
-	distanceExtra = [distances]uint8{0, 0, 0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6, 7, 7, 8, 8, 9, 9, 10, 10, 11, 11, 12, 12, 13, 13}
+	distanceBase  = [numDistSymbols]uint16{1, 2, 3, 4, 5, 7, 9, 13, 17, 25, 33, 49, 65, 97, 129, 193, 257, 385, 513, 769, 1025, 1537, 2049, 3073, 4097, 6145, 8193, 12289, 16385, 24577}
+	distanceExtra = [numDistSymbols]uint8{0, 0, 0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6, 7, 7, 8, 8, 9, 9, 10, 10, 11, 11, 12, 12, 13, 13}
 
-	// codeOrder is how the lengths of the codes for code lengths are sent.
-	codeOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
+	// codeLengthOrder is the order in which a header stores the lengths of the code length code.
+	codeLengthOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
-	// lengthSymbol has the symbol, from 257 on, of a copy's length from 3 on.
-	lengthSymbol = func() (of [longestRun - 2]uint8) {
+	// lengthSymbol maps a match length minus 3 to its symbol minus 257.
+	lengthSymbol = func() (of [maxMatch - 2]uint8) {
 		for s, from := range lengthBase {
 			for n := int(from) - 3; n < len(of); n++ {
 				of[n] = uint8(s)
@@ -50,7 +50,8 @@ var (
 		return of
 	}()
 
-	// distanceSymbol has the symbols of the distances 1 to 256, and then of each 128.
+	// distanceSymbol maps a distance to its symbol. The first half covers distances 1 to 256, and
+	// the second half larger ones in steps of 128.
 	distanceSymbol = func() (of [512]uint8) {
 		for s, from := range distanceBase {
 			for d := int(from) - 1; d < 256; d++ {
@@ -63,7 +64,7 @@ var (
 		return of
 	}()
 
-	fixedLengths = func() (of [288 + distances]uint8) {
+	fixedLengths = func() (of [288 + numDistSymbols]uint8) {
 		for s := range of {
 			switch {
 			case s >= 288:
@@ -80,7 +81,7 @@ var (
 	}()
 )
 
-func symbolOf(distance int) int {
+func symbolForDistance(distance int) int {
 	if distance <= 256 {
 		return int(distanceSymbol[distance-1])
 	}

@@ -54,14 +54,14 @@ func TestDigests(t *testing.T) {
 	for _, r := range recipes {
 		var layout bytes.Buffer
 		l := layoutWriter{w: &layout}
-		l.put(opHeader, 0, nil)
-		for left := len(text); left > 0; left -= min(left, longest) {
-			l.put(opText, min(left, longest), nil)
+		l.writeRecord(opHeader, 0, nil)
+		for left := len(text); left > 0; left -= min(left, maxRecordSize) {
+			l.writeRecord(opData, min(left, maxRecordSize), nil)
 		}
 		if r.Family != Go126 {
-			l.put(opBlock, 1, []byte{1 | kindFixed<<1})
+			l.writeRecord(opBlock, 1, []byte{1 | kindFixed<<1})
 		}
-		l.put(opEnd, 0, nil)
+		l.writeRecord(opEnd, 0, nil)
 		hash := sha256.New()
 		w := r.NewWriter(hash, &layout)
 		if _, err := w.Write(text); err != nil {
@@ -100,7 +100,7 @@ func fixedText(n int) []byte {
 // TestInflaterInPieces feeds a stream byte by byte, and at once.
 func TestInflaterInPieces(t *testing.T) {
 	var blob bytes.Buffer
-	k, err := newKlauspost(Recipe{Family: Klauspost, Level: 6}, func([]token) error { return nil })
+	k, err := newKlauspostTokenizer(Recipe{Family: Klauspost, Level: 6}, func([]token) error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestInflaterInPieces(t *testing.T) {
 	var want []token
 	for _, piece := range []int{blob.Len(), 1, 7, 1000} {
 		var got []token
-		var f inflater
+		var f deflateParser
 		f.reset()
 		at, fed := 0, 0
 		for step, err := 0, error(nil); step != gotEnd; {
@@ -126,10 +126,10 @@ func TestInflaterInPieces(t *testing.T) {
 			case gotTokens:
 				got = append(got, f.tokens...)
 			case needMore:
-				if fed == blob.Len() && f.last {
+				if fed == blob.Len() && f.isLastInput {
 					t.Fatal(piece, io.ErrUnexpectedEOF)
 				}
-				at += f.used()
+				at += f.releaseInput()
 				fed = min(blob.Len(), fed+piece)
 				f.feed(blob.Bytes()[at:fed], fed == blob.Len())
 			}

@@ -1,43 +1,46 @@
-// Package recode takes a compressed layer apart into its text, which is the layer
-// without compression, and the little that is needed to make the same compressed bytes
-// from that text again.
+// Package recode decompresses a layer reversibly. It splits the layer into its
+// uncompressed stream and a little side information, from which it can recompress
+// exactly the original bytes.
 //
-//	recipe.go     Recipe: which encoder made a layer, and how it was set
-//	recognise.go  finding the recipe of a layer by its first part
-//	split.go      a layer as text and layout
-//	writer.go     text and layout as the layer
-//	text.go       the text of any layer, from any encoder
+//	recipe.go               Recipe: the encoder and settings that produced a layer
+//	recognise.go            finds a layer's recipe from its first MiB
+//	split.go                splits a layer into uncompressed data and layout
+//	recompress.go           rebuilds the layer from uncompressed data and layout
+//	uncompress.go           the uncompressed stream of any layer, from any encoder
 //
-//	layout.go     the records of a layout
-//	heads.go      the codes of a block, as what an encoder would not have chosen
-//	trees.go      the codes that an encoder would choose
-//	coder.go      bits that can be foreseen take no space
-//	member.go     the headers of gzip members
-//	deflate.go    what RFC 1951 fixes; with huffman.go and bits.go
-//	inflate.go    a deflate stream as tokens and blocks
-//	builder.go    tokens and blocks as a deflate stream
-//	klauspost.go  the tokens that one family finds, by running its encoder
-//	zlib.go       the tokens that zlib and its relatives find
+//	layout.go               the record format of a layout
+//	gzip_header.go          reads the headers of gzip members
+//	block_header.go         headers of dynamic blocks, coded against a prediction
+//	huffman_builder.go      predicts the Huffman codes that an encoder chooses
+//	adaptive_coder.go       the arithmetic coder for block headers
 //
-// Only this package knows that encoders differ, and how. It does no I/O but through the
-// readers and writers that it is given, and holds a few MiB, however large the layer is.
+//	deflate.go              constants and tables of RFC 1951
+//	huffman.go              canonical Huffman codes and their decoder
+//	bit_writer.go           packs bits into bytes
+//	deflate_parser.go       parses a DEFLATE stream into tokens and blocks
+//	block_writer.go         writes tokens and blocks as a DEFLATE stream
+//	tokenizer_klauspost.go  finds the klauspost family's tokens by running its encoder
+//	tokenizer_zlib.go       finds the tokens of zlib, GNU gzip and pigz
 //
-// # Text, recipe and layout
+// No other package depends on the differences between encoders. This package does I/O
+// only through the readers and writers that it is given, and uses a few MiB of memory
+// for a layer of any size.
 //
-// A deflate stream consists of tokens, which are literal bytes and copies of earlier
-// text, and of blocks with the codes that the tokens are written in. Encoders of one family
-// find the same tokens in a text, in all their versions, but not the same blocks. So the
-// receiver finds the tokens again, as the recipe says, and is sent the blocks. Their codes
-// follow from the tokens, but for a few that versions choose otherwise: these alone are
-// sent. The encoder of Go up to 1.26 changes no more, and needs no blocks.
+// # Recipe and layout
 //
-// The recipe is one word, "go1.26/6". The layout is a stream of bytes beside the text,
-// about a thousandth of the layer: blocks, headers of gzip members, and bytes after
-// them. When Split writes a piece of text, it has written all of the layout that the
-// writer needs to take this piece. So both can be sent in pieces: first the layout so
-// far, and then the text.
+// A DEFLATE stream is a sequence of LZ77 tokens: literal bytes, and matches that repeat
+// earlier data. The tokens are grouped into blocks, each with its own Huffman codes. All
+// versions of one encoder family find the same tokens, but may choose different blocks.
+// So the receiver recomputes the tokens from the recipe, and is sent the block
+// boundaries. The Huffman codes can mostly be predicted from the tokens, and only the
+// differences are sent. The encoder of Go up to 1.26 is frozen, so it needs no blocks.
 //
-// Whether the bytes are really those of the layer, its digest says and nothing here:
-// Recognise tries the first part only. After that, the receiver's encoder can still
-// find other tokens: then the writer fails, or writes other bytes.
+// A recipe is a short string, such as "go1.26/6". The layout is a second stream, about a
+// thousandth of the layer's size, with the blocks, the gzip headers and any trailing
+// bytes. Split writes the layout for a piece of data before that piece. So both can be
+// streamed, by always sending the layout so far before the data.
+//
+// The caller must verify the result against the layer's digest. Recognise checks only
+// the start of a layer. If the receiver's encoder finds other tokens later, the writer
+// fails or produces different bytes.
 package recode

@@ -5,22 +5,23 @@ import (
 	"math/bits"
 )
 
-var errCodes = errors.New("deflate: code lengths that no code has")
+var errInvalidCodeLengths = errors.New("deflate: code lengths that no code has")
 
-// longestCode is the longest code that deflate allows.
-const longestCode = 15
+// maxCodeLength is the longest Huffman code that DEFLATE allows, in bits.
+const maxCodeLength = 15
 
-// codes calls set with the code of each symbol that has one, its first bit lowest.
-func codes(lengths []uint8, set func(symbol int, code uint32, length uint8)) error {
-	var count, next [longestCode + 1]int
+// assignCanonicalCodes calls set with the canonical Huffman code of each symbol that has a length
+// (RFC 1951 section 3.2.2). Codes are bit-reversed, ready to be written LSB first.
+func assignCanonicalCodes(lengths []uint8, set func(symbol int, code uint32, length uint8)) error {
+	var count, next [maxCodeLength + 1]int
 	for _, n := range lengths {
 		count[n]++
 	}
 	count[0] = 0
 	free := 1
-	for n := 1; n <= longestCode; n++ {
+	for n := 1; n <= maxCodeLength; n++ {
 		if free = free<<1 - count[n]; free < 0 {
-			return errCodes
+			return errInvalidCodeLengths
 		}
 		next[n] = (next[n-1] + count[n-1]) << 1
 	}
@@ -33,45 +34,45 @@ func codes(lengths []uint8, set func(symbol int, code uint32, length uint8)) err
 	return nil
 }
 
-// decoder finds symbols by the bits to come: the first ones in short, and where a code
-// has more, the others in long.
-type decoder struct {
-	short [1 << shortCode]uint32 // symbol or place in long, then the length of the code; 0 where there is none
-	long  []uint32
+// huffmanDecoder is a two-level lookup table. The first primaryBits of a code index primary; longer
+// codes continue in secondary.
+type huffmanDecoder struct {
+	primary   [1 << primaryBits]uint32 // symbol<<8 | length, or offset<<8 | secondaryLink; 0 for no code
+	secondary []uint32
 }
 
 const (
-	shortCode = 10
-	isLong    = longestCode + 1 // in place of a length
+	primaryBits   = 10
+	secondaryLink = maxCodeLength + 1 // length value that marks an entry as an offset into secondary
 )
 
-func (d *decoder) set(lengths []uint8) error {
-	clear(d.short[:])
-	d.long = d.long[:0]
-	return codes(lengths, func(symbol int, code uint32, length uint8) {
+func (d *huffmanDecoder) buildTable(lengths []uint8) error {
+	clear(d.primary[:])
+	d.secondary = d.secondary[:0]
+	return assignCanonicalCodes(lengths, func(symbol int, code uint32, length uint8) {
 		entry := uint32(symbol)<<8 | uint32(length)
-		if length <= shortCode {
-			for at := code; at < 1<<shortCode; at += 1 << length {
-				d.short[at] = entry
+		if length <= primaryBits {
+			for at := code; at < 1<<primaryBits; at += 1 << length {
+				d.primary[at] = entry
 			}
 			return
 		}
-		link := &d.short[code&(1<<shortCode-1)]
+		link := &d.primary[code&(1<<primaryBits-1)]
 		if *link == 0 {
-			*link = uint32(len(d.long))<<8 | isLong
-			d.long = append(d.long, make([]uint32, 1<<(longestCode-shortCode))...)
+			*link = uint32(len(d.secondary))<<8 | secondaryLink
+			d.secondary = append(d.secondary, make([]uint32, 1<<(maxCodeLength-primaryBits))...)
 		}
-		for at := code >> shortCode; at < 1<<(longestCode-shortCode); at += 1 << (length - shortCode) {
-			d.long[*link>>8+at] = entry
+		for at := code >> primaryBits; at < 1<<(maxCodeLength-primaryBits); at += 1 << (length - primaryBits) {
+			d.secondary[*link>>8+at] = entry
 		}
 	})
 }
 
-// find returns the entry of the code that next begins with; 0 where it is none.
-func (d *decoder) find(next uint64) uint32 {
-	e := d.short[next&(1<<shortCode-1)]
-	if e&0xff == isLong {
-		e = d.long[e>>8+uint32(next>>shortCode)&(1<<(longestCode-shortCode)-1)]
+// lookup returns the table entry for the code in the low bits of next, or 0 if no code matches.
+func (d *huffmanDecoder) lookup(next uint64) uint32 {
+	e := d.primary[next&(1<<primaryBits-1)]
+	if e&0xff == secondaryLink {
+		e = d.secondary[e>>8+uint32(next>>primaryBits)&(1<<(maxCodeLength-primaryBits)-1)]
 	}
 	return e
 }

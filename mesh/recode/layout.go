@@ -8,33 +8,33 @@ import (
 	"io"
 )
 
-// The records of a layout. Each begins with one of these bytes.
+// Record types of a layout. Each record starts with one of these bytes.
 const (
-	opHeader  = 1 + iota // a gzip member begins: length, header
-	opText               // so much text follows: length
-	opEnd                // the member ends; checksum and length follow from its text
-	opRaw                // bytes of the layer that belong to no member: length, bytes
-	opLiteral            // as opText, and it is a whole block without copies
-	opBlock              // a block ends, which had this head: length, kind and code lengths
+	opHeader  = 1 + iota // starts a gzip member; followed by length and header
+	opData               // announces uncompressed data; followed by its length
+	opEnd                // ends a gzip member; the trailer is recomputed from the data
+	opRaw                // bytes outside any member; followed by length and bytes
+	opLiteral            // like opData, but the data is a whole block without matches
+	opBlock              // ends a block; followed by length, block type and encoded header
 )
 
-// How much a record may be about, and so how much is held of it.
+// Size limits of records, in bytes. They bound the memory that a reader needs.
 const (
-	longest        = 64 << 10
-	longestText    = 256 << 10
-	longestLiteral = 64 << 10
+	maxRecordSize       = 64 << 10
+	maxDataRecordSize   = 256 << 10
+	maxLiteralBlockSize = 64 << 10
 )
 
-var errLayout = errors.New("the layout is broken")
+var errCorruptLayout = errors.New("the layout is broken")
 
-// layoutWriter writes records. The first error stays.
+// layoutWriter writes layout records. After an error it writes nothing more.
 type layoutWriter struct {
 	w   io.Writer
 	buf []byte
 	err error
 }
 
-func (l *layoutWriter) put(op byte, n int, with []byte) {
+func (l *layoutWriter) writeRecord(op byte, n int, payload []byte) {
 	if l.err != nil {
 		return
 	}
@@ -42,40 +42,41 @@ func (l *layoutWriter) put(op byte, n int, with []byte) {
 	if op != opEnd {
 		l.buf = binary.AppendUvarint(l.buf, uint64(n))
 	}
-	_, l.err = l.w.Write(append(l.buf, with...))
+	_, l.err = l.w.Write(append(l.buf, payload...))
 }
 
-// layoutReader reads records.
+// layoutReader reads and validates layout records.
 type layoutReader struct {
 	r   *bufio.Reader
 	buf []byte
 }
 
-// next returns the next record; io.EOF where there is none.
-func (l *layoutReader) next() (op byte, n int, with []byte, err error) {
+// readRecord returns the next record, or io.EOF at the end of the layout. payload is valid until the
+// next call.
+func (l *layoutReader) readRecord() (op byte, n int, payload []byte, err error) {
 	if op, err = l.r.ReadByte(); err != nil || op == opEnd {
 		return op, 0, nil, err
 	}
 	size, err := binary.ReadUvarint(l.r)
 	if err != nil {
-		return 0, 0, nil, fmt.Errorf("%w: %w", errLayout, noEOF(err))
+		return 0, 0, nil, fmt.Errorf("%w: %w", errCorruptLayout, noEOF(err))
 	}
-	if op == 0 || op > opBlock || size > longest && (op != opText || size > longestText) {
-		return 0, 0, nil, fmt.Errorf("%w: record %d of %d bytes", errLayout, op, size)
+	if op == 0 || op > opBlock || size > maxRecordSize && (op != opData || size > maxDataRecordSize) {
+		return 0, 0, nil, fmt.Errorf("%w: record %d of %d bytes", errCorruptLayout, op, size)
 	}
-	if op == opText || op == opLiteral {
+	if op == opData || op == opLiteral {
 		return op, int(size), nil, nil
 	}
 	if l.buf == nil {
-		l.buf = make([]byte, longest)
+		l.buf = make([]byte, maxRecordSize)
 	}
 	if _, err := io.ReadFull(l.r, l.buf[:size]); err != nil {
-		return 0, 0, nil, fmt.Errorf("%w: %w", errLayout, noEOF(err))
+		return 0, 0, nil, fmt.Errorf("%w: %w", errCorruptLayout, noEOF(err))
 	}
 	return op, int(size), l.buf[:size], nil
 }
 
-// noEOF is for places where more must follow.
+// noEOF converts io.EOF to io.ErrUnexpectedEOF, for reads that must not reach the end.
 func noEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

@@ -7,31 +7,31 @@ import (
 	"strings"
 )
 
-// ErrUnknown says that no encoder here makes a layer, or that a recipe names one that is
-// not known here, as that of a newer version may.
+// ErrUnknown means that no supported encoder reproduces a layer, or that a recipe names an
+// unsupported encoder, as one from a newer version may.
 var ErrUnknown = errors.New("no known encoder makes this layer")
 
-// Family names encoders that find the same repetitions in a text, in all their versions.
+// Family identifies a group of encoders that find the same LZ77 matches in all their versions.
 type Family string
 
 const (
-	Plain Family = "plain"  // none: the layer is its text
-	Go126 Family = "go1.26" // compress/flate of Go up to 1.26, which BuildKit keeps
+	Plain Family = "plain"  // no compression
+	Go126 Family = "go1.26" // compress/flate up to Go 1.26, of which BuildKit keeps a copy
 	// Klauspost is github.com/klauspost/compress, which podman, buildah and skopeo use
 	// through pgzip, and compress/flate of Go from 1.27 on.
 	Klauspost Family = "klauspost"
 	Zlib      Family = "zlib" // Java, Python, bsdtar, pigz
-	GNUGzip   Family = "gzip" // the program, which differs from zlib in the last bytes alone
+	GNUGzip   Family = "gzip" // the gzip program, which differs from zlib only at the end of the input
 )
 
-// Recipe says which encoder made a layer, and how it was set. Recipes can be compared.
+// Recipe identifies the encoder and the settings that produced a layer. It is comparable.
 type Recipe struct {
 	Family Family
 	Level  int
-	Cut    int // bytes of text that are compressed apart, as pgzip and pigz do; 0 for all in one
+	Cut    int // size of the chunks that pgzip and pigz compress separately; 0 for a single stream
 }
 
-// String returns the recipe as one word, for ParseRecipe.
+// String returns the recipe in the form that ParseRecipe reads, such as "go1.26/6".
 func (r Recipe) String() string {
 	switch {
 	case r.Family == Plain:
@@ -42,28 +42,28 @@ func (r Recipe) String() string {
 	return fmt.Sprintf("%s/%d/%d", r.Family, r.Level, r.Cut)
 }
 
-// ParseRecipe reads what String wrote, here or at another node. The error is ErrUnknown
-// where this version has no such encoder.
+// ParseRecipe parses the result of Recipe.String, which may come from another node. It returns
+// ErrUnknown if this version does not support the recipe.
 func ParseRecipe(s string) (Recipe, error) {
 	family, rest, _ := strings.Cut(s, "/")
 	level, cut, _ := strings.Cut(rest, "/")
 	r := Recipe{Family: Family(family)}
 	r.Level, _ = strconv.Atoi(level)
 	r.Cut, _ = strconv.Atoi(cut)
-	if r.String() != s || !r.known() {
+	if r.String() != s || !r.isSupported() {
 		return Recipe{}, fmt.Errorf("recipe %.40q: %w", s, ErrUnknown)
 	}
 	return r, nil
 }
 
-func (r Recipe) known() bool {
+func (r Recipe) isSupported() bool {
 	switch r.Family {
 	case Plain:
 		return r == Recipe{Family: Plain}
 	case Go126, GNUGzip:
 		return 1 <= r.Level && r.Level <= 9 && r.Cut == 0
 	case Klauspost, Zlib:
-		return 1 <= r.Level && r.Level <= 9 && (r.Cut == 0 || window <= r.Cut && r.Cut <= 64<<20)
+		return 1 <= r.Level && r.Level <= 9 && (r.Cut == 0 || windowSize <= r.Cut && r.Cut <= 64<<20)
 	}
 	return false
 }

@@ -10,138 +10,140 @@ import (
 	"slices"
 )
 
-// What Recognise looks at. A MiB of a layer can be a GiB of text, hence both.
+// Recognise examines at most this many compressed and uncompressed bytes. Both limits are needed,
+// because one MiB can expand to a GiB.
 const (
-	triedBlob = 1 << 20
-	triedText = 8 << 20
+	maxCompressedSample   = 1 << 20
+	maxUncompressedSample = 8 << 20
 )
 
-// Where programs cut a text, unless told otherwise.
+// Default chunk sizes of the parallel gzip encoders.
 const (
-	pgzipCut = 1 << 20
-	pigzCut  = 128 << 10
+	pgzipChunkSize = 1 << 20
+	pigzChunkSize  = 128 << 10
 )
 
-// Recognise finds the recipe of a blob by its first MiB. The error is ErrUnknown where
-// no encoder here makes it, and then names the first bytes of the blob.
+// Recognise finds the recipe that reproduces the first MiB of a blob. If there is none, it returns
+// ErrUnknown with the blob's first bytes in the message.
 func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
-	head := make([]byte, min(size, triedBlob))
-	if _, err := blob.ReadAt(head, 0); err != nil && err != io.EOF {
+	prefix := make([]byte, min(size, maxCompressedSample))
+	if _, err := blob.ReadAt(prefix, 0); err != nil && err != io.EOF {
 		return Recipe{}, err
 	}
-	for _, r := range candidates(head) {
-		if r.makes(head, int64(len(head)) == size) {
+	for _, r := range candidateRecipes(prefix) {
+		if r.reproducesPrefix(prefix, int64(len(prefix)) == size) {
 			return r, nil
 		}
 	}
-	return Recipe{}, fmt.Errorf("%w: it begins with %x", ErrUnknown, head[:min(len(head), 10)])
+	return Recipe{}, fmt.Errorf("%w: it begins with %x", ErrUnknown, prefix[:min(len(prefix), 10)])
 }
 
-// candidates returns the recipes that may have made what begins with head, likeliest
-// first. A wrong one shows itself within the first block, but where a layer begins with
-// what nobody can compress they all fit: then the order decides.
-func candidates(head []byte) []Recipe {
-	// A tar archive says so in its first header, and an empty one is all zeros.
-	if len(head) >= 512 && (string(head[257:262]) == "ustar" || bytes.Count(head[:512], []byte{0}) == 512) {
+// candidateRecipes returns the possible recipes for a blob that starts with prefix, most likely
+// first. A wrong recipe usually fails in the first block. If the layer starts with incompressible
+// data they all match, and the order decides.
+func candidateRecipes(prefix []byte) []Recipe {
+	// A tar archive has its magic in the first header, or is all zeros if it is empty.
+	if len(prefix) >= 512 && (string(prefix[257:262]) == "ustar" || bytes.Count(prefix[:512], []byte{0}) == 512) {
 		return []Recipe{{Family: Plain}}
 	}
-	if len(head) < 10 || !isMember(bufio.NewReader(bytes.NewReader(head))) {
+	if len(prefix) < 10 || !hasGzipMagic(bufio.NewReader(bytes.NewReader(prefix))) {
 		return nil
 	}
 	var all []Recipe
 	for _, level := range []int{6, 5, 9, 1, 2, 3, 4, 7, 8} {
-		all = append(all, Recipe{Family: Go126, Level: level}, Recipe{Family: Klauspost, Level: level, Cut: pgzipCut},
+		all = append(all, Recipe{Family: Go126, Level: level}, Recipe{Family: Klauspost, Level: level, Cut: pgzipChunkSize},
 			Recipe{Family: Klauspost, Level: level}, Recipe{Family: Zlib, Level: level}, Recipe{Family: GNUGzip, Level: level},
-			Recipe{Family: Zlib, Level: level, Cut: pigzCut})
+			Recipe{Family: Zlib, Level: level, Cut: pigzChunkSize})
 	}
-	slices.SortStableFunc(all, func(a, b Recipe) int { return b.fits(head) - a.fits(head) })
+	slices.SortStableFunc(all, func(a, b Recipe) int { return b.scoreGzipHeader(prefix) - a.scoreGzipHeader(prefix) })
 	return all
 }
 
-// fits says how well a recipe goes with what its encoder writes into a gzip header.
-func (r Recipe) fits(head []byte) (points int) {
-	const unix, unknown = 3, 255 // systems
-	extra, system := head[8], head[9]
-	named := head[3]&flagName != 0 || binary.LittleEndian.Uint32(head[4:]) != 0
+// scoreGzipHeader rates how well the gzip header in prefix matches what r's encoder writes.
+func (r Recipe) scoreGzipHeader(prefix []byte) (score int) {
+	const unix, unknown = 3, 255 // values of the OS field
+	extra, system := prefix[8], prefix[9]
+	named := prefix[3]&flagName != 0 || binary.LittleEndian.Uint32(prefix[4:]) != 0
 	switch {
 	case extra == 2 && r.Level == 9, extra == 4 && r.Level == 1, extra == 0 && 1 < r.Level && r.Level < 9:
-		points += 4
+		score += 4
 	}
-	if r.Level == 6 { // what all but pgzip take unless told otherwise
-		points += 3
+	if r.Level == 6 { // the default of all encoders except pgzip
+		score += 3
 	}
 	switch r.Family {
 	case Go126:
 		if system == unknown && !named {
-			points += 2
+			score += 2
 		}
-	case Klauspost: // pgzip writes the time zero of Go, cut to 32 bits
-		if r.Cut > 0 && r.Level == 5 && string(head[4:8]) == "\x00\x09\x6e\x88" {
-			points += 8
+	case Klauspost: // pgzip writes Go's zero time, truncated to 32 bits
+		if r.Cut > 0 && r.Level == 5 && string(prefix[4:8]) == "\x00\x09\x6e\x88" {
+			score += 8
 		}
 		if system == unknown && !named {
-			points++
+			score++
 		}
 	case Zlib:
 		if system != unknown {
-			points += 2
+			score += 2
 		}
 	case GNUGzip:
 		if system == unix && named {
-			points += 3
+			score += 3
 		}
 	}
-	return points
+	return score
 }
 
-// makes says whether the recipe makes a blob that begins with head, and is all of it
-// where whole is set.
-func (r Recipe) makes(head []byte, whole bool) bool {
+// reproducesPrefix reports whether recompressing with r yields prefix again. whole means that prefix
+// is the entire blob.
+func (r Recipe) reproducesPrefix(prefix []byte, whole bool) bool {
 	if r.Family == Plain {
 		return true
 	}
 	var layout bytes.Buffer
-	same := comparison{want: head}
-	w := r.NewWriter(&same, &layout)
-	err := r.Split(bytes.NewReader(head), &limited{w, triedText}, &layout)
+	compare := comparingWriter{want: prefix}
+	w := r.NewWriter(&compare, &layout)
+	err := r.Split(bytes.NewReader(prefix), &limitedWriter{w, maxUncompressedSample}, &layout)
 	if err == nil {
 		err = w.Close()
 	}
 	if whole && err == nil {
-		return len(same.want) == 0
+		return len(compare.want) == 0
 	}
-	// What was to be tried came to its end without a difference.
-	return errors.Is(err, errEnough) || !whole && errors.Is(err, io.ErrUnexpectedEOF)
+	// The sample ended without a difference.
+	return errors.Is(err, errSampleDone) || !whole && errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 var (
-	errDiffers = errors.New("the bytes differ")
-	errEnough  = errors.New("enough was tried")
+	errOutputDiffers = errors.New("the bytes differ")
+	errSampleDone    = errors.New("enough was tried")
 )
 
-// comparison is a writer that expects certain bytes.
-type comparison struct{ want []byte }
+// comparingWriter compares its input with want. It fails with errOutputDiffers on a mismatch, and
+// with errSampleDone past the end of want.
+type comparingWriter struct{ want []byte }
 
-func (c *comparison) Write(p []byte) (int, error) {
+func (c *comparingWriter) Write(p []byte) (int, error) {
 	n := min(len(p), len(c.want))
 	if !bytes.Equal(p[:n], c.want[:n]) {
-		return 0, errDiffers
+		return 0, errOutputDiffers
 	}
 	if c.want = c.want[n:]; n < len(p) {
-		return n, errEnough
+		return n, errSampleDone
 	}
 	return n, nil
 }
 
-// limited is a writer that ends with errEnough.
-type limited struct {
+// limitedWriter fails with errSampleDone once its limit is exceeded.
+type limitedWriter struct {
 	w    io.Writer
 	left int
 }
 
-func (l *limited) Write(p []byte) (int, error) {
+func (l *limitedWriter) Write(p []byte) (int, error) {
 	if l.left -= len(p); l.left < 0 {
-		return 0, errEnough
+		return 0, errSampleDone
 	}
 	return l.w.Write(p)
 }

@@ -9,82 +9,82 @@ import (
 	"io"
 )
 
-var errDamaged = errors.New("the layer is damaged: its text has not the checksum that it states")
+var errChecksumMismatch = errors.New("the layer is damaged: its text has not the checksum that it states")
 
-// Split writes the text of a blob to text, and to layout what NewWriter needs besides:
-// to take a piece of text, it needs what Split had written there before that piece.
-func (r Recipe) Split(blob io.Reader, text, layout io.Writer) error {
-	if !r.known() {
+// Split decompresses blob into data, and writes to layout the other information that NewWriter
+// needs. The layout for each piece of data is written before that piece.
+func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
+	if !r.isSupported() {
 		return fmt.Errorf("recipe %s: %w", r, ErrUnknown)
 	}
 	if r.Family == Plain {
-		_, err := io.Copy(text, blob)
+		_, err := io.Copy(data, blob)
 		return err
 	}
 	s := splitter{
-		in:     bufio.NewReaderSize(blob, longest),
-		text:   text,
-		layout: layoutWriter{w: layout},
-		blocks: r.Family != Go126,
-		heads:  headCoder{recipe: r},
-		out:    make([]byte, 0, longestText),
+		in:           bufio.NewReaderSize(blob, maxRecordSize),
+		data:         data,
+		layout:       layoutWriter{w: layout},
+		recordBlocks: r.Family != Go126,
+		headers:      headerCoder{recipe: r},
+		out:          make([]byte, 0, maxDataRecordSize),
 	}
-	for isMember(s.in) {
-		if err := s.member(); err != nil {
+	for hasGzipMagic(s.in) {
+		if err := s.splitGzipMember(); err != nil {
 			return err
 		}
 	}
-	return s.rest()
+	return s.copyTrailingBytes()
 }
 
 type splitter struct {
-	in     *bufio.Reader
-	text   io.Writer
-	layout layoutWriter
-	blocks bool // the layout says where blocks end
+	in           *bufio.Reader
+	data         io.Writer
+	layout       layoutWriter
+	recordBlocks bool // the layout includes block boundaries
 
-	deflate   inflater
-	heads     headCoder
-	out       []byte // text, of which copies need the last 32 KiB
-	from      int    // where in out the text begins that has not been written yet
-	copies    bool   // there are some in that text
-	begun     bool   // the present block began before that text
-	sum, size uint32 // of the member's text
+	parser             deflateParser
+	headers            headerCoder
+	out                []byte // uncompressed data, including the 32 KiB window that matches refer to
+	unwritten          int    // start of the data in out that has not been written yet
+	hasMatches         bool   // the unwritten data came from at least one match
+	blockPartlyWritten bool   // part of the current block has been written already
+	sum, size          uint32 // CRC-32 and length of the member's data, for its trailer
 }
 
-func (s *splitter) member() error {
-	header, err := readHeader(s.in)
+func (s *splitter) splitGzipMember() error {
+	header, err := readGzipHeader(s.in)
 	if err != nil {
 		return err
 	}
-	s.layout.put(opHeader, len(header), header)
-	s.deflate.reset()
-	s.heads.begin()
-	s.out, s.from, s.copies, s.begun, s.sum, s.size = s.out[:0], 0, false, false, 0, 0
-	for last, step := false, needMore; step != gotEnd; {
-		if step, err = s.deflate.next(); err != nil {
+	s.layout.writeRecord(opHeader, len(header), header)
+	s.parser.reset()
+	s.headers.startBlock()
+	s.out, s.unwritten, s.hasMatches, s.blockPartlyWritten, s.sum, s.size = s.out[:0], 0, false, false, 0, 0
+	for last, event := false, needMore; event != gotEnd; {
+		if event, err = s.parser.next(); err != nil {
 			return err
 		}
-		switch step {
+		switch event {
 		case needMore:
 			if last {
 				return io.ErrUnexpectedEOF
 			}
-			if last, err = s.feed(); err != nil {
+			if last, err = s.feedParser(); err != nil {
 				return err
 			}
 		case gotTokens:
-			err = s.expand(s.deflate.tokens)
+			err = s.expandTokens(s.parser.tokens)
 		case gotBlock:
 			err = s.endBlock()
 		case gotEnd:
-			err = s.write(opText)
+			err = s.flushData(opData)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if _, err := s.in.Discard(s.deflate.used()); err != nil {
+	if _, err := s.in.Discard(s.parser.releaseInput()); err != nil {
 		return err
 	}
 	var trailer [8]byte
@@ -92,52 +92,52 @@ func (s *splitter) member() error {
 		return noEOF(err)
 	}
 	if binary.LittleEndian.Uint32(trailer[:]) != s.sum || binary.LittleEndian.Uint32(trailer[4:]) != s.size {
-		return errDamaged
+		return errChecksumMismatch
 	}
-	s.layout.put(opEnd, 0, nil)
+	s.layout.writeRecord(opEnd, 0, nil)
 	return s.layout.err
 }
 
-// feed gives the inflater what comes next, and says whether that is the last.
-func (s *splitter) feed() (last bool, err error) {
-	if _, err := s.in.Discard(s.deflate.used()); err != nil {
+// feedParser gives the parser its next input, and reports whether that is the end of the blob.
+func (s *splitter) feedParser() (last bool, err error) {
+	if _, err := s.in.Discard(s.parser.releaseInput()); err != nil {
 		return false, err
 	}
 	piece, err := s.in.Peek(s.in.Size())
 	if last = err == io.EOF; err != nil && !last {
 		return false, err
 	}
-	s.deflate.feed(piece, last)
+	s.parser.feed(piece, last)
 	return last, nil
 }
 
-// expand turns tokens into text.
-func (s *splitter) expand(tokens []token) error {
-	if s.blocks {
-		s.heads.saw(tokens)
+// expandTokens decompresses tokens into out.
+func (s *splitter) expandTokens(tokens []token) error {
+	if s.recordBlocks {
+		s.headers.countTokens(tokens)
 	}
 	out := s.out
 	for _, t := range tokens {
-		if cap(out)-len(out) < longestRun {
+		if cap(out)-len(out) < maxMatch {
 			s.out = out
-			if err := s.write(opText); err != nil {
+			if err := s.flushData(opData); err != nil {
 				return err
 			}
-			out, s.begun = s.out, true
+			out, s.blockPartlyWritten = s.out, true
 		}
-		if t.literal() {
+		if t.isLiteral() {
 			out = append(out, byte(t))
 			continue
 		}
-		at := len(out)
-		from, end := at-t.distance(), at+t.length()
+		pos := len(out)
+		from, end := pos-t.distance(), pos+t.length()
 		if from < 0 {
-			return fmt.Errorf("%w: a copy from before the text", errDeflate)
+			return fmt.Errorf("%w: a copy from before the text", errCorruptDeflate)
 		}
-		s.copies = true
+		s.hasMatches = true
 		out = out[:end]
-		for at < end { // a copy may overlap itself: then it repeats what it has written
-			at += copy(out[at:end], out[from:at])
+		for pos < end { // a match may overlap its own output, and then repeats it
+			pos += copy(out[pos:end], out[from:pos])
 		}
 	}
 	s.out = out
@@ -145,55 +145,56 @@ func (s *splitter) expand(tokens []token) error {
 }
 
 func (s *splitter) endBlock() error {
-	if !s.blocks {
+	if !s.recordBlocks {
 		return nil
 	}
-	op := byte(opText)
-	if !s.copies && !s.begun && len(s.out)-s.from <= longestLiteral {
+	op := byte(opData)
+	if !s.hasMatches && !s.blockPartlyWritten && len(s.out)-s.unwritten <= maxLiteralBlockSize {
 		op = opLiteral
 	}
-	if err := s.write(op); err != nil {
+	if err := s.flushData(op); err != nil {
 		return err
 	}
-	s.begun = false
-	b := &s.deflate.block
-	with := []byte{byte(b.kind) << 1}
+	s.blockPartlyWritten = false
+	b := &s.parser.block
+	payload := []byte{byte(b.kind) << 1}
 	if b.final {
-		with[0] |= 1
+		payload[0] |= 1
 	}
 	if b.kind == kindDynamic {
-		with = append(with, s.heads.pack(&b.head)...)
+		payload = append(payload, s.headers.encode(&b.header)...)
 	}
-	s.heads.begin()
-	s.layout.put(opBlock, len(with), with)
+	s.headers.startBlock()
+	s.layout.writeRecord(opBlock, len(payload), payload)
 	return s.layout.err
 }
 
-// write passes text on that is in out, and makes room there.
-func (s *splitter) write(op byte) error {
-	if text := s.out[s.from:]; len(text) > 0 {
-		if s.layout.put(op, len(text), nil); s.layout.err != nil {
+// flushData writes the unwritten data in out, after a layout record op that announces it. It slides
+// the window if out is nearly full.
+func (s *splitter) flushData(op byte) error {
+	if data := s.out[s.unwritten:]; len(data) > 0 {
+		if s.layout.writeRecord(op, len(data), nil); s.layout.err != nil {
 			return s.layout.err
 		}
-		if _, err := s.text.Write(text); err != nil {
+		if _, err := s.data.Write(data); err != nil {
 			return err
 		}
-		s.sum = crc32.Update(s.sum, crc32.IEEETable, text)
-		s.size += uint32(len(text))
+		s.sum = crc32.Update(s.sum, crc32.IEEETable, data)
+		s.size += uint32(len(data))
 	}
-	if cap(s.out)-len(s.out) < longestLiteral+longestRun {
-		s.out = s.out[:copy(s.out, s.out[len(s.out)-window:])]
+	if cap(s.out)-len(s.out) < maxLiteralBlockSize+maxMatch {
+		s.out = s.out[:copy(s.out, s.out[len(s.out)-windowSize:])]
 	}
-	s.from, s.copies = len(s.out), false
+	s.unwritten, s.hasMatches = len(s.out), false
 	return nil
 }
 
-// rest keeps what follows the last member as it is.
-func (s *splitter) rest() error {
+// copyTrailingBytes stores any bytes after the last gzip member in the layout, unchanged.
+func (s *splitter) copyTrailingBytes() error {
 	for s.layout.err == nil {
-		n, err := io.ReadFull(s.in, s.out[:longest])
+		n, err := io.ReadFull(s.in, s.out[:maxRecordSize])
 		if n > 0 {
-			s.layout.put(opRaw, n, s.out[:n])
+			s.layout.writeRecord(opRaw, n, s.out[:n])
 		}
 		if err == io.EOF || err == io.ErrUnexpectedEOF {
 			break

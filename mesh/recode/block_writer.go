@@ -1,0 +1,276 @@
+package recode
+
+import (
+	"errors"
+	"fmt"
+	"io"
+)
+
+// errEncoderMismatch means that the recipe matched only the start of the layer.
+var errEncoderMismatch = errors.New("the encoder here does not make this layer")
+
+// tokenizer splits uncompressed data into the same LZ77 tokens as the encoders of one family.
+type tokenizer interface {
+	// write consumes data, and emits the tokens that later data cannot change.
+	write(data []byte) error
+	// flush emits the tokens for all remaining data. No data may follow.
+	flush() error
+	// reset prepares for a new stream.
+	reset()
+}
+
+// blockWriter writes a DEFLATE stream. It takes the tokens from a tokenizer, and the block
+// boundaries and Huffman codes from the layout.
+type blockWriter struct {
+	w         io.Writer
+	tokenizer tokenizer
+	out       bitWriter
+
+	tokens        []token // tokens that are not written yet
+	scannedTokens int     // number of tokens that scannedOffset covers
+	scannedOffset int64
+	inputSize     int64          // uncompressed bytes received so far
+	pending       []pendingBlock // ended blocks that wait for their tokens
+	pendingBytes  int            // memory used by pending, in bytes
+	blockStart    int64          // uncompressed offset at which the current block starts
+	sawFinal      bool           // the final block has ended
+
+	literal     []byte   // data of the current block if it has no matches, otherwise nil
+	freeBuffers [][]byte // large buffers for reuse; see getLiteralBuffer
+	headers     headerCoder
+	header      blockHeader
+	codes       [288 + numDistSymbols]uint32 // Huffman codes of the block being written, each as code<<8 | length
+}
+
+// pendingBlock is a block whose data has been received. It is written once the tokenizer has emitted
+// its tokens.
+type pendingBlock struct {
+	endOffset     int64 // uncompressed offset of the block's end
+	kind          int
+	final         bool
+	encodedHeader []byte
+	literal       []byte
+}
+
+// memorySize estimates the block's memory use in bytes.
+func (e *pendingBlock) memorySize() int { return 100 + cap(e.encodedHeader) + cap(e.literal) }
+
+// Memory limits of a blockWriter. Most encoders end a block after at most 65,535 tokens, and emit a
+// token within as many more. The klauspost family extends a block as long as its codes fit the data,
+// which with pgzip can be a whole chunk.
+const (
+	typicalTokens   = 1 << 16
+	maxTokens       = pgzipChunkSize + typicalTokens
+	maxPendingBytes = 1 << 20
+)
+
+func (b *blockWriter) Reset(w io.Writer) {
+	b.w = w
+	b.out.reset()
+	b.tokens, b.scannedTokens, b.scannedOffset, b.inputSize = b.tokens[:0], 0, 0, 0
+	b.pending, b.pendingBytes, b.blockStart, b.sawFinal, b.literal = b.pending[:0], 0, 0, false, nil
+	b.tokenizer.reset()
+}
+
+func (b *blockWriter) Write(data []byte) (int, error) {
+	b.inputSize += int64(len(data))
+	if b.literal != nil {
+		b.literal = append(b.literal, data...)
+	}
+	return len(data), b.tokenizer.write(data)
+}
+
+// beginData announces the next size bytes of data. If literal is set, they are a whole block without
+// matches.
+func (b *blockWriter) beginData(literal bool, size int) error {
+	if b.literal != nil || literal && b.inputSize > b.blockStart {
+		return fmt.Errorf("%w: more than a whole block", errCorruptLayout)
+	}
+	if literal {
+		b.literal = b.getLiteralBuffer(size)
+	}
+	return nil
+}
+
+// getLiteralBuffer returns an empty buffer for a block's data. Large buffers are reused, because
+// incompressible data consists of such blocks.
+func (b *blockWriter) getLiteralBuffer(size int) (buf []byte) {
+	switch last := len(b.freeBuffers) - 1; {
+	case size <= maxLiteralBlockSize/2:
+		return make([]byte, 0, size)
+	case last < 0:
+		return make([]byte, 0, maxLiteralBlockSize)
+	default:
+		buf, b.freeBuffers = b.freeBuffers[last], b.freeBuffers[:last]
+		return buf[:0]
+	}
+}
+
+// addTokens receives tokens from the tokenizer, and writes the blocks that they complete.
+func (b *blockWriter) addTokens(tokens []token) error {
+	switch n := len(b.tokens) + len(tokens); {
+	case n > maxTokens:
+		return fmt.Errorf("%w: a block of more than %d tokens", errCorruptLayout, maxTokens)
+	case n > max(cap(b.tokens), typicalTokens): // grow once to the limit; gradual growth would leave several copies in memory
+		b.tokens = append(make([]token, 0, maxTokens), b.tokens...)
+	}
+	b.tokens = append(b.tokens, tokens...)
+	return b.writeReadyBlocks()
+}
+
+// endBlock ends the current block. payload comes from an opBlock record: the block type and final
+// flag, then the encoded header.
+func (b *blockWriter) endBlock(payload []byte) error {
+	if len(payload) == 0 || payload[0]>>1 > kindDynamic || b.sawFinal {
+		return fmt.Errorf("%w: a block that cannot be", errCorruptLayout)
+	}
+	block := pendingBlock{endOffset: b.inputSize, kind: int(payload[0] >> 1), final: payload[0]&1 == 1, literal: b.literal}
+	block.encodedHeader = append(block.encodedHeader, payload[1:]...)
+	b.blockStart, b.literal, b.sawFinal = b.inputSize, nil, block.final
+	b.pending = append(b.pending, block)
+	if b.pendingBytes += block.memorySize(); b.pendingBytes > maxPendingBytes {
+		return fmt.Errorf("%w: too many blocks wait for their tokens", errCorruptLayout)
+	}
+	return b.writeReadyBlocks()
+}
+
+// writeReadyBlocks writes the pending blocks whose tokens are complete.
+func (b *blockWriter) writeReadyBlocks() error {
+	for len(b.pending) > 0 {
+		block := b.pending[0]
+		for b.scannedOffset < block.endOffset && b.scannedTokens < len(b.tokens) {
+			b.scannedOffset += int64(b.tokens[b.scannedTokens].uncompressedSize())
+			b.scannedTokens++
+		}
+		if b.scannedOffset < block.endOffset {
+			return nil
+		}
+		if b.scannedOffset > block.endOffset {
+			return fmt.Errorf("%w: a copy crosses the end of a block", errEncoderMismatch)
+		}
+		if err := b.writeBlock(block, b.tokens[:b.scannedTokens]); err != nil {
+			return err
+		}
+		b.tokens = b.tokens[:copy(b.tokens, b.tokens[b.scannedTokens:])]
+		b.scannedTokens = 0
+		b.pendingBytes -= block.memorySize()
+		if cap(block.literal) == maxLiteralBlockSize {
+			b.freeBuffers = append(b.freeBuffers, block.literal)
+		}
+		b.pending = b.pending[:copy(b.pending, b.pending[1:])]
+	}
+	return nil
+}
+
+func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
+	final := uint64(0)
+	if block.final {
+		final = 1
+	}
+	b.out.writeBits(final|uint64(block.kind)<<1, 3)
+	if block.kind == kindStored {
+		return b.writeStoredBlock(block.literal, len(tokens))
+	}
+	if block.kind == kindDynamic {
+		b.headers.startBlock()
+		if block.literal != nil {
+			b.headers.countLiterals(block.literal)
+		} else {
+			b.headers.countTokens(tokens)
+		}
+	}
+	if err := b.prepareHuffmanCodes(block); err != nil {
+		return err
+	}
+	if block.literal != nil {
+		for _, c := range block.literal {
+			if err := b.writeToken(token(c)); err != nil {
+				return err
+			}
+		}
+	} else {
+		for _, t := range tokens {
+			if err := b.writeToken(t); err != nil {
+				return err
+			}
+		}
+	}
+	b.out.writeBits(uint64(b.codes[endOfBlock]>>8), int(b.codes[endOfBlock]&0xff))
+	return b.flushBytes(block.final)
+}
+
+func (b *blockWriter) writeStoredBlock(data []byte, tokens int) error {
+	if len(data) > 0xffff || data == nil && tokens > 0 {
+		return fmt.Errorf("%w: a stored block without its text", errCorruptLayout)
+	}
+	b.out.alignToByte()
+	b.out.writeBits(uint64(len(data))|uint64(^uint16(len(data)))<<16, 32)
+	b.out.buf = append(b.out.buf, data...)
+	return b.flushBytes(false)
+}
+
+// flushBytes writes the complete bytes to w. After the final block it pads the last byte first.
+func (b *blockWriter) flushBytes(final bool) error {
+	if final {
+		b.out.alignToByte()
+	}
+	_, err := b.w.Write(b.out.buf)
+	b.out.buf = b.out.buf[:0]
+	return err
+}
+
+func (b *blockWriter) prepareHuffmanCodes(block pendingBlock) error {
+	litLengths, distLengths := fixedLengths[:288], fixedLengths[288:]
+	if block.kind == kindDynamic {
+		if err := b.headers.decode(block.encodedHeader, &b.header); err != nil {
+			return err
+		}
+		if err := b.header.writeTo(&b.out); err != nil {
+			return err
+		}
+		litLengths, distLengths = b.header.storedLengths()
+	}
+	clear(b.codes[:])
+	if err := assignCanonicalCodes(litLengths, func(s int, code uint32, n uint8) { b.codes[s] = code<<8 | uint32(n) }); err != nil {
+		return err
+	}
+	return assignCanonicalCodes(distLengths, func(s int, code uint32, n uint8) { b.codes[288+s] = code<<8 | uint32(n) })
+}
+
+func (b *blockWriter) writeToken(t token) error {
+	if t.isLiteral() {
+		c := b.codes[t]
+		b.out.writeBits(uint64(c>>8), int(c&0xff))
+		if c == 0 {
+			return fmt.Errorf("%w: a literal has no code", errEncoderMismatch)
+		}
+		return nil
+	}
+	s := int(lengthSymbol[t.length()-3])
+	c := b.codes[endOfBlock+1+s]
+	n := int(c & 0xff)
+	v := uint64(c>>8) | uint64(t.length()-int(lengthBase[s]))<<n
+	n += int(lengthExtra[s])
+
+	s = symbolForDistance(t.distance())
+	d := b.codes[288+s]
+	v |= uint64(d>>8) << n
+	n += int(d & 0xff)
+	v |= uint64(t.distance()-int(distanceBase[s])) << n
+	b.out.writeBits(v, n+int(distanceExtra[s]))
+	if c == 0 || d == 0 {
+		return fmt.Errorf("%w: a copy has no code", errEncoderMismatch)
+	}
+	return nil
+}
+
+// Close writes the rest of the stream. It does not close w.
+func (b *blockWriter) Close() error {
+	if err := b.tokenizer.flush(); err != nil {
+		return err
+	}
+	if len(b.pending) > 0 || len(b.tokens) > 0 || !b.sawFinal {
+		return fmt.Errorf("%w: blocks and text do not end together", errCorruptLayout)
+	}
+	return nil
+}

@@ -1,0 +1,63 @@
+package recode
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+)
+
+// Flags of a gzip header, RFC 1952.
+const (
+	flagCRC = 1 << (iota + 1)
+	flagExtra
+	flagName
+	flagComment
+)
+
+// hasGzipMagic reports whether a gzip member starts at r's position.
+func hasGzipMagic(r *bufio.Reader) bool {
+	b, _ := r.Peek(3)
+	return len(b) == 3 && b[0] == 0x1f && b[1] == 0x8b && b[2] == 8
+}
+
+// readGzipHeader returns the raw bytes of a gzip member's header.
+func readGzipHeader(r *bufio.Reader) ([]byte, error) {
+	h := make([]byte, 10, 64)
+	if _, err := io.ReadFull(r, h); err != nil {
+		return nil, noEOF(err)
+	}
+	readMore := func(n int) error {
+		at := len(h)
+		h = append(h, make([]byte, n)...)
+		_, err := io.ReadFull(r, h[at:])
+		return noEOF(err)
+	}
+	flags := h[3]
+	if flags&flagExtra != 0 {
+		if err := readMore(2); err != nil {
+			return nil, err
+		}
+		if err := readMore(int(h[10]) | int(h[11])<<8); err != nil {
+			return nil, err
+		}
+	}
+	for _, flag := range []byte{flagName, flagComment} {
+		for end := flags&flag == 0; !end; end = h[len(h)-1] == 0 {
+			if err := readMore(1); err != nil {
+				return nil, err
+			}
+			if len(h) > maxRecordSize {
+				return nil, fmt.Errorf("gzip header above %d bytes: %w", maxRecordSize, ErrUnknown)
+			}
+		}
+	}
+	if flags&flagCRC != 0 {
+		if err := readMore(2); err != nil {
+			return nil, err
+		}
+	}
+	if len(h) > maxRecordSize {
+		return nil, fmt.Errorf("gzip header above %d bytes: %w", maxRecordSize, ErrUnknown)
+	}
+	return h, nil
+}
