@@ -1,20 +1,19 @@
 package oci
 
 import (
-	_ "crypto/sha256" // go-digest finds hash functions by their registration
+	_ "crypto/sha256" // go-digest supports only registered hash functions
 	_ "crypto/sha512"
 
 	"github.com/opencontainers/go-digest"
 )
 
-// ParseDigest reads a digest of a supported algorithm, sha256 or sha512, in
-// lower-case hex of the right length, else returns ErrDigestInvalid. What it
-// returns is therefore safe in a path or a key.
+// ParseDigest parses a sha256 or sha512 digest in lower-case hex, and returns ErrDigestInvalid for
+// anything else. The result is safe to use in a file path or a database key.
 func ParseDigest(s string) (digest.Digest, error) {
 	d := digest.Digest(s)
 	if err := d.Validate(); err != nil {
-		// Validate takes what the platform has, and so knows of unknown
-		// algorithms; its sentences are fit for clients.
+		// Validate's messages are suitable for clients. It accepts every registered algorithm, so
+		// the algorithm is checked separately below.
 		return "", ErrDigestInvalid.Because("invalid digest %.160q: %v", s, err)
 	}
 	if _, err := ParseAlgorithm(string(d.Algorithm())); err != nil {
@@ -23,8 +22,8 @@ func ParseDigest(s string) (digest.Digest, error) {
 	return d, nil
 }
 
-// ParseAlgorithm reads the name of a digest algorithm; "" is sha256. One that
-// is not supported is ErrDigestInvalid.
+// ParseAlgorithm parses the name of a digest algorithm. An empty name means sha256. It returns
+// ErrDigestInvalid for an unsupported algorithm.
 func ParseAlgorithm(s string) (digest.Algorithm, error) {
 	switch a := digest.Algorithm(s); a {
 	case "":

@@ -7,29 +7,28 @@ import (
 	"time"
 )
 
-// Kind names what went wrong. It is finer than the specification's error
-// codes (two kinds may share a code and differ in status), it crosses the wire
-// between nodes unchanged, and the public port's status is chosen from it in
-// one place, package api.
+// Kind classifies an Error. Kinds are finer than the specification's error codes: two kinds can
+// share a code and have different HTTP statuses. Nodes send the kind to each other unchanged, and
+// package api alone maps it to a status.
 type Kind string
 
-// Error is the error vocabulary of the whole program: each package returns one
-// of the variables below, wrapped with what it was doing. The zero value is not
-// used. Message and Detail reach clients, so neither holds a path, an address
-// or a secret; the wrapped cause stays in this process's log.
+// Error is the error type that all packages share. A package returns one of the Err variables,
+// wrapped with the operation that failed. Clients see Message and Detail, so neither may contain a
+// path, an address or a secret. The wrapped cause appears only in this node's log. The zero value is
+// not valid.
 type Error struct {
 	Kind    Kind   `json:"kind"`
-	Code    string `json:"code"` // distribution-spec, "Error Codes"
+	Code    string `json:"code"` // error code from distribution-spec, "Error Codes"
 	Message string `json:"message"`
 	Detail  any    `json:"detail,omitempty"`
 
-	// Wait is how long to wait before trying again, where that is known.
+	// Wait is the suggested delay before a retry, or zero if unknown.
 	Wait time.Duration `json:"wait,omitempty"`
 
 	cause error
 }
 
-// The vocabulary. Compare with errors.Is, refine with Because and Wrap.
+// These are the sentinel errors. Compare with errors.Is, and add details with Because and Wrap.
 var (
 	ErrNameInvalid         = &Error{Kind: "name-invalid", Code: "NAME_INVALID", Message: "invalid repository name"}
 	ErrNameUnknown         = &Error{Kind: "name-unknown", Code: "NAME_UNKNOWN", Message: "repository name not known to registry"}
@@ -56,17 +55,18 @@ var (
 	ErrNotFound            = &Error{Kind: "not-found", Code: "UNSUPPORTED", Message: "no such endpoint"}
 	ErrTooManyRequests     = &Error{Kind: "too-many-requests", Code: "TOOMANYREQUESTS", Message: "too many requests"}
 
-	// ErrUnavailable says that no proof could be had now: no leader, no
-	// quorum, or a holder of the bytes out of reach. Trying again later, or
-	// at another node, is right; a 404 in its place would be a lie.
+	// ErrUnavailable means that the node cannot determine the answer now: there is no leader, no
+	// quorum, or no reachable node with the blob. The caller should retry later or on another node.
+	// It must never be reported as a 404, because the content may exist.
 	ErrUnavailable = &Error{Kind: "unavailable", Code: "UNAVAILABLE", Message: "temporarily unavailable"}
 
-	// ErrOverdue says that bytes were placed so long before they were named
-	// that they may have gone. Nothing was named; placing them anew is right.
+	// ErrOverdue means that so much time passed between storing a blob and committing its metadata
+	// that the blob may have been garbage-collected. Nothing was committed, and the caller should
+	// store the blob again.
 	ErrOverdue = &Error{Kind: "overdue", Code: "UNAVAILABLE", Message: "the upload expired before it was committed: push it again"}
 )
 
-// Error implements error: the message, then the cause where there is one.
+// Error returns the message, followed by the cause if there is one.
 func (e *Error) Error() string {
 	if e.cause != nil {
 		return e.Message + ": " + e.cause.Error()
@@ -77,58 +77,57 @@ func (e *Error) Error() string {
 // Unwrap returns the cause, which may be nil.
 func (e *Error) Unwrap() error { return e.cause }
 
-// Is reports whether target is of the same kind, whatever its message.
+// Is reports whether target has the same Kind. Messages are not compared.
 func (e *Error) Is(target error) bool {
 	t, ok := target.(*Error)
 	return ok && t.Kind == e.Kind
 }
 
-// Because returns a copy of e whose message is the given one. Clients see it in
-// place of the general one, so it is a whole statement and says what is wrong.
+// Because returns a copy of e with a specific message. The message replaces the general one for
+// clients, so it must be a complete statement of what is wrong.
 func (e *Error) Because(format string, args ...any) *Error {
 	c := *e
 	c.Message = fmt.Sprintf(format, args...)
 	return &c
 }
 
-// Wrap returns a copy of e caused by err; clients do not see err.
+// Wrap returns a copy of e with err as its cause. Clients do not see the cause.
 func (e *Error) Wrap(err error) *Error {
 	c := *e
 	c.cause = err
 	return &c
 }
 
-// WithDetail returns a copy of e whose detail, any JSON value, clients see.
+// WithDetail returns a copy of e with a detail that clients see as JSON.
 func (e *Error) WithDetail(detail any) *Error {
 	c := *e
 	c.Detail = detail
 	return &c
 }
 
-// After returns a copy of e that asks clients to wait for d.
+// After returns a copy of e that asks clients to retry after d.
 func (e *Error) After(d time.Duration) *Error {
 	c := *e
 	c.Wait = max(0, d)
 	return &c
 }
 
-// EncodeError returns err as the JSON that nodes send each other. An error
-// outside the vocabulary is sent as ErrUnavailable with its text: the other
-// node should try elsewhere, and log why.
+// EncodeError encodes err as JSON for another node. An error that is not an *Error is sent as
+// ErrUnavailable with its text, so that the receiver logs the reason and tries another node.
 func EncodeError(err error) []byte {
 	var e *Error
 	if !errors.As(err, &e) {
 		e = ErrUnavailable.Because("%v", err)
 	}
 	b, jerr := json.Marshal(e)
-	if jerr != nil { // a Detail that is not JSON is the only way here
+	if jerr != nil { // only Detail can fail to encode
 		b, _ = json.Marshal(&Error{Kind: e.Kind, Code: e.Code, Message: e.Message})
 	}
 	return b
 }
 
-// DecodeError rebuilds what EncodeError sent. Anything else, such as a proxy's
-// page, becomes ErrUnavailable.
+// DecodeError decodes the output of EncodeError. Any other input, such as a proxy's error page,
+// becomes ErrUnavailable.
 func DecodeError(b []byte) error {
 	e := new(Error)
 	if err := json.Unmarshal(b, e); err != nil || e.Kind == "" {

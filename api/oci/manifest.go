@@ -13,12 +13,11 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// MaxManifest is the largest manifest taken: what the specification asks
-// registries to support at least, and go-containerregistry's and containerd's
-// own ceiling.
+// MaxManifest is the maximum size of a manifest in bytes. The specification asks registries to
+// support at least this size, and go-containerregistry and containerd accept no more.
 const MaxManifest = 4 << 20
 
-// The media types of the manifests that are taken.
+// These are the supported manifest media types.
 const (
 	TypeImage       = v1.MediaTypeImageManifest
 	TypeIndex       = v1.MediaTypeImageIndex
@@ -26,56 +25,55 @@ const (
 	TypeDockerList  = "application/vnd.docker.distribution.manifest.list.v2+json"
 )
 
-// Layers that a registry must not ask for: image-spec 1.0, "Non-Distributable
-// Layers", and their Docker forerunner.
+// These media type prefixes mark layers that a registry must not require; see image-spec 1.0,
+// "Non-Distributable Layers". The second is Docker's older equivalent.
 const (
-	nonDistributable = "application/vnd.oci.image.layer.nondistributable."
-	dockerForeign    = "application/vnd.docker.image.rootfs.foreign."
+	nonDistributablePrefix = "application/vnd.oci.image.layer.nondistributable."
+	dockerForeignPrefix    = "application/vnd.docker.image.rootfs.foreign."
 )
 
-// Descriptor is the image specification's.
+// Descriptor is the content descriptor of the image specification.
 type Descriptor = v1.Descriptor
 
-// Manifest is what a registry needs to know about a manifest: which bytes it
-// names, and how the referrers API shows it. Its descriptors hold media type,
-// digest and size only.
+// Manifest is a parsed manifest: the content that it refers to, and the fields that the referrers
+// API reports. Its descriptors contain only media type, digest and size.
 type Manifest struct {
 	MediaType string
 	Digest    digest.Digest
 	Size      int64
 
 	Blobs    []Descriptor // config and layers that must be in the repository
-	Optional []Descriptor // non-distributable layers that are not among Blobs; they may be absent
-	Children []Descriptor // manifests of an index, or blobs as in a build cache; they may be absent
-	Subject  *Descriptor  // what this manifest refers to; it may be absent
+	Optional []Descriptor // non-distributable layers that are not in Blobs; the repository may lack them
+	Children []Descriptor // entries of an index, which are blobs in a build cache; the repository may lack them
+	Subject  *Descriptor  // the manifest that this one is attached to; the repository may lack it
 
-	// As the referrers API must show them: an image without an artifact type
-	// takes its config's media type, an index has none.
+	// ArtifactType and Annotations are the values for the referrers API. An image without an
+	// artifact type uses its config's media type, whereas an index leaves it empty.
 	ArtifactType string
 	Annotations  map[string]string
 }
 
-// document is the union of what the four kinds of manifest may hold, and of
-// what gives away a fifth.
-type document struct {
+// manifestJSON has the fields of all four supported manifest types, and one field that identifies
+// Docker schema 1.
+type manifestJSON struct {
 	SchemaVersion int               `json:"schemaVersion"`
 	MediaType     string            `json:"mediaType"`
 	ArtifactType  string            `json:"artifactType"`
 	Config        *Descriptor       `json:"config"`
-	Layers        descriptors       `json:"layers"`
-	Manifests     descriptors       `json:"manifests"`
+	Layers        descriptorList    `json:"layers"`
+	Manifests     descriptorList    `json:"manifests"`
 	Subject       *Descriptor       `json:"subject"`
 	Annotations   map[string]string `json:"annotations"`
-	FSLayers      json.RawMessage   `json:"fsLayers"` // schema 1
+	FSLayers      json.RawMessage   `json:"fsLayers"` // present only in schema 1
 }
 
-// descriptors is a list that is read one by one and given up at the first that
-// is none: a body of a few MiB must not become a list of a million nothings.
-// It is nil where the field is absent or null.
-type descriptors []Descriptor
+// descriptorList decodes one element at a time and fails at the first invalid one. Otherwise a body
+// of a few MiB could allocate a million empty descriptors. The list is nil if the field is absent or
+// null.
+type descriptorList []Descriptor
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (ds *descriptors) UnmarshalJSON(b []byte) error {
+func (ds *descriptorList) UnmarshalJSON(b []byte) error {
 	if string(b) == "null" {
 		return nil
 	}
@@ -83,9 +81,9 @@ func (ds *descriptors) UnmarshalJSON(b []byte) error {
 	if open, err := dec.Token(); err != nil || open != json.Delim('[') {
 		return errors.New("expected a list of descriptors")
 	}
-	*ds = descriptors{}
+	*ds = descriptorList{}
 	for dec.More() {
-		// What a registry looks at; Descriptor itself is many times as large.
+		// Decode only the fields that a registry uses. A full Descriptor is several times larger.
 		var d struct {
 			MediaType string        `json:"mediaType"`
 			Digest    digest.Digest `json:"digest"`
@@ -102,25 +100,25 @@ func (ds *descriptors) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// ParseManifest reads the manifest body, whose digest the caller has computed
-// to be d, as mediaType says: the value of a Content-Type header, or "" to
-// believe the body. Everything it cannot vouch for is ErrManifestInvalid.
+// ParseManifest parses and validates a manifest. The caller has computed its digest d. mediaType is
+// the value of the Content-Type header, or "" to use the type in the body. Every failure is
+// ErrManifestInvalid.
 //
-// One body must not mean two things to two readers (CVE-2021-41190), so the
-// media types of header and body must agree, an image must not list manifests
-// nor an index layers, and no key may occur twice.
+// Two readers must not be able to interpret one body differently (CVE-2021-41190). Therefore the
+// media types of header and body must agree, an image must not list manifests, an index must not
+// list layers, and no key may occur twice.
 func ParseManifest(mediaType string, d digest.Digest, body []byte) (Manifest, error) {
-	if !utf8.Valid(body) { // encoding/json mends it, other readers do otherwise
+	if !utf8.Valid(body) { // encoding/json replaces invalid UTF-8, and other parsers treat it differently
 		return Manifest{}, ErrManifestInvalid.Because("the manifest is not UTF-8")
 	}
-	var doc document
+	var doc manifestJSON
 	if err := json.Unmarshal(body, &doc); err != nil {
 		return Manifest{}, ErrManifestInvalid.Because("invalid manifest: %v", err)
 	}
-	if err := checkKeys(body); err != nil {
+	if err := checkDuplicateKeys(body); err != nil {
 		return Manifest{}, err
 	}
-	mediaType, err := agree(mediaType, &doc)
+	mediaType, err := resolveMediaType(mediaType, &doc)
 	if err != nil {
 		return Manifest{}, err
 	}
@@ -133,9 +131,9 @@ func ParseManifest(mediaType string, d digest.Digest, body []byte) (Manifest, er
 	}
 	switch mediaType {
 	case TypeImage, TypeDockerImage:
-		err = m.image(&doc)
+		err = m.parseImageFields(&doc)
 	default:
-		err = m.index(&doc)
+		err = m.parseIndexFields(&doc)
 	}
 	if err == nil && doc.Subject != nil {
 		var s Descriptor
@@ -148,9 +146,9 @@ func ParseManifest(mediaType string, d digest.Digest, body []byte) (Manifest, er
 	return m, nil
 }
 
-// agree returns the media type that header and body agree on, where it is one
-// of the four. A body may leave its field out, and a request its header.
-func agree(header string, doc *document) (string, error) {
+// resolveMediaType returns the manifest's media type. The header and the body may each omit it, but
+// if both give one they must agree. The type must be supported.
+func resolveMediaType(header string, doc *manifestJSON) (string, error) {
 	header, _, _ = strings.Cut(header, ";")
 	header = strings.ToLower(strings.TrimSpace(header))
 	mediaType := header
@@ -179,7 +177,9 @@ func agree(header string, doc *document) (string, error) {
 	return mediaType, nil
 }
 
-func (m *Manifest) image(doc *document) error {
+// parseImageFields validates the config and layers of an image manifest, and adds each distinct blob
+// to m.
+func (m *Manifest) parseImageFields(doc *manifestJSON) error {
 	if doc.Manifests != nil {
 		return ErrManifestInvalid.Because("an image must not list manifests")
 	}
@@ -203,13 +203,13 @@ func (m *Manifest) image(doc *document) error {
 	}
 	var optional []Descriptor
 	for _, l := range doc.Layers {
-		if strings.HasPrefix(l.MediaType, nonDistributable) || strings.HasPrefix(l.MediaType, dockerForeign) {
+		if strings.HasPrefix(l.MediaType, nonDistributablePrefix) || strings.HasPrefix(l.MediaType, dockerForeignPrefix) {
 			optional = append(optional, l)
 		} else if err := add(&m.Blobs, "layer", l); err != nil {
 			return err
 		}
 	}
-	for _, l := range optional { // last: what is listed both ways is needed
+	for _, l := range optional { // added last, so a layer that is listed both ways is required
 		if err := add(&m.Optional, "layer", l); err != nil {
 			return err
 		}
@@ -217,7 +217,8 @@ func (m *Manifest) image(doc *document) error {
 	return nil
 }
 
-func (m *Manifest) index(doc *document) error {
+// parseIndexFields validates the entries of an index, and adds each distinct one to m.Children.
+func (m *Manifest) parseIndexFields(doc *manifestJSON) error {
 	if doc.Config != nil || doc.Layers != nil {
 		return ErrManifestInvalid.Because("an index must not have a config or layers")
 	}
@@ -235,7 +236,7 @@ func (m *Manifest) index(doc *document) error {
 	return nil
 }
 
-// checkDescriptor returns d without what a registry does not look at.
+// checkDescriptor validates d, and returns a copy with only media type, digest and size.
 func checkDescriptor(field string, d Descriptor) (Descriptor, error) {
 	if _, err := ParseDigest(d.Digest.String()); err != nil {
 		return Descriptor{}, ErrManifestInvalid.Because("invalid manifest: %s: %v", field, err)
@@ -246,20 +247,21 @@ func checkDescriptor(field string, d Descriptor) (Descriptor, error) {
 	return Descriptor{MediaType: d.MediaType, Digest: d.Digest, Size: d.Size}, nil
 }
 
-// checkKeys refuses an object that holds a key twice, which some parsers read
-// as the first value and some as the last. At the top, keys that differ by case
-// alone are the same too: Go's parser, hence most clients, take them so. It
-// expects valid JSON, whose depth encoding/json has bounded.
-func checkKeys(body []byte) error {
+// checkDuplicateKeys rejects a JSON object with a repeated key, because some parsers use the first
+// value and others the last. At the top level it ignores case, as Go's parser and therefore most
+// clients do. The body must already have passed encoding/json, which limits its depth.
+func checkDuplicateKeys(body []byte) error {
 	dec := json.NewDecoder(bytes.NewReader(body))
 	dec.UseNumber()
-	if err := checkValue(dec, foldCase); err != nil {
+	if err := checkDuplicateKeysInValue(dec, foldCase); err != nil {
 		return ErrManifestInvalid.Because("invalid manifest: %v", err)
 	}
 	return nil
 }
 
-func checkValue(dec *json.Decoder, fold func(string) string) error {
+// checkDuplicateKeysInValue consumes one JSON value and checks all objects in it. normalizeKey
+// applies only to the keys of the outermost object.
+func checkDuplicateKeysInValue(dec *json.Decoder, normalizeKey func(string) string) error {
 	token, err := dec.Token()
 	if err != nil {
 		return err
@@ -278,27 +280,27 @@ func checkValue(dec *json.Decoder, fold func(string) string) error {
 			if err != nil {
 				return err
 			}
-			key := fold(token.(string)) // where a key stands there are strings only
+			key := normalizeKey(token.(string)) // an object key is always a string
 			if seen[key] {
 				return fmt.Errorf("the key %.100q appears twice", key)
 			}
 			seen[key] = true
 		}
-		if err := checkValue(dec, strings.Clone); err != nil {
+		if err := checkDuplicateKeysInValue(dec, strings.Clone); err != nil {
 			return err
 		}
 	}
-	_, err = dec.Token() // the closing bracket
+	_, err = dec.Token() // consume the closing bracket
 	return err
 }
 
-// foldCase maps strings that encoding/json takes for the same field to one.
+// foldCase returns the same string for all keys that encoding/json treats as the same field.
 func foldCase(s string) string {
 	return strings.Map(func(r rune) rune {
 		for {
 			next := unicode.SimpleFold(r)
 			if next <= r {
-				return next // the orbit is done: its smallest rune
+				return next // SimpleFold has wrapped around to the smallest equivalent rune
 			}
 			r = next
 		}

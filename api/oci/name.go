@@ -7,20 +7,21 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// maxName bounds a repository name. The specification leaves it open; most
-// clients allow 255 characters for host and name together.
-const maxName = 255
+// maxNameLength limits a repository name. The specification sets no limit, but most clients allow
+// 255 characters for host and name together.
+const maxNameLength = 255
 
-// The grammars of distribution-spec, "Pulling manifests", anchored.
+// These are the name and tag grammars from distribution-spec, "Pulling manifests", anchored at both
+// ends.
 var (
 	nameGrammar = regexp.MustCompile(`^[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*(?:/[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*)*$`)
 	tagGrammar  = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}$`)
 )
 
-// CheckName returns ErrNameInvalid unless name can name a repository.
+// CheckName returns ErrNameInvalid unless name is a valid repository name.
 func CheckName(name string) error {
-	if len(name) > maxName {
-		return ErrNameInvalid.Because("the repository name is longer than %d characters", maxName)
+	if len(name) > maxNameLength {
+		return ErrNameInvalid.Because("the repository name is longer than %d characters", maxNameLength)
 	}
 	if !nameGrammar.MatchString(name) {
 		return ErrNameInvalid.Because("invalid repository name %q: use lower-case letters and digits, separated by . _ __ - or /", name)
@@ -28,7 +29,7 @@ func CheckName(name string) error {
 	return nil
 }
 
-// CheckTag returns ErrTagInvalid unless tag can be a tag.
+// CheckTag returns ErrTagInvalid unless tag is a valid tag.
 func CheckTag(tag string) error {
 	if !tagGrammar.MatchString(tag) {
 		return ErrTagInvalid.Because("invalid tag %.128q: use up to 128 letters, digits, _ . and -, not starting with . or -", tag)
@@ -36,14 +37,13 @@ func CheckTag(tag string) error {
 	return nil
 }
 
-// Reference is what follows /manifests/ in a request: a tag or a digest.
-// Exactly one field is set.
+// Reference is a tag or a digest, as it follows /manifests/ in a request. Exactly one field is set.
 type Reference struct {
 	Tag    string
 	Digest digest.Digest
 }
 
-// ParseReference reads a tag or a digest; a colon makes it a digest.
+// ParseReference parses s as a digest if it contains a colon, and as a tag otherwise.
 func ParseReference(s string) (Reference, error) {
 	if strings.Contains(s, ":") {
 		d, err := ParseDigest(s)

@@ -6,22 +6,21 @@ import (
 	"strings"
 )
 
-// maxTag bounds a tag, and a pattern of tags.
-const maxTag = 128
+// maxTagLength limits tags and tag patterns.
+const maxTagLength = 128
 
-// Pattern matches repository names: "*" is any run of characters within one
-// component, "**" as a component any number of components, none included. So
-// "team/**" is team, team/a and team/a/b; "team/*" is team/a alone. The zero
-// value matches nothing.
+// Pattern matches repository names. "*" matches any characters within one path component, and a
+// component "**" matches zero or more components. For example, "team/**" matches team, team/a and
+// team/a/b, whereas "team/*" matches only team/a. The zero value matches nothing.
 type Pattern struct {
 	parts []string
 }
 
-// ParsePattern reads a pattern, which is no longer than a name may be. One that
-// could match no repository, or could be read in two ways, is an error.
+// ParsePattern parses a repository pattern. It rejects a pattern that is longer than a name may be,
+// cannot match any repository, or is ambiguous.
 func ParsePattern(text string) (Pattern, error) {
-	if len(text) > maxName {
-		return Pattern{}, fmt.Errorf("it is longer than %d characters", maxName)
+	if len(text) > maxNameLength {
+		return Pattern{}, fmt.Errorf("it is longer than %d characters", maxNameLength)
 	}
 	parts := strings.Split(text, "/")
 	for _, part := range parts {
@@ -30,85 +29,85 @@ func ParsePattern(text string) (Pattern, error) {
 			return Pattern{}, errors.New("a path component is empty")
 		case part != "**" && strings.Contains(part, "**"):
 			return Pattern{}, errors.New("** must be a whole path component")
-		case strings.ContainsFunc(part, func(r rune) bool { return r != '*' && !nameRune(r) }):
+		case strings.ContainsFunc(part, func(r rune) bool { return r != '*' && !isNameRune(r) }):
 			return Pattern{}, errors.New("repository names have only lower-case letters, digits, . _ and -")
 		}
 	}
 	return Pattern{parts}, nil
 }
 
-func nameRune(r rune) bool {
+func isNameRune(r rune) bool {
 	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
 }
 
-// Components splits the name of a repository for Match; nil where it can be
-// none, so that no pattern matches it. It asks for less than the grammar, which
-// callers have checked: it is here so that a slip of theirs opens nothing.
+// Components splits a repository name for Match. It returns nil, which no pattern matches, for a
+// clearly invalid name. Callers must have called CheckName; this weaker check only keeps a forgotten
+// call from granting access.
 func Components(repo string) []string {
 	parts := strings.Split(repo, "/")
 	for _, part := range parts {
-		if part == "" || part[0] == '.' || strings.ContainsFunc(part, func(r rune) bool { return !nameRune(r) }) {
+		if part == "" || part[0] == '.' || strings.ContainsFunc(part, func(r rune) bool { return !isNameRune(r) }) {
 			return nil
 		}
 	}
 	return parts
 }
 
-// Match reports whether the pattern matches a name's components.
+// Match reports whether the pattern matches a name that was split with Components.
 func (p Pattern) Match(name []string) bool {
-	return len(name) > 0 && glob(len(p.parts), len(name),
+	return len(name) > 0 && matchGlob(len(p.parts), len(name),
 		func(i int) bool { return p.parts[i] == "**" },
 		func(i, j int) bool { return MatchTag(p.parts[i], name[j]) })
 }
 
-// MatchTag reports whether a pattern whose "*" is any run of characters
-// matches all of text.
+// MatchTag reports whether pattern matches all of text. In pattern, "*" matches any characters.
 func MatchTag(pattern, text string) bool {
 	if !strings.Contains(pattern, "*") {
 		return pattern == text
 	}
-	return glob(len(pattern), len(text),
+	return matchGlob(len(pattern), len(text),
 		func(i int) bool { return pattern[i] == '*' },
 		func(i, j int) bool { return pattern[i] == text[j] })
 }
 
-// glob matches a pattern of n symbols with a text of m. star says which symbols
-// stand for any run, fits whether another symbol is the text's at j. It goes
-// back to the last star only, which is enough, and so takes n*m steps at most.
-func glob(n, m int, star func(i int) bool, fits func(i, j int) bool) bool {
+// matchGlob matches a pattern of patternLen symbols against a text of textLen symbols. isWildcard
+// reports whether pattern symbol i matches any sequence, and symbolsMatch whether pattern symbol i
+// matches text symbol j. Backtracking to the latest wildcard is sufficient, so matchGlob takes at
+// most patternLen*textLen steps.
+func matchGlob(patternLen, textLen int, isWildcard func(i int) bool, symbolsMatch func(i, j int) bool) bool {
 	i, j := 0, 0
-	last, from := -1, 0 // the last star met, and where the text after its run begins
-	for j < m {
+	wildcard, resumeAt := -1, 0 // index of the latest wildcard, and the text position just after what it matches
+	for j < textLen {
 		switch {
-		case i < n && star(i):
-			last, from = i, j
+		case i < patternLen && isWildcard(i):
+			wildcard, resumeAt = i, j
 			i++
-		case i < n && fits(i, j):
+		case i < patternLen && symbolsMatch(i, j):
 			i++
 			j++
-		case last >= 0:
-			from++
-			i, j = last+1, from
+		case wildcard >= 0:
+			resumeAt++
+			i, j = wildcard+1, resumeAt
 		default:
 			return false
 		}
 	}
-	for i < n && star(i) {
+	for i < patternLen && isWildcard(i) {
 		i++
 	}
-	return i == n
+	return i == patternLen
 }
 
-// CheckTagPattern returns nil for a pattern of tags, in which "*" is any run of
-// characters; it is no longer than a tag may be.
+// CheckTagPattern validates a tag pattern, in which "*" matches any characters. A pattern may be no
+// longer than a tag.
 func CheckTagPattern(text string) error {
 	switch {
-	case text == "" || len(text) > maxTag:
-		return fmt.Errorf("a tag has 1 to %d characters", maxTag)
+	case text == "" || len(text) > maxTagLength:
+		return fmt.Errorf("a tag has 1 to %d characters", maxTagLength)
 	case strings.Contains(text, "**"):
 		return errors.New("use * for tags; ** is for repositories")
 	case strings.ContainsFunc(text, func(r rune) bool {
-		return r != '*' && !nameRune(r) && (r < 'A' || r > 'Z')
+		return r != '*' && !isNameRune(r) && (r < 'A' || r > 'Z')
 	}):
 		return errors.New("tags have only letters, digits, . _ and -")
 	}

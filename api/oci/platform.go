@@ -7,24 +7,24 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// platformWord matches a part of a platform. Other text could hold control sequences
-// for a terminal.
-var platformWord = regexp.MustCompile(`^[A-Za-z0-9._-]{1,32}$`)
+// platformPartGrammar restricts the OS, architecture and variant of a platform, so that they cannot
+// contain terminal control sequences.
+var platformPartGrammar = regexp.MustCompile(`^[A-Za-z0-9._-]{1,32}$`)
 
-// PlatformName returns os/architecture/variant, or "" where a manifest says neither or
-// nonsense; image-spec, "Image Index", platform.
+// PlatformName formats p as os/architecture[/variant]; see image-spec, "Image Index". It returns ""
+// if the OS or the architecture is missing or malformed.
 func PlatformName(p *v1.Platform) string {
-	if p == nil || !platformWord.MatchString(p.OS) || !platformWord.MatchString(p.Architecture) {
+	if p == nil || !platformPartGrammar.MatchString(p.OS) || !platformPartGrammar.MatchString(p.Architecture) {
 		return ""
 	}
 	name := p.OS + "/" + p.Architecture
-	if platformWord.MatchString(p.Variant) {
+	if platformPartGrammar.MatchString(p.Variant) {
 		name += "/" + p.Variant
 	}
 	return name
 }
 
-// ParsePlatform reads os/architecture or os/architecture/variant.
+// ParsePlatform parses os/architecture or os/architecture/variant.
 func ParsePlatform(text string) (p v1.Platform, ok bool) {
 	parts := strings.Split(text, "/")
 	if len(parts) < 2 || len(parts) > 3 {
@@ -37,8 +37,8 @@ func ParsePlatform(text string) (p v1.Platform, ok bool) {
 	return p, PlatformName(&p) == text
 }
 
-// PlatformFits reports whether an image for has is one that is wanted. Where no variant is
-// said, any will do; that of arm64 may be left out.
+// PlatformFits reports whether an image for the platform has satisfies want. If want has no variant,
+// every variant fits. An arm64 image without a variant counts as v8.
 func PlatformFits(want v1.Platform, has *v1.Platform) bool {
 	if want.OS != has.OS || want.Architecture != has.Architecture {
 		return false

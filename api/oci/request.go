@@ -8,32 +8,31 @@ import (
 
 type requestIDKey struct{}
 
-// WithRequestID returns ctx marked with the id that names one client's request
-// in the logs of every node it touches.
+// WithRequestID returns a context with the ID that identifies a client request in the logs of all
+// nodes involved.
 func WithRequestID(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, id)
 }
 
-// RequestID returns the id that ctx carries, or "".
+// RequestID returns the request ID in ctx, or "" if there is none.
 func RequestID(ctx context.Context) string {
 	id, _ := ctx.Value(requestIDKey{}).(string)
 	return id
 }
 
-// PassedHeader names, in requests to an upstream, the meshes that a request has come
-// through, in order and with commas between them. A mesh that finds itself there is asked
-// in a circle.
+// PassedHeader is sent to an upstream. It lists the meshes that the request has passed through, in
+// order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"
 
-// SizeHeader says in an answer that is a delta how large the blob is that it makes.
+// SizeHeader is set on a delta response, and gives the size of the blob that the delta reconstructs.
 const SizeHeader = "Flotilla-Size"
 
-// maxPassed is more meshes than stand behind each other anywhere.
-const maxPassed = 16
+// maxMeshHops limits how many meshes a request may pass through. Real chains are much shorter.
+const maxMeshHops = 16
 
 type passedKey struct{}
 
-// WithPassed returns ctx marked with the meshes that a request has come through.
+// WithPassed returns a context that records the meshes that a request has passed through.
 func WithPassed(ctx context.Context, meshes []string) context.Context {
 	if len(meshes) == 0 {
 		return ctx
@@ -41,46 +40,46 @@ func WithPassed(ctx context.Context, meshes []string) context.Context {
 	return context.WithValue(ctx, passedKey{}, meshes)
 }
 
-// Passed returns the meshes that the request has come through, without this one.
+// Passed returns the meshes that the request passed through before it reached this one.
 func Passed(ctx context.Context) []string {
 	meshes, _ := ctx.Value(passedKey{}).([]string)
 	return meshes
 }
 
-// ParsePassed reads the value of PassedHeader.
+// ParsePassed parses the value of PassedHeader.
 func ParsePassed(value string) (meshes []string) {
 	for one := range strings.SplitSeq(value, ",") {
-		if one = strings.TrimSpace(one); one != "" && len(meshes) <= maxPassed {
+		if one = strings.TrimSpace(one); one != "" && len(meshes) <= maxMeshHops {
 			meshes = append(meshes, one)
 		}
 	}
 	return meshes
 }
 
-// CheckPassed returns ErrNameUnknown where a request has been at this mesh before, or at
+// CheckPassed returns ErrNameUnknown if the request has already passed through this mesh, or through
 // too many others.
 func CheckPassed(ctx context.Context, mesh string) error {
 	switch passed := Passed(ctx); {
 	case slices.Contains(passed, mesh):
 		return ErrNameUnknown.Because("this registry does not have the repository, and the request came from itself: its upstreams lead back to it")
-	case len(passed) > maxPassed:
-		return ErrNameUnknown.Because("the request has passed more than %d registries", maxPassed)
+	case len(passed) > maxMeshHops:
+		return ErrNameUnknown.Because("the request has passed more than %d registries", maxMeshHops)
 	}
 	return nil
 }
 
-// Upload names one upload session. Repo is the repository it was started in, or
-// what BindUpload made of that: a session is unknown under any other name.
+// Upload identifies an upload session. Repo is the repository in which the session started, or the
+// result of BindUpload for it. The session cannot be found with any other Repo.
 type Upload struct {
 	Repo string
 	ID   string
 }
 
-// BindUpload returns what binds a session to the account that began it, too. No
-// name of a repository holds an @.
+// BindUpload returns an Upload.Repo that also ties the session to the account that started it. The
+// result is unambiguous because repository names cannot contain "@".
 func BindUpload(repo, account string) string { return repo + "@" + account }
 
-// UploadOwner returns the account that BindUpload bound a session to, or "".
+// UploadOwner returns the account in a result of BindUpload, or "" if there is none.
 func UploadOwner(repo string) string {
 	_, account, _ := strings.Cut(repo, "@")
 	return account

@@ -1,8 +1,8 @@
-// Package textfile reads text files as people save them: htpasswd files,
-// policies, secrets, settings and certificates come from editors and shells that
-// write byte-order marks, UTF-16 and the line ends of three systems.
+// Package textfile reads text files regardless of how an editor or shell saved them. Htpasswd files,
+// policies, secrets, settings and certificates may have byte-order marks, UTF-16 encoding, and Unix,
+// Windows or classic Mac line endings.
 //
-//	textfile.go  encodings and line ends
-//	yaml.go      YAML and JSON, and the causes of their errors
-//	pem.go       certificates and keys
+//	textfile.go  encodings and line endings
+//	yaml.go      cleanup of YAML and JSON, and explanations of syntax errors
+//	pem.go       certificates and private keys
 package textfile

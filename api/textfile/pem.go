@@ -13,36 +13,36 @@ import (
 
 const certificateBlock = "CERTIFICATE"
 
-// ReadCertificates returns the Certificates of a file.
-func ReadCertificates(file string) ([]byte, error) { return read(file, Certificates) }
+// ReadCertificates reads a file and returns its certificates as PEM; see Certificates.
+func ReadCertificates(file string) ([]byte, error) { return readAndExtract(file, Certificates) }
 
-// ReadKeyPair is tls.LoadX509KeyPair for files in all forms that Certificates takes.
+// ReadKeyPair is like tls.LoadX509KeyPair, but accepts all formats that Certificates accepts.
 func ReadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	chain, err := ReadCertificates(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	key, err := read(keyFile, privateKey)
+	key, err := readAndExtract(keyFile, extractPrivateKey)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
 	return tls.X509KeyPair(chain, key)
 }
 
-func read(file string, take func([]byte) ([]byte, error)) ([]byte, error) {
+func readAndExtract(file string, extract func([]byte) ([]byte, error)) ([]byte, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	if b, err = take(b); err != nil {
+	if b, err = extract(b); err != nil {
 		return nil, fmt.Errorf("%s %w", file, err)
 	}
 	return b, nil
 }
 
-// Certificates returns the certificates of a file as plain PEM, without anything else
-// that it holds, such as a key. It takes DER, and PEM in any encoding and indentation.
-// The error continues a sentence that begins with the file's name.
+// Certificates extracts the certificates from a file's content and returns them as plain PEM,
+// dropping other blocks such as keys. It accepts DER, and PEM in any text encoding and indentation.
+// Its error messages are worded to follow the file name.
 func Certificates(b []byte) ([]byte, error) {
 	var out []byte
 	if all, err := x509.ParseCertificates(b); err == nil && len(all) > 0 {
@@ -51,14 +51,14 @@ func Certificates(b []byte) ([]byte, error) {
 		}
 		return out, nil
 	}
-	blocks := pemBlocks(b)
+	blocks := decodePEMBlocks(b)
 	for _, block := range blocks {
 		if block.Type == certificateBlock {
 			out = append(out, pem.EncodeToMemory(block)...)
 		}
 	}
 	switch {
-	case x509.NewCertPool().AppendCertsFromPEM(out): // bundles may hold some that Go cannot parse
+	case x509.NewCertPool().AppendCertsFromPEM(out): // one valid certificate is enough, since bundles may include some that Go cannot parse
 		return out, nil
 	case len(out) > 0, bytes.Contains(Decode(b), []byte("BEGIN "+certificateBlock+"-")):
 		return nil, errors.New("holds an incomplete certificate: copy it again, with its line breaks")
@@ -68,14 +68,15 @@ func Certificates(b []byte) ([]byte, error) {
 	return nil, errors.New("holds no certificate in PEM or DER; convert a .pfx or .p7b file with openssl")
 }
 
-// privateKey is Certificates for the first private key of a file.
-func privateKey(b []byte) ([]byte, error) {
+// extractPrivateKey returns the first private key in a file's content as plain PEM. It accepts the
+// same formats as Certificates.
+func extractPrivateKey(b []byte) ([]byte, error) {
 	_, pkcs8 := x509.ParsePKCS8PrivateKey(b)
 	_, pkcs1 := x509.ParsePKCS1PrivateKey(b)
 	if _, sec1 := x509.ParseECPrivateKey(b); pkcs8 == nil || pkcs1 == nil || sec1 == nil {
-		return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: b}), nil // crypto/tls tries all three
+		return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: b}), nil // crypto/tls tries all three encodings, whatever the block type
 	}
-	for _, block := range pemBlocks(b) {
+	for _, block := range decodePEMBlocks(b) {
 		switch {
 		case !strings.HasSuffix(block.Type, "PRIVATE KEY"):
 		case strings.HasPrefix(block.Type, "ENCRYPTED"), block.Headers["DEK-Info"] != "":
@@ -87,10 +88,10 @@ func privateKey(b []byte) ([]byte, error) {
 	return nil, errors.New("holds no private key in PEM or DER")
 }
 
-// pemBlocks also finds blocks that were copied out of YAML or an e-mail with their
-// indentation, and those of files that were joined without a line end between them.
-// encoding/pem skips both in silence.
-func pemBlocks(b []byte) (blocks []*pem.Block) {
+// decodePEMBlocks returns all PEM blocks in b. Unlike encoding/pem, which silently skips them, it
+// also finds blocks that were copied with indentation from YAML or an e-mail, and blocks of files
+// that were concatenated without a newline.
+func decodePEMBlocks(b []byte) (blocks []*pem.Block) {
 	var text []byte
 	for line := range bytes.Lines(bytes.ReplaceAll(Decode(b), []byte("----------BEGIN"), []byte("-----\n-----BEGIN"))) {
 		text = append(append(text, bytes.TrimSpace(line)...), '\n')

@@ -12,30 +12,28 @@ import (
 // byteOrderMark is U+FEFF in UTF-8.
 var byteOrderMark = []byte("\uFEFF")
 
-// Decode returns a text file in UTF-8, without byte-order marks, with "\n" at the
-// end of each line: it takes UTF-8 and UTF-16, and "\r\n" and "\r" too. The last
-// line may lack its end.
+// Decode converts UTF-8 or UTF-16 text to UTF-8 without byte-order marks, and converts CRLF and CR
+// line endings to LF. It adds no line ending to the last line.
 //
-// It never fails. What cannot be decoded becomes U+FFFD, and bytes of other
-// encodings stay as they are, so that the reader of the file can name the line
-// that is wrong, and take the others.
+// Decode never fails. Invalid UTF-16 becomes U+FFFD, and bytes of other encodings are left
+// unchanged. The caller can then report the bad line and still use the others.
 func Decode(b []byte) []byte {
-	if order := utf16Order(b); order != nil {
+	if order := detectUTF16ByteOrder(b); order != nil {
 		b = decodeUTF16(b, order)
 	}
 	b = bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n"))
 	b = bytes.ReplaceAll(b, []byte("\r"), []byte("\n"))
-	// A file made of several has a mark where each of them begins.
+	// Concatenated files have a byte-order mark at the start of each part.
 	b = bytes.TrimPrefix(b, byteOrderMark)
 	return bytes.ReplaceAll(b, append([]byte("\n"), byteOrderMark...), []byte("\n"))
 }
 
-// FirstLine returns the first line of r, decoded and without its end. It does not wait
-// for the end of r unless that is UTF-16, which no terminal sends.
+// FirstLine returns the first line of r, decoded and without its line ending. It reads to the end of
+// r only for UTF-16 input, which a terminal never sends.
 func FirstLine(r io.Reader) (string, error) {
 	in := bufio.NewReader(r)
 	b, err := in.ReadBytes('\n')
-	if err == nil && IsUTF16(b) { // that byte is half a character
+	if err == nil && IsUTF16(b) { // in UTF-16, the newline byte is only half of a character
 		var rest []byte
 		rest, err = io.ReadAll(in)
 		b = append(b, rest...)
@@ -47,13 +45,13 @@ func FirstLine(r io.Reader) (string, error) {
 	return string(line), nil
 }
 
-// IsUTF16 reports whether a file begins like one in UTF-16.
-func IsUTF16(b []byte) bool { return utf16Order(b) != nil }
+// IsUTF16 reports whether b starts like UTF-16 text.
+func IsUTF16(b []byte) bool { return detectUTF16ByteOrder(b) != nil }
 
-// utf16Order returns the byte order of a file in UTF-16, nil for another one. A
-// file without a mark tells it too, as YAML 1.2, section 5.2, has it: its first
-// character is ASCII, and no text holds a zero.
-func utf16Order(b []byte) binary.ByteOrder {
+// detectUTF16ByteOrder returns the byte order of UTF-16 text, or nil for other text. Without a
+// byte-order mark it follows YAML 1.2, section 5.2: the first character is ASCII and text has no
+// NUL, so the position of a zero byte gives the order.
+func detectUTF16ByteOrder(b []byte) binary.ByteOrder {
 	switch {
 	case len(b) < 2:
 		return nil
@@ -70,7 +68,7 @@ func decodeUTF16(b []byte, order binary.ByteOrder) []byte {
 	for ; len(b) >= 2; b = b[2:] {
 		units = append(units, order.Uint16(b))
 	}
-	if len(b) > 0 { // half a unit: the file was cut off
+	if len(b) > 0 { // an odd byte remains, so the file was truncated
 		units = append(units, 0xFFFD)
 	}
 	return []byte(string(utf16.Decode(units)))

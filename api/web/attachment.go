@@ -4,15 +4,15 @@ import "strings"
 
 // Attachment is a manifest that refers to an image, such as a signature.
 type Attachment struct {
-	Type   string // of the artifact, as its maker gave it
-	About  string // the predicate of an attestation; "" for none
+	Type   string // artifact type, as the manifest declares it
+	About  string // predicate type of an attestation; empty for other artifacts
 	Digest string
 	Size   int64
 }
 
-// attachments are parts of types and predicates, with what people call them. The first
-// that fits decides.
-var attachments = []struct{ part, kind string }{
+// attachmentLabels maps substrings of artifact and predicate types to display labels. The first
+// match wins.
+var attachmentLabels = []struct{ substring, label string }{
 	{"cosign.artifact.sig", "Signature"},
 	{"notary.signature", "Signature"},
 	{"sigstore.dev/cosign/sign", "Signature"},
@@ -25,12 +25,12 @@ var attachments = []struct{ part, kind string }{
 	{"signature", "Signature"},
 }
 
-// Kind returns what people call the attachment, "" where that is not known.
+// Kind returns a display label such as "Signature" or "SBOM", or "" for an unknown type.
 func (a Attachment) Kind() string {
-	for _, text := range []string{a.About, a.Type} { // a predicate says more than the type
-		for _, one := range attachments {
-			if strings.Contains(strings.ToLower(text), one.part) {
-				return one.kind
+	for _, text := range []string{a.About, a.Type} { // the predicate type is more specific, so it is tried first
+		for _, known := range attachmentLabels {
+			if strings.Contains(strings.ToLower(text), known.substring) {
+				return known.label
 			}
 		}
 	}

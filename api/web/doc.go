@@ -1,17 +1,17 @@
-// Package web makes the web pages of a registry. It knows HTML and what a browser
-// must be told, and nothing of requests, access or the mesh: package api collects
-// what the client may see, and hands it over as one of the types here.
+// Package web renders the registry's web pages. It handles HTML and browser security headers, and
+// knows nothing about routing, access control or the mesh. Package api collects the data that a
+// client may see, and passes it in as one of the View types.
 //
-//	web.go       the pages as templates, their headers, and the files that they load
-//	view.go      what the pages show
-//	zones.go     the map of the zones
-//	attachment.go  signatures, SBOMs and the like
-//	text.go      sizes and counts in words
-//	*.html       a template for each page; frame.html is around all of them
-//	style.css    all colours are at its top, for light and dark
-//	page.js      copying, and what else is easier with it; no page needs it
+//	web.go         template rendering, response headers and static files
+//	view.go        the data of each page
+//	zone_map.go    the diagram of zones and their traffic
+//	attachment.go  labels for signatures, SBOMs and other referrers
+//	format.go      formatting of sizes, counts and durations
+//	*.html         one template per page; frame.html is the shared layout
+//	style.css      styles, with all light and dark colours defined at the top
+//	page.js        optional conveniences such as copy buttons; every page works without it
 //
-// Text from clients, manifests and operators gets into a page only through
-// html/template, which escapes it. The content security policy forbids scripts and
-// styles within a page, so a template has neither.
+// Text from clients, manifests and operators reaches a page only through html/template, which
+// escapes it. The content security policy forbids inline scripts and styles, so templates must not
+// contain any.
 package web

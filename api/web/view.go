@@ -6,44 +6,44 @@ import (
 	"time"
 )
 
-// View is what one page shows.
+// View is the data of one page.
 type View interface {
-	template() string // its name
+	templateName() string
 }
 
-// Frame is what every page has around its content.
+// Frame is the data of the layout that all pages share.
 type Frame struct {
-	Title string // of the window, before the registry's host; "" on the first page
-	Host  string // by which the client reaches the registry, with a port; it is part of commands
-	Node  string // that answers
-	Here  string // the address of the part of the pages that this one belongs to
-	Query string // what the search field holds
-	Every int    // seconds after which an open page looks again; 0 for never
+	Title string // window title, shown before the host; empty on the home page
+	Host  string // host and port that the client used, for example commands
+	Node  string // name of the responding node
+	Here  string // path of the navigation section that the page belongs to
+	Query string // content of the search field
+	Every int    // refresh interval in seconds; 0 disables refreshing
 
 	Accounts bool   // the registry has accounts
-	Account  string // of the client; "" without one
-	Admin    bool   // the client may see the settings of the mesh
+	Account  string // the client's account; empty if anonymous
+	Admin    bool   // the client may see the mesh's settings
 }
 
-// Home is the first page: what this is, whether it works, and how to use it.
+// Home is the home page, with the registry's health and instructions for using it.
 type Home struct {
 	Frame
-	Plain   bool   // the client uses plain HTTP, to another machine
-	NoPulls string // why this node serves no images; "" where it does
-	NoPush  string // why it takes none
-	Mesh    *Mesh  // nil for a client that may not see it
+	Plain   bool   // the client uses plain HTTP to a remote host
+	NoPulls string // why this node cannot serve pulls; empty if it can
+	NoPush  string // why this node cannot accept pushes; empty if it can
+	Mesh    *Mesh  // nil if the client may not see the mesh's status
 	Latest  []Latest
 }
 
-// Latest is a tag that was set lately, and where its image is.
+// Latest is a recently set tag, with the zones that hold its image.
 type Latest struct {
 	Repository, Tag string
 	Set             time.Time
-	By              string  // as in Tag
-	Places          []Place // by zone; none where that is not known now, or not for the client
+	By              string  // see Tag.By
+	Places          []Place // one per zone; empty if unknown or hidden from the client
 }
 
-// Zones returns the places that have some of the image, the complete ones first.
+// Zones returns the zones that hold at least part of the image, complete ones first.
 func (l Latest) Zones() (some []Place) {
 	for _, p := range l.Places {
 		if p.Complete() {
@@ -58,27 +58,27 @@ func (l Latest) Zones() (some []Place) {
 	return some
 }
 
-// Mesh is the mesh as one node sees it.
+// Mesh is the status of the mesh as one node sees it.
 type Mesh struct {
-	Notes   []Note   // those with something wrong first
-	Members []Member // by name
+	Notes   []Note   // problems first, then informational notes
+	Members []Member // sorted by name
 	Traffic []Traffic
 
-	Transfers     []Transfer // of blobs, most bytes to come first
-	MoreTransfers int        // that are not among them
+	Transfers     []Transfer // running blob transfers, most remaining bytes first
+	MoreTransfers int        // number of transfers omitted from Transfers
 }
 
-// Note is something about the mesh that an operator should know.
+// Note is a warning or hint for the operator.
 type Note struct {
 	Text  string
-	Wrong string // what an operator must end, to follow a "but"; "" where the note only informs
+	Wrong string // the problem to fix, worded to follow "but"; empty for an informational note
 	More  More
 }
 
-// More is what shows more: a page for those who may see it, and a command.
+// More points to further details: a page with its link text, and a command.
 type More struct{ Page, Name, Command string }
 
-// Head returns what stands before the first colon of the text, or all of it.
+// Head returns the text up to and including the first colon, or all of it if there is none.
 func (n Note) Head() string {
 	if i := strings.Index(n.Text, ": "); i >= 0 {
 		return n.Text[:i+1]
@@ -86,10 +86,10 @@ func (n Note) Head() string {
 	return n.Text
 }
 
-// Rest returns what follows Head.
+// Rest returns the text after Head.
 func (n Note) Rest() string { return n.Text[len(n.Head()):] }
 
-// Worst returns what is wrong first of all, "" for nothing.
+// Worst returns the most serious problem, or "" if there is none.
 func (m Mesh) Worst() string {
 	if len(m.Notes) == 0 {
 		return ""
@@ -101,21 +101,21 @@ func (m Mesh) Worst() string {
 type Member struct {
 	Name, Zone string
 	Role       string // leader, voter, non-voter or joining
-	State      string // "up", or why it is not in service
+	State      string // "up", or why the node is out of service
 	Up         bool
 	Leads      bool
-	Version    string // "" where the node does not tell
-	Disk       int64  // bytes of its data disk; 0 where the node does not tell
-	Used       int    // percent of these
+	Version    string // empty if the node did not report it
+	Disk       int64  // size of the data disk in bytes; 0 if the node did not report it
+	Used       int    // percentage of Disk in use
 	Address    string
 }
 
-// Transfer is a blob on its way from one node to another.
+// Transfer is a running transfer of a blob between two nodes.
 type Transfer struct {
 	From, FromZone, To, ToZone string
 	Received, Size             int64
-	Rate                       int64 // bytes a second so far
-	Repair                     bool  // no client waits for it
+	Rate                       int64 // bytes per second
+	Repair                     bool  // a background copy that no client waits for
 }
 
 // Up returns how many members are up.
@@ -137,21 +137,21 @@ func (m Mesh) Zones() int {
 	return len(zones)
 }
 
-// Images is a list of repositories, a part of it at a time.
+// Images is one page of the repository list.
 type Images struct {
 	Frame
 	Repositories []Listed
-	More         bool // others follow the last one
+	More         bool // another page follows
 }
 
-// Listed is a repository in a list, with the tag of it that was set last.
+// Listed is a row of the repository list, with the most recently set tag.
 type Listed struct {
 	Name   string
 	Tags   int
-	Newest Tag // the zero value without tags
+	Newest Tag // zero if the repository has no tags
 }
 
-// Last returns the last repository of the list.
+// Last returns the name of the last repository, after which the next page starts.
 func (i Images) Last() string {
 	if len(i.Repositories) == 0 {
 		return ""
@@ -159,60 +159,60 @@ func (i Images) Last() string {
 	return i.Repositories[len(i.Repositories)-1].Name
 }
 
-// Tag is a tag, and the image that it names.
+// Tag describes a tag and the image that it points to.
 type Tag struct {
 	Name      string
-	Size      int64 // 0 where it is not known
+	Size      int64 // 0 if unknown
 	Platforms []string
-	Set       time.Time // the zero value where it is not known
-	By        string    // the account that set it; "" where that is not known, or not shown
+	Set       time.Time // when the tag was set; zero if unknown
+	By        string    // account that set the tag; empty if unknown or hidden from the client
 }
 
-// Repository is the tags of a repository, a part of them at a time.
+// Repository is one page of a repository's tags.
 type Repository struct {
 	Frame
 	Name   string
-	Filter string   // what the tags have in their names
+	Filter string   // substring that the listed tags must contain
 	Tags   []Tag    // newest first
-	Total  int      // how many pass the filter
-	More   string   // the query of the next part; "" where this is the last one
-	Gone   *Change  // the deletion that led to this page; nil for none
-	Undo   []Change // other deletions of tags, newest first
+	Total  int      // number of tags that match Filter
+	More   string   // query string of the next page; empty on the last page
+	Gone   *Change  // the tag deletion that redirected to this page, if any
+	Undo   []Change // other tag deletions that can be undone, newest first
 }
 
-// Platforms reports that a tag names an image for several platforms, which says them.
+// Platforms reports whether any listed tag has platforms to show.
 func (r Repository) Platforms() bool {
 	return slices.ContainsFunc(r.Tags, func(t Tag) bool { return len(t.Platforms) > 0 })
 }
 
-// Activity is the history of tags, a part of it at a time.
+// Activity is one page of the tag history.
 type Activity struct {
 	Frame
 	Filter string
 	Days   []Day
-	More   string // the address of the next part; "" where this is the last one
+	More   string // URL of the next page; empty on the last page
 }
 
-// Day is the changes of one day.
+// Day groups the changes of one day.
 type Day struct {
 	Date    time.Time
 	Changes []Change // newest first
 }
 
-// Change is what became of a tag, or of an image.
+// Change is a history entry for a tag or a deleted image.
 type Change struct {
 	Time       time.Time
-	By         string // as in Tag
-	Kind       string // set, moved, removed or deleted, as in the API
+	By         string // see Tag.By
+	Kind       string // "set", "moved", "removed" or "deleted", as in the admin API
 	Repository string
-	Tags       []string // the tag; of those that went with an image, some
-	MoreTags   int      // that are not among them
-	Digest     string   // what the tag names since; "" for none
-	Before     string   // what it named before, or the image that was deleted
-	MayUndo    bool     // the client may have the tag name again what it named before
+	Tags       []string // the changed tag, or the first few tags of a deleted image
+	MoreTags   int      // number of tags omitted from Tags
+	Digest     string   // the tag's new target; empty if it has none
+	Before     string   // the tag's previous target, or the deleted image
+	MayUndo    bool     // the client may point the tag back at Before
 }
 
-// Tag returns the tag of a change that is about one.
+// Tag returns the first of the change's tags, or "" if it has none.
 func (c Change) Tag() string {
 	if len(c.Tags) == 0 {
 		return ""
@@ -220,54 +220,55 @@ func (c Change) Tag() string {
 	return c.Tags[0]
 }
 
-// Image is one image: what it is made of, and where that is.
+// Image is the page of one image, with its parts and the zones that hold them.
 type Image struct {
 	Frame
-	Name        string // of the repository
-	Tag         string // "" where it was asked for by digest
+	Name        string // repository name
+	Tag         string // empty if the image was requested by digest
 	Digest      string
-	Stale       string // how old the answer may be, where the node cannot reach the others
+	Stale       string // maximum age of the data, set if the node cannot reach the mesh
 	Tags        []string
-	Set         time.Time // when the tag was set; the zero value where that is not known
-	By          string    // as in Tag
+	Set         time.Time // when the tag was set; zero if unknown
+	By          string    // see Tag.By
 	MayDelete   bool      // the client may delete the tag
-	Size        int64     // of all parts
+	Size        int64     // total size of all parts in bytes
 	Platforms   []Platform
 	Annotations []Annotation
-	Places      []Place // by zone
+	Places      []Place // one per zone
 	Parts       []Part
-	More        bool // Parts is not all
+	More        bool // Parts is incomplete
 	Attached    []Attachment
-	Happened    []Change // to the tag, newest first
-	MayFetch    bool     // the client may have a zone fetch the image
-	Fetching    string   // the zone that was asked to; "" for none
-	Silent      []string // nodes that did not say what they hold
+	Happened    []Change // history of the tag, newest first
+	MayFetch    bool     // the client may prefetch the image to a zone
+	Fetching    string   // zone for which a prefetch was just requested, if any
+	Silent      []string // nodes that did not respond
 
-	Absent []string // platforms of the index that the mesh does not have
+	Absent []string // platforms that the index lists and the mesh lacks
 }
 
-// Platform is an image for one kind of machine.
+// Platform is the image for one platform of an index.
 type Platform struct {
 	Name string
-	Size int64 // of its config and layers
+	Size int64 // size of the config and layers in bytes
 }
 
-// Annotation is text of those who made the image.
+// Annotation is one annotation of a manifest.
 type Annotation struct{ Key, Value string }
 
-// Place is how much of an image a zone has.
+// Place reports how much of an image one zone holds.
 type Place struct {
 	Zone           string
 	Missing, Total int64  // bytes
-	Blobs, Of      int    // how many blobs it has, and how many there are
-	Unsure         bool   // nodes there did not answer: it may have more
-	Why            string // no more arrives, if that is known
+	Blobs, Of      int    // blobs that the zone holds, and all blobs of the image
+	Unsure         bool   // some of the zone's nodes did not respond, so it may hold more
+	Why            string // what delays the missing bytes, if known
 }
 
-// Complete reports that the zone has all of the image.
+// Complete reports whether the zone holds the whole image.
 func (p Place) Complete() bool { return p.Blobs == p.Of }
 
-// Percent returns how much of the image is there: 0 and 100 only for nothing and all.
+// Percent returns the share of the image that the zone holds. It never rounds a partial image to 0
+// or 100.
 func (p Place) Percent() int64 {
 	switch {
 	case p.Complete():
@@ -283,31 +284,30 @@ type Part struct {
 	Kind, Platform string
 	Digest         string
 	Size           int64
-	Everywhere     bool   // every node has it with the metadata
-	Lost           string // why it is nowhere; "" where it is placed
-	Copies         []int  // of each of Image.Places
+	Everywhere     bool   // the part is stored in the metadata, so every node has it
+	Lost           string // why no node has the part; empty if it is stored
+	Copies         []int  // number of copies in each zone, in the order of Image.Places
 }
 
-// Pins is what zones keep permanently.
+// Pins is the page of pinned images.
 type Pins struct {
 	Frame
 	Pins   []Pin
-	Silent []string // nodes that did not say what they hold
-	Stale  bool     // the node cannot reach the others
+	Silent []string // nodes that did not respond
+	Stale  bool     // the node cannot reach the mesh, so the data may be outdated
 }
 
-// Pin is the images that one zone keeps by one rule, and how far it has them.
+// Pin is one pin and its progress.
 type Pin struct {
-	Zone, Repositories, Tags string // patterns; no Tags are all images
+	Zone, Repositories, Tags string // Repositories and Tags are patterns; empty Tags covers all images
 	Images, Size             int64
 	Complete                 bool
 	Missing                  int64         // bytes
-	Left                     time.Duration // until these are there; 0 where that is not known
-	Why                      string        // it is not complete, or that is not known
+	Left                     time.Duration // estimated time until the missing bytes arrive; 0 if unknown
+	Why                      string        // why the pin is incomplete, or why its state is unknown
 }
 
-// Upstreams is the outside registries that the mesh mirrors, and what it copies from
-// them by the clock.
+// Upstreams is the page of mirrored registries and their syncs.
 type Upstreams struct {
 	Frame
 	Upstreams []Upstream
@@ -316,87 +316,87 @@ type Upstreams struct {
 
 // Sync is a scheduled copy of images.
 type Sync struct {
-	Repositories    string   // a pattern, with the host of the upstream
-	Tags, Platforms []string // patterns, and names; none are all
+	Repositories    string   // repository pattern, including the upstream's host
+	Tags, Platforms []string // tag patterns and platform names; an empty list means all
 	State           string
 	Trouble         bool   // State needs attention
-	Why             string // it is in that state
-	Done, Of        int    // tags
+	Why             string // explanation of State
+	Done, Of        int    // tags processed, and all matching tags
 	Failures        []string
 	Succeeded, Next time.Time
 }
 
-// Upstream is an outside registry.
+// Upstream is a mirrored registry.
 type Upstream struct {
 	Host, URL   string
-	Coordinator string // the node that asks it for all
-	State       string // reachable, offline and the like
+	Coordinator string // node that queries the upstream for the whole mesh
+	State       string // such as "reachable" or "offline"
 	Trouble     bool   // State needs attention
-	Answer      string // the last one, where that was an error
+	Answer      string // the latest response, if it was an error
 	At          time.Time
-	PullsLeft   string // "" where it does not say
-	Today       int64  // bytes from there
+	PullsLeft   string // remaining rate limit; empty if the upstream reports none
+	Today       int64  // bytes downloaded today
 }
 
-// Access is who may do what.
+// Access is the page of accounts and the access policy.
 type Access struct {
 	Frame
 	All       []Account
 	Rules     []Rule
-	Anonymous []string // patterns of repositories that everybody may pull
+	Anonymous []string // patterns of the repositories that anonymous clients may pull
 	Immutable []Immutable
-	Who, What string // the question: an account, and a repository
+	Who, What string // the account and repository entered in the permission check form
 	Answer    *Answer
 }
 
-// Account is a person or a program with a name and a password.
+// Account is a user or robot account.
 type Account struct {
 	Name, Kind    string
 	Admin, Broken bool
-	Expires       time.Time // the zero value for never
+	Expires       time.Time // zero means never
 }
 
-// Rule is a line of the access policy.
+// Rule is one rule of the access policy.
 type Rule struct {
-	Number                   int // from 1 on
+	Number                   int // position in the policy, starting at 1
 	Who, Repositories, Allow []string
-	Decides                  bool // Answer is by this one
+	Decides                  bool // this rule determined Access.Answer
 }
 
-// Immutable is tags that neither move nor go.
+// Immutable is a rule for tags that can be neither moved nor deleted.
 type Immutable struct{ Repositories, Tags, Except []string }
 
-// Answer is what an account may do to a repository, and why.
+// Answer is the result of a permission check: the allowed actions and the reason.
 type Answer struct {
 	Allow []string
 	Why   string
 }
 
-// Login is the page for logins.
+// Login is the login page.
 type Login struct {
 	Frame
-	Plain bool   // the client uses plain HTTP, to another machine
-	To    string // the page that it leads to
-	Wrong string // with the last login; "" at first
-	Name  string // that was tried
+	Plain bool   // the client uses plain HTTP to a remote host
+	To    string // path to redirect to after the login
+	Wrong string // error from the previous attempt, if any
+	Name  string // account name from the previous attempt
 }
 
-// Failure is the page of a request that was refused.
+// Failure is the error page.
 type Failure struct {
 	Frame
-	Status     string // in words
+	Status     string // HTTP status text
 	Message    string
-	Request    string // id, by which the node's log has it
-	Repository string // whose image was asked for; "" where it was none
+	Request    string // request ID, for finding the request in the node's log
+	Repository string // repository of the requested image, if the request named one
 }
 
-func (Home) template() string       { return "home" }
-func (Images) template() string     { return "images" }
-func (Repository) template() string { return "repository" }
-func (Image) template() string      { return "image" }
-func (Pins) template() string       { return "pins" }
-func (Activity) template() string   { return "activity" }
-func (Upstreams) template() string  { return "upstreams" }
-func (Access) template() string     { return "access" }
-func (Login) template() string      { return "login" }
-func (Failure) template() string    { return "failure" }
+func (Home) templateName() string       { return "home" }
+func (Images) templateName() string     { return "images" }
+func (Repository) templateName() string { return "repository" }
+func (Image) templateName() string      { return "image" }
+func (Pins) templateName() string       { return "pins" }
+func (Activity) templateName() string   { return "activity" }
+func (Upstreams) templateName() string  { return "upstreams" }
+func (Access) templateName() string     { return "access" }
+func (Login) templateName() string      { return "login" }
+func (Failure) templateName() string    { return "failure" }

@@ -13,87 +13,86 @@ import (
 )
 
 //go:embed *.html style.css page.js icon.svg
-var files embed.FS
+var embeddedFiles embed.FS
 
-// policy lets a page load the files of Pages.File and send forms back, all to
-// this registry, and nothing else.
-const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; " +
+// contentSecurityPolicy allows a page to load resources from this registry and to submit forms to
+// it, and forbids everything else.
+const contentSecurityPolicy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// Pages writes pages. Its methods may be called from several goroutines.
+// Pages renders web pages and serves their static files. It is safe for concurrent use.
 type Pages struct {
 	templates *template.Template
-	files     map[string]file
+	files     map[string]staticFile
 }
 
-// file is a file that pages refer to.
-type file struct {
-	name, kind string
-	content    []byte
-	sum        string // of the content; it is part of the address
+// staticFile is an embedded style sheet, script or image.
+type staticFile struct {
+	name, contentType string
+	content           []byte
+	hash              string // hash of the content, included in the URL so that browsers can cache the file
 }
 
-// New returns the pages of this build.
+// New parses the embedded templates and loads the static files.
 func New() (*Pages, error) {
-	p := &Pages{files: map[string]file{}}
+	p := &Pages{files: map[string]staticFile{}}
 	for name, kind := range map[string]string{"style.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8", "icon.svg": "image/svg+xml"} {
-		b, err := files.ReadFile(name)
+		b, err := embeddedFiles.ReadFile(name)
 		if err != nil {
 			return nil, fmt.Errorf("read web page file: %w", err)
 		}
 		sum := sha256.Sum256(b)
-		p.files[name] = file{name, kind, b, hex.EncodeToString(sum[:6])}
+		p.files[name] = staticFile{name, kind, b, hex.EncodeToString(sum[:6])}
 	}
 	var err error
 	p.templates, err = template.New("").Funcs(template.FuncMap{
-		"file":  func(name string) string { return "/web/" + name + "?v=" + p.files[name].sum },
-		"count": count,
-		"size":  size,
-		"age":   func(t time.Time) string { return age(t, time.Now()) },
-		"span":  span,
-		"list":  list,
-		"short": short,
-	}).ParseFS(files, "*.html")
+		"file":  func(name string) string { return "/web/" + name + "?v=" + p.files[name].hash },
+		"count": formatCount,
+		"size":  formatSize,
+		"age":   func(t time.Time) string { return formatAge(t, time.Now()) },
+		"span":  formatDuration,
+		"list":  formatList,
+		"short": shortDigest,
+	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)
 	}
 	return p, nil
 }
 
-// Write answers with a page, or fails before anything is written.
+// Write renders v and sends it with the given status. If rendering fails, it writes nothing.
 func (p *Pages) Write(w http.ResponseWriter, status int, v View) error {
 	var b bytes.Buffer
-	if err := p.templates.ExecuteTemplate(&b, v.template(), v); err != nil {
+	if err := p.templates.ExecuteTemplate(&b, v.templateName(), v); err != nil {
 		return fmt.Errorf("make web page: %w", err)
 	}
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
 	h.Set("Content-Length", strconv.Itoa(b.Len()))
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
-	// With no referrer at all, browsers would not say where a form comes from.
+	// With "no-referrer", browsers would also hide the origin of a form submission.
 	h.Set("Referrer-Policy", "same-origin")
-	h.Set("Cache-Control", "no-store") // the next one at this browser may have another account
+	h.Set("Cache-Control", "no-store") // the browser's next user may have a different account
 	w.WriteHeader(status)
 	_, _ = w.Write(b.Bytes())
 	return nil
 }
 
-// File answers with a file that pages refer to, and reports whether there is a
-// file of that name.
+// File serves the named static file, and reports whether it exists.
 func (p *Pages) File(w http.ResponseWriter, r *http.Request, name string) bool {
 	f, ok := p.files[name]
 	if !ok {
 		return false
 	}
 	h := w.Header()
-	h.Set("Content-Type", f.kind)
+	h.Set("Content-Type", f.contentType)
 	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("ETag", `"`+f.sum+`"`)
-	// A page of a node of another version may ask for that version's file. What it
-	// gets then must not stay.
+	h.Set("ETag", `"`+f.hash+`"`)
+	// A page from a node of another version may request that version's hash. The browser must not
+	// cache this node's file under that URL.
 	h.Set("Cache-Control", "no-cache")
-	if r.URL.Query().Get("v") == f.sum {
+	if r.URL.Query().Get("v") == f.hash {
 		h.Set("Cache-Control", "max-age=31536000, immutable")
 	}
 	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(f.content))

@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// count returns n things in words: "1 node", "3 nodes".
-func count(n int, thing string) string {
+// formatCount returns a number with its noun, such as "1 node" or "3 nodes".
+func formatCount(n int, noun string) string {
 	if n != 1 {
-		thing += "s"
+		noun += "s"
 	}
-	return strconv.Itoa(n) + " " + thing
+	return strconv.Itoa(n) + " " + noun
 }
 
-// size returns a number of bytes in the largest unit of which there is at least one.
-func size(n int64) string {
+// formatSize formats a byte count in the largest binary unit that gives a value of at least one.
+func formatSize(n int64) string {
 	const step = 1024
 	if n < step {
 		return fmt.Sprintf("%d B", n)
 	}
 	v, units := float64(n)/step, []string{"KiB", "MiB", "GiB", "TiB", "PiB", "EiB"}
-	for v >= step-.5 && len(units) > 1 { // what would be shown as 1024
+	for v >= step-.5 && len(units) > 1 { // also covers values that would round to 1024
 		v, units = v/step, units[1:]
 	}
 	if v < 9.95 {
@@ -31,23 +31,23 @@ func size(n int64) string {
 	return fmt.Sprintf("%.0f %s", v, units[0])
 }
 
-// age returns how long ago t was, in words.
-func age(t, now time.Time) string {
+// formatAge describes how long before now t was, such as "5 min ago".
+func formatAge(t, now time.Time) string {
 	switch d := now.Sub(t); {
-	case d < time.Minute: // or ahead, by another clock
+	case d < time.Minute: // includes future times from a clock that is ahead
 		return "just now"
 	case d < time.Hour:
 		return fmt.Sprintf("%d min ago", d/time.Minute)
 	case d < 24*time.Hour:
 		return fmt.Sprintf("%d h ago", d/time.Hour)
 	case d < 30*24*time.Hour:
-		return count(int(d/(24*time.Hour)), "day") + " ago"
+		return formatCount(int(d/(24*time.Hour)), "day") + " ago"
 	}
 	return "on " + t.UTC().Format("2 January 2006")
 }
 
-// span returns how long something takes, in words; "" for no time.
-func span(d time.Duration) string {
+// formatDuration formats d in a single unit, such as "3 h". It returns "" unless d is positive.
+func formatDuration(d time.Duration) string {
 	switch {
 	case d <= 0:
 		return ""
@@ -58,19 +58,19 @@ func span(d time.Duration) string {
 	case d < 48*time.Hour:
 		return fmt.Sprintf("%d h", d/time.Hour)
 	}
-	return count(int(d/(24*time.Hour)), "day")
+	return formatCount(int(d/(24*time.Hour)), "day")
 }
 
-// list returns texts as people write them: "a, b and c".
-func list(texts []string) string {
+// formatList joins texts as "a, b and c".
+func formatList(texts []string) string {
 	if len(texts) < 2 {
 		return strings.Join(texts, "")
 	}
 	return strings.Join(texts[:len(texts)-1], ", ") + " and " + texts[len(texts)-1]
 }
 
-// short returns the beginning of a digest.
-func short(digest string) string {
+// shortDigest returns the first 12 hex digits of a digest.
+func shortDigest(digest string) string {
 	_, hash, _ := strings.Cut(digest, ":")
 	return hash[:min(len(hash), 12)]
 }
