@@ -14,10 +14,10 @@ import (
 // themselves.
 
 const (
-	// clientStall is how long a client may take no byte of a delta.
-	clientStall = time.Minute
-	// nearTime is how long a client waits for the blob to come here from a neighbour.
-	nearTime = 10 * time.Second
+	// clientWriteTimeout is how long a client may take no byte of a delta.
+	clientWriteTimeout = time.Minute
+	// zoneFetchTimeout is how long a client waits for the blob to come here from a neighbour.
+	zoneFetchTimeout = 10 * time.Second
 )
 
 // ServeDelta answers a client's GET of d, which has so many bytes, with a delta where the
@@ -30,35 +30,35 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	if b.scratch == nil {
 		return false
 	}
-	bases, least, err := readBases(r)
-	off, end, odd := parseRange(r.Header.Get("Range"))
-	if err != nil || odd != nil || len(bases) == 0 || end > 0 && end != size {
+	bases, minSize, err := parseDeltaRequest(r)
+	off, end, rangeErr := parseRange(r.Header.Get("Range"))
+	if err != nil || rangeErr != nil || len(bases) == 0 || end > 0 && end != size {
 		return false
 	}
-	q := question{digest: d, off: off, least: least, after: parseMark(r.Header.Get(deltaMark))}
+	q := blobRequest{digest: d, off: off, minDeltaSize: minSize, resumeAt: parseDeltaOffset(r.Header.Get(deltaOffsetHeader))}
 	q.bases = slices.DeleteFunc(bases, func(d digest.Digest) bool { return !readable(d) })
-	m, how := b.deltaFor(r.Context(), q, size)
+	m, result := b.openDeltaForClient(r.Context(), q, size)
 	if m == nil {
-		w.Header().Set(howSent, how)
+		w.Header().Set(deltaResultHeader, result)
 		return false
 	}
 	defer b.deltas.release(m)
 	// It is of use to nobody but this client.
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Vary", "A-IM, If-None-Match")
-	b.sendDelta(w, r, deadlined{w, http.NewResponseController(w), clientStall}, q, m, how, size)
+	b.sendDelta(w, r, deadlineWriter{w, http.NewResponseController(w), clientWriteTimeout}, q, m, result, size)
 	return true
 }
 
-// deltaFor is openDelta for a client, who may ask any node of the zone.
-func (b *Blobs) deltaFor(ctx context.Context, q question, size int64) (m *made, how string) {
+// openDeltaForClient is openDelta for a client, who may ask any node of the zone.
+func (b *Blobs) openDeltaForClient(ctx context.Context, q blobRequest, size int64) (m *cachedDelta, result string) {
 	switch {
 	case len(q.bases) == 0:
 		return nil, deltaNoBase
-	case size-q.off < max(minDelta, q.least):
-		return nil, deltaSmall
-	case !b.local.Has(q.digest) && len(b.near(ctx, []digest.Digest{q.digest})) > 0:
-		ctx, cancel := context.WithTimeout(ctx, nearTime)
+	case size-q.off < max(minDeltaBlobSize, q.minDeltaSize):
+		return nil, deltaTooSmall
+	case !b.local.Has(q.digest) && len(b.locateInZone(ctx, []digest.Digest{q.digest})) > 0:
+		ctx, cancel := context.WithTimeout(ctx, zoneFetchTimeout)
 		defer cancel()
 		if err := b.local.ObtainFrom(ctx, q.digest, b.newDownload(q.digest, true)); err != nil {
 			return nil, deltaBusy

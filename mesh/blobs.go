@@ -61,14 +61,14 @@ type downloader interface {
 	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
 }
 
-// plain is a downloader that has nothing but the methods of Local.
-type plain struct{ Local }
+// basicDownloader is a downloader that has nothing but the methods of Local.
+type basicDownloader struct{ Local }
 
-func (p plain) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
+func (p basicDownloader) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
 	return p.Fill(ctx, d, from.Next)
 }
 
-func (p plain) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
+func (p basicDownloader) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
 	return p.Obtain(ctx, d, from.Next)
 }
 
@@ -76,7 +76,7 @@ func newDownloader(l Local) downloader {
 	if d, ok := l.(downloader); ok {
 		return d
 	}
-	return plain{l}
+	return basicDownloader{l}
 }
 
 // Sender is where a download's bytes come from. Package disk declares the same
@@ -155,7 +155,7 @@ type Patience struct {
 	Pause   time.Duration // 250 ms before sources are tried again, doubling up to 16 times that
 }
 
-func (p Patience) orDefaults() Patience {
+func (p Patience) withDefaults() Patience {
 	set := func(d *time.Duration, def time.Duration) {
 		if *d <= 0 {
 			*d = def
@@ -173,81 +173,81 @@ func (p Patience) orDefaults() Patience {
 	return p
 }
 
-// maxPlacing bounds the blobs that are on their way to owners in this zone at
+// maxPlacements bounds the blobs that are on their way to owners in this zone at
 // once. A push beyond it waits for the network between them.
-const maxPlacing = 64
+const maxPlacements = 64
 
 // Blobs is the bytes of all machines. It satisfies the same interfaces as one
 // machine's Store, and its methods may be used concurrently.
 type Blobs struct {
-	id, zone string
-	local    downloader
-	members  Membership
-	client   *http.Client
-	outside  Outside
-	patience Patience
-	log      *slog.Logger
-	stats    counters
-	traffic  traffic
-	rates    rates
-	placing  chan struct{} // a token for each blob being placed in this zone
-	links    links         // where copies for the others wait
-	silent   sync.Map      // node that gave no answer -> time of that; as many as there are members
-	distrust distrust
-	pushes   pushes
-	sizes    sizes
-	crew     crew
-	chains   chains
-	inbound  inbound
+	id, zone       string
+	local          downloader
+	members        Membership
+	client         *http.Client
+	upstreams      Outside
+	timeouts       Patience
+	log            *slog.Logger
+	stats          statsCounters
+	traffic        trafficCounters
+	linkLimits     linkLimits
+	placementSlots chan struct{} // a token for each blob being placed in this zone
+	linkQueues     linkQueues    // where copies for the others wait
+	unresponsive   sync.Map      // node that gave no answer -> time of that; as many as there are members
+	suspects       suspectList
+	recentPushes   recentPushes
+	verifiedSizes  verifiedSizes
+	tasks          taskGroup
+	chains         chainRegistry
+	inbound        inboundTransfers
 
-	relatives Relatives
-	scratch   NewScratch
-	always    bool // deltas, on quick links too
-	deltas    deltas
-	rebuilds  rebuilds
-	saved     traffic // what deltas made unnecessary
-	results   results
+	relatives    Relatives
+	scratch      NewScratch
+	alwaysDeltas bool // deltas, on quick links too
+	deltas       deltaCache
+	rebuilds     rebuildPool
+	deltaSavings trafficCounters // what deltas made unnecessary
+	deltaResults deltaCounters
 
 	buffers *sync.Pool
 
-	names         Names
-	pins          Pins
-	cacheSize     int64
-	grace, settle time.Duration
-	started       time.Time
-	reconciling   chan struct{} // a token for the pass that runs
-	listing       chan struct{} // and one for its rehearsal
-	due           chan struct{}
-	grown         atomic.Int64              // bytes downloaded since that last made a pass due
-	nudged        atomic.Pointer[time.Time] // when another member last made a pass due
-	mending       sync.Map                  // digest of a blob being sent at the pace of repairs -> *atomic.Bool: a client waits
-	pace          *rate.Limiter             // of all repairs
-	report        report
-	failures      failures
-	unkept        unkept
+	names              Names
+	pins               Pins
+	cacheSize          int64
+	grace, settleDelay time.Duration
+	started            time.Time
+	passSlot           chan struct{} // a token for the pass that runs
+	garbageListSlot    chan struct{} // and one for its rehearsal
+	passDue            chan struct{}
+	cacheGrowth        atomic.Int64              // bytes downloaded since that last made a pass due
+	lastNudge          atomic.Pointer[time.Time] // when another member last made a pass due
+	repairSends        sync.Map                  // digest of a blob being sent at the pace of repairs -> *atomic.Bool: a client waits
+	repairLimiter      *rate.Limiter             // of all repairs
+	health             healthReport
+	failures           failureLog
+	missingPins        missingPins
 }
 
 // NewBlobs returns the bytes of all machines as seen from this one.
 func NewBlobs(cfg BlobsConfig) *Blobs {
 	b := &Blobs{
-		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, outside: cfg.Outside,
-		patience: cfg.Patience.orDefaults(), log: cfg.Log,
-		placing: make(chan struct{}, maxPlacing), links: links{log: cfg.Log},
-		sizes:  newSizes(),
-		chains: newChains(cfg.ID),
-		rates:  newRates(cfg.ZoneRate),
+		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, upstreams: cfg.Outside,
+		timeouts: cfg.Patience.withDefaults(), log: cfg.Log,
+		placementSlots: make(chan struct{}, maxPlacements), linkQueues: linkQueues{log: cfg.Log},
+		verifiedSizes: newVerifiedSizes(),
+		chains:        newChainRegistry(cfg.ID),
+		linkLimits:    newLinkLimits(cfg.ZoneRate),
 
-		relatives: cfg.Relatives, scratch: cfg.Scratch, always: cfg.AlwaysDeltas, deltas: newDeltas(), rebuilds: newRebuilds(),
+		relatives: cfg.Relatives, scratch: cfg.Scratch, alwaysDeltas: cfg.AlwaysDeltas, deltas: newDeltaCache(), rebuilds: newRebuildPool(),
 
-		buffers: &sync.Pool{New: func() any { return new([copyBuffer]byte) }},
+		buffers: &sync.Pool{New: func() any { return new([copyBufferSize]byte) }},
 
 		names: cfg.Names, pins: cfg.Pins, cacheSize: cfg.CacheSize, started: time.Now(),
-		grace:       cmp.Or(cfg.Grace, 24*time.Hour),
-		settle:      cmp.Or(cfg.Settle, 10*time.Minute),
-		pace:        newPace(cmp.Or(cfg.RepairRate, 64<<20)),
-		reconciling: make(chan struct{}, 1), listing: make(chan struct{}, 1), due: make(chan struct{}, 1),
+		grace:         cmp.Or(cfg.Grace, 24*time.Hour),
+		settleDelay:   cmp.Or(cfg.Settle, 10*time.Minute),
+		repairLimiter: newRepairLimiter(cmp.Or(cfg.RepairRate, 64<<20)),
+		passSlot:      make(chan struct{}, 1), garbageListSlot: make(chan struct{}, 1), passDue: make(chan struct{}, 1),
 	}
-	b.crew.run(context.Background(), b.watch)
+	b.tasks.start(context.Background(), b.watchMembership)
 	return b
 }
 
@@ -255,7 +255,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 // bytes are on this disk. Downloads end with the Store, requests with the
 // peer server.
 func (b *Blobs) Close() {
-	b.crew.close()
+	b.tasks.close()
 	b.deltas.close()
 }
 
@@ -284,39 +284,39 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 		return f, size, err
 	}
 	f, size, err = b.local.FillFrom(ctx, d, b.newDownload(d, true))
-	b.prioritise(d)
+	b.unthrottle(d)
 	if errors.Is(err, oci.ErrDiskFull) {
 		b.Wake()
-		f, size, err = b.passThrough(ctx, d)
+		f, size, err = b.openProxied(ctx, d)
 	}
 	if err != nil {
-		return nil, 0, fmt.Errorf("fetch blob: %w", vocabulary(err))
+		return nil, 0, fmt.Errorf("fetch blob: %w", asOCIError(err))
 	}
-	return b.ahead(ctx, d, f, size), size, nil
+	return b.withRangeFetching(ctx, d, f, size), size, nil
 }
 
 // Put stores the blob d here and places it on its owners. After an
 // ErrUnavailable the bytes are here all the same, so that a retry is cheap.
 func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
-	b.pushes.add(d)
+	b.recentPushes.add(d)
 	if err := b.local.Put(ctx, d, size, r); err != nil {
 		return err
 	}
-	return b.place(ctx, d, "")
+	return b.replicate(ctx, d, "")
 }
 
 // Renew marks d, which Put placed, used again here and on its owners, and sends
 // it to those that lack it. ErrOverdue says that it is not here any more.
 func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
-	b.pushes.add(d)
+	b.recentPushes.add(d)
 	if _, held := b.local.Touch(d); !held {
 		return oci.ErrOverdue
 	}
-	return b.place(ctx, d, "")
+	return b.replicate(ctx, d, "")
 }
 
-// vocabulary makes an error of a wait that ended into one that clients know.
-func vocabulary(err error) error {
+// asOCIError makes an error of a wait that ended into one that clients know.
+func asOCIError(err error) error {
 	var known *oci.Error
 	if errors.As(err, &known) {
 		return err
@@ -324,32 +324,32 @@ func vocabulary(err error) error {
 	return oci.ErrUnavailable.Wrap(err)
 }
 
-// crew is the goroutines that outlive the request they were started for.
-type crew struct {
+// taskGroup is the goroutines that outlive the request they were started for.
+type taskGroup struct {
 	mu      sync.Mutex
 	closed  bool
-	stops   map[*context.CancelFunc]struct{}
-	working sync.WaitGroup
+	cancels map[*context.CancelFunc]struct{}
+	running sync.WaitGroup
 }
 
-// run calls f in a goroutine with ctx's values but its own end, which close
+// start calls f in a goroutine with ctx's values but its own end, which close
 // brings about. It returns false after close.
-func (c *crew) run(ctx context.Context, f func(context.Context)) bool {
+func (c *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return false
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	if c.stops == nil {
-		c.stops = map[*context.CancelFunc]struct{}{}
+	if c.cancels == nil {
+		c.cancels = map[*context.CancelFunc]struct{}{}
 	}
-	c.stops[&cancel] = struct{}{}
-	c.working.Go(func() {
+	c.cancels[&cancel] = struct{}{}
+	c.running.Go(func() {
 		defer func() {
 			cancel()
 			c.mu.Lock()
-			delete(c.stops, &cancel)
+			delete(c.cancels, &cancel)
 			c.mu.Unlock()
 		}()
 		f(ctx)
@@ -357,12 +357,12 @@ func (c *crew) run(ctx context.Context, f func(context.Context)) bool {
 	return true
 }
 
-func (c *crew) close() {
+func (c *taskGroup) close() {
 	c.mu.Lock()
 	c.closed = true
-	for cancel := range c.stops {
+	for cancel := range c.cancels {
 		(*cancel)()
 	}
 	c.mu.Unlock()
-	c.working.Wait()
+	c.running.Wait()
 }

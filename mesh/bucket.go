@@ -17,60 +17,60 @@ const (
 	minGrant = 4 << 10
 	maxGrant = 4 << 20
 
-	// trickle is every how many grants one goes to the request that waits longest,
+	// fifoGrantInterval is every how many grants one goes to the request that waits longest,
 	// whatever for: a stream that gets nothing at all looks dead to those that
 	// follow it, and is begun again elsewhere.
-	trickle = 16
+	fifoGrantInterval = 16
 )
 
-// grantOf returns how many bytes a bucket of this rate grants at once.
-func grantOf(perSecond int64) int64 { return max(minGrant, min(maxGrant, perSecond/16)) }
+// grantSize returns how many bytes a bucket of this rate grants at once.
+func grantSize(perSecond int64) int64 { return max(minGrant, min(maxGrant, perSecond/16)) }
 
-// bucket is a token bucket whose tokens are bytes, with a right of way: they
+// priorityBucket is a token bucket whose tokens are bytes, with a right of way: they
 // go to the lowest rank first, and within it to the request that waits longest. It
 // holds no more than one grant.
-type bucket struct {
+type priorityBucket struct {
 	mu      sync.Mutex
 	limit   *rate.Limiter
-	waiting []*claim // in order of arrival
-	grants  int      // so far
+	waiting []*bucketRequest // in order of arrival
+	grants  int              // so far
 	timer   *time.Timer
 }
 
-// claim is a request that waits for bytes.
-type claim struct {
-	rank    int
-	since   time.Time
-	bytes   int64         // wanted; once granted, how many were
-	granted chan struct{} // closed then
+// bucketRequest is a request that waits for bytes.
+type bucketRequest struct {
+	priority int
+	since    time.Time
+	bytes    int64         // wanted; once granted, how many were
+	granted  chan struct{} // closed then
 }
 
-func newBucket(perSecond int64) *bucket {
-	b := &bucket{limit: rate.NewLimiter(rate.Limit(perSecond), int(grantOf(perSecond)))}
-	b.timer = time.AfterFunc(time.Hour, b.ripe)
+func newPriorityBucket(perSecond int64) *priorityBucket {
+	b := &priorityBucket{limit: rate.NewLimiter(rate.Limit(perSecond), int(grantSize(perSecond)))}
+	b.timer = time.AfterFunc(time.Hour, b.onRefill)
 	b.timer.Stop()
 	return b
 }
 
 // setRate changes the rate for those that wait already, too.
-func (b *bucket) setRate(perSecond int64) {
+func (b *priorityBucket) setRate(perSecond int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.limit.Limit() != rate.Limit(perSecond) {
 		b.limit.SetLimit(rate.Limit(perSecond))
-		b.limit.SetBurst(int(grantOf(perSecond)))
-		b.serve()
+		b.limit.SetBurst(int(grantSize(perSecond)))
+		b.grantWaiting()
 	}
 }
 
 // take waits for up to n bytes, n above 0, and returns how many are granted:
 // one grant at most. A node that waited elsewhere before says since when. An error
 // is ctx's; nothing is taken then.
-func (b *bucket) take(ctx context.Context, rank int, since time.Time, n int64) (int64, error) {
-	c := &claim{rank: rank, since: since, bytes: n, granted: make(chan struct{})}
+func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time, n int64) (int64, error) {
+	c := &bucketRequest{priority: priority, since: since, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
 	b.waiting = append(b.waiting, c)
-	b.serve()
+	b.grantWaiting()
 	b.mu.Unlock()
 	select {
 	case <-c.granted:
@@ -84,22 +84,22 @@ func (b *bucket) take(ctx context.Context, rank int, since time.Time, n int64) (
 		return c.bytes, nil
 	}
 	b.waiting = slices.Delete(b.waiting, i, i+1)
-	b.serve() // the next one may want less
+	b.grantWaiting() // the next one may want less
 	return 0, context.Cause(ctx)
 }
 
-func (b *bucket) ripe() {
+func (b *priorityBucket) onRefill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.serve()
+	b.grantWaiting()
 }
 
-// serve grants as much as there is, and comes back when there is more. The caller
+// grantWaiting grants as much as there is, and comes back when there is more. The caller
 // holds mu.
-func (b *bucket) serve() {
+func (b *priorityBucket) grantWaiting() {
 	b.timer.Stop()
 	for now := time.Now(); len(b.waiting) > 0; {
-		i := b.next()
+		i := b.nextToGrant()
 		c := b.waiting[i]
 		c.bytes = min(c.bytes, int64(b.limit.Burst()))
 		if !b.limit.AllowN(now, int(c.bytes)) {
@@ -113,13 +113,13 @@ func (b *bucket) serve() {
 	}
 }
 
-// next returns the claim that is served next.
-func (b *bucket) next() int {
-	fair := b.grants%trickle == trickle-1
+// nextToGrant returns the claim that is served next.
+func (b *priorityBucket) nextToGrant() int {
+	fair := b.grants%fifoGrantInterval == fifoGrantInterval-1
 	best := 0
 	for i, c := range b.waiting {
 		first := b.waiting[best]
-		if better := c.rank < first.rank && !fair; better || (fair || c.rank == first.rank) && c.since.Before(first.since) {
+		if better := c.priority < first.priority && !fair; better || (fair || c.priority == first.priority) && c.since.Before(first.since) {
 			best = i
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // drain takes from b until ctx ends, a grant at a time, and counts.
-func drain(ctx context.Context, b *bucket, rank int, n int64, got *atomic.Int64) {
+func drain(ctx context.Context, b *priorityBucket, rank int, n int64, got *atomic.Int64) {
 	for {
 		granted, err := b.take(ctx, rank, time.Now(), n)
 		if err != nil {
@@ -38,7 +38,7 @@ func TestBucketHoldsRate(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const period = 10 * time.Second
-				b := newBucket(row.rate)
+				b := newPriorityBucket(row.rate)
 				ctx, cancel := context.WithTimeout(t.Context(), period)
 				defer cancel()
 				var got atomic.Int64
@@ -47,7 +47,7 @@ func TestBucketHoldsRate(t *testing.T) {
 					takers.Go(func() { drain(ctx, b, i%3, row.each, &got) })
 				}
 				takers.Wait()
-				most := row.rate*int64(period/time.Second) + grantOf(row.rate)
+				most := row.rate*int64(period/time.Second) + grantSize(row.rate)
 				if n := got.Load(); n > most || n < most*9/10 {
 					t.Errorf("%d bytes in %v at %d a second", n, period, row.rate)
 				}
@@ -64,7 +64,7 @@ func TestBucketHoldsRate(t *testing.T) {
 func TestBucketRightOfWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 1 << 20
-		b := newBucket(rate)
+		b := newPriorityBucket(rate)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		busy, calm := context.WithTimeout(ctx, 10*time.Second)
@@ -100,7 +100,7 @@ func TestBucketRightOfWay(t *testing.T) {
 // waited elsewhere included.
 func TestBucketTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBucket(64 << 10)
+		b := newPriorityBucket(64 << 10)
 		if _, err := b.take(t.Context(), 0, time.Now(), minGrant); err != nil { // all there is
 			t.Fatal(err)
 		}
@@ -127,7 +127,7 @@ func TestBucketTurns(t *testing.T) {
 // TestBucketCancelled: who gives up takes nothing along and holds up nobody.
 func TestBucketCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBucket(64 << 10)
+		b := newPriorityBucket(64 << 10)
 		_, _ = b.take(t.Context(), 0, time.Now(), minGrant)
 		gone := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())
@@ -155,7 +155,7 @@ func TestBucketCancelled(t *testing.T) {
 // served all the same.
 func TestBucketSlower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBucket(100 << 20)
+		b := newPriorityBucket(100 << 20)
 		_, _ = b.take(t.Context(), 0, time.Now(), maxGrant)
 		got := make(chan int64)
 		go func() {

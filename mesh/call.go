@@ -15,13 +15,13 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// maxList bounds the answer to a call, of which a list of candidates is the longest.
-const maxList = 512 * (MaxCandidates + 1)
+// maxCallResponseSize bounds the answer to a call, of which a list of candidates is the longest.
+const maxCallResponseSize = 512 * (MaxCandidates + 1)
 
-// call sends a member a small request and returns its answer, which must be
+// callPeer sends a member a small request and returns its answer, which must be
 // complete in time. A member that gives none is asked last for a while.
-func (b *Blobs) call(ctx context.Context, wait time.Duration, method, node, path string, body []byte) ([]byte, error) {
-	late, cancel := context.WithTimeoutCause(ctx, wait, errNoAnswer)
+func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, method, node, path string, body []byte) ([]byte, error) {
+	late, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
 	defer cancel()
 	req, err := http.NewRequestWithContext(late, method, "https://"+node+path, bytes.NewReader(body))
 	if err != nil {
@@ -31,7 +31,7 @@ func (b *Blobs) call(ctx context.Context, wait time.Duration, method, node, path
 	resp, err := b.client.Do(req)
 	if err != nil {
 		if ctx.Err() == nil {
-			b.silent.Store(node, time.Now())
+			b.unresponsive.Store(node, time.Now())
 		}
 		if cause := context.Cause(late); cause != nil {
 			err = cause
@@ -40,18 +40,18 @@ func (b *Blobs) call(ctx context.Context, wait time.Duration, method, node, path
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode/100 != 2 {
-		return nil, decode(resp)
+		return nil, decodePeerError(resp)
 	}
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxList+1))
-	if err != nil || len(answer) > maxList {
+	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxCallResponseSize+1))
+	if err != nil || len(answer) > maxCallResponseSize {
 		return nil, oci.ErrUnavailable.Because("half an answer from a peer").Wrap(err)
 	}
 	return answer, nil
 }
 
-// query is call for what a member answers as JSON, which it decodes into out.
+// callPeerJSON is call for what a member answers as JSON, which it decodes into out.
 // It sends in as JSON, or nothing where that is nil.
-func (b *Blobs) query(ctx context.Context, wait time.Duration, node, path string, in, out any) error {
+func (b *Blobs) callPeerJSON(ctx context.Context, timeout time.Duration, node, path string, in, out any) error {
 	method, body := http.MethodGet, []byte(nil)
 	if in != nil {
 		var err error
@@ -60,7 +60,7 @@ func (b *Blobs) query(ctx context.Context, wait time.Duration, node, path string
 		}
 		method = http.MethodPost
 	}
-	answer, err := b.call(ctx, wait, method, node, path, body)
+	answer, err := b.callPeer(ctx, timeout, method, node, path, body)
 	if err != nil {
 		return err
 	}
@@ -70,24 +70,24 @@ func (b *Blobs) query(ctx context.Context, wait time.Duration, node, path string
 	return nil
 }
 
-// answer ends a handler whose answer is v as JSON.
-func (b *Blobs) answer(w http.ResponseWriter, v any) error {
+// writeJSON ends a handler whose answer is v as JSON.
+func (b *Blobs) writeJSON(w http.ResponseWriter, v any) error {
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(v) // a client that does not read it has gone
 	return nil
 }
 
-// askLive calls ask for those of nodes that do not seem down, a few at a time, and
+// forEachLiveNode calls ask for those of nodes that do not seem down, a few at a time, and
 // returns once all have returned.
-func (b *Blobs) askLive(nodes []ring.Node, ask func(i int, node string)) {
+func (b *Blobs) forEachLiveNode(nodes []ring.Node, fn func(i int, node string)) {
 	var asking errgroup.Group
-	asking.SetLimit(askedAtOnce)
+	asking.SetLimit(maxConcurrentRequests)
 	for i, n := range nodes {
 		if n.Down && n.ID != b.id {
 			continue
 		}
 		asking.Go(func() error {
-			ask(i, n.ID)
+			fn(i, n.ID)
 			return nil
 		})
 	}

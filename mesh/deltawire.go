@@ -18,143 +18,143 @@ import (
 // kind, the length in 3 bytes, and so many bytes. Records of one kind form a stream of
 // their own.
 const (
-	recRecipe = iota + 1 // the first one: who made the blob, see recode.ParseRecipe
-	recSeals             // of the next pieces of the blob
-	recLayout            // see recode.Recipe.Split
-	recDelta             // see delta.Index.NewWriter
-	recAlive             // nothing: the sender computes
-	recEnd               // the last one: nothing, or in one word why the rest is to come as it is
+	recRecipe    = iota + 1 // the first one: who made the blob, see recode.ParseRecipe
+	recChecksums            // of the next pieces of the blob
+	recLayout               // see recode.Recipe.Split
+	recDelta                // see delta.Index.NewWriter
+	recKeepAlive            // nothing: the sender computes
+	recEnd                  // the last one: nothing, or in one word why the rest is to come as it is
 	recKinds
 )
 
 const (
-	// manner is the name of all this in the headers of RFC 3229. What changes the
+	// deltaEncoding is the name of all this in the headers of RFC 3229. What changes the
 	// records, or what they hold, changes the name.
-	manner = "flotilla-delta-1"
+	deltaEncoding = "flotilla-delta-1"
 
-	maxRecord = 64 << 10
-	// maxAhead bounds what the receiver keeps of one kind while it looks for another. A
+	maxRecordSize = 64 << 10
+	// maxBufferedPerKind bounds what the receiver keeps of one kind while it looks for another. A
 	// sender writes what belongs together next to each other.
-	maxAhead = 1 << 20
+	maxBufferedPerKind = 1 << 20
 
-	sealLen  = 16
-	minPiece = 1 << 20
+	checksumLen  = 16
+	minPieceSize = 1 << 20
 	// maxPieces is how many pieces a blob has at most.
 	maxPieces = 1024
 
 	// After worthText of text, and a quarter of the blob, a delta has to be shorter than
 	// worthShare percent of the blob so far.
-	worthText  = 8 << 20
-	worthShare = 70
+	savingsCheckAfter = 8 << 20
+	maxDeltaPercent   = 70
 )
 
-// pieceOf is how long the pieces of a blob of this size are. Each has a seal, which is
+// pieceSize is how long the pieces of a blob of this size are. Each has a seal, which is
 // the beginning of its SHA-256.
-func pieceOf(size int64) int {
-	return int(max(minPiece, (size+maxPieces-1)/maxPieces))
+func pieceSize(size int64) int {
+	return int(max(minPieceSize, (size+maxPieces-1)/maxPieces))
 }
 
-// packer writes records. What belongs to a frame of the delta is written before it.
-type packer struct {
-	w      io.Writer // takes one whole record at a time
-	layout []byte
-	seals  []byte
-	buf    []byte
-	sent   int64
+// recordWriter writes records. What belongs to a frame of the delta is written before it.
+type recordWriter struct {
+	w         io.Writer // takes one whole record at a time
+	layout    []byte
+	checksums []byte
+	buf       []byte
+	written   int64
 }
 
-func (p *packer) record(kind byte, b []byte) error {
+func (p *recordWriter) writeRecord(kind byte, b []byte) error {
 	for first := true; first || len(b) > 0; first = false {
-		n := min(len(b), maxRecord)
+		n := min(len(b), maxRecordSize)
 		p.buf = append(p.buf[:0], kind, byte(n>>16), byte(n>>8), byte(n))
 		p.buf = append(p.buf, b[:n]...)
 		if _, err := p.w.Write(p.buf); err != nil {
 			return err
 		}
-		p.sent += int64(len(p.buf))
+		p.written += int64(len(p.buf))
 		b = b[n:]
 	}
 	return nil
 }
 
-// flush writes what waits for the next frame.
-func (p *packer) flush() error {
+// flushPending writes what waits for the next frame.
+func (p *recordWriter) flushPending() error {
 	var errs [2]error
-	if len(p.seals) > 0 {
-		errs[0] = p.record(recSeals, p.seals)
+	if len(p.checksums) > 0 {
+		errs[0] = p.writeRecord(recChecksums, p.checksums)
 	}
 	if len(p.layout) > 0 {
-		errs[1] = p.record(recLayout, p.layout)
+		errs[1] = p.writeRecord(recLayout, p.layout)
 	}
-	p.seals, p.layout = p.seals[:0], p.layout[:0]
+	p.checksums, p.layout = p.checksums[:0], p.layout[:0]
 	return errors.Join(errs[:]...)
 }
 
-// frames takes the delta of the text, a frame at a time.
-type frames struct {
-	*packer
-	blob   *sealer
-	text   int64 // that has gone
-	judged bool
+// frameWriter takes the delta of the text, a frame at a time.
+type frameWriter struct {
+	*recordWriter
+	blob           *pieceHasher
+	uncompressed   int64 // that has gone
+	savingsChecked bool
 }
 
-func (f *frames) Write(p []byte) (int, error) {
-	if err := errors.Join(f.flush(), f.record(recDelta, p)); err != nil {
+func (f *frameWriter) Write(p []byte) (int, error) {
+	if err := errors.Join(f.flushPending(), f.writeRecord(recDelta, p)); err != nil {
 		return 0, err
 	}
-	f.text += delta.FrameSize
-	if f.judged || f.text < worthText || f.blob.size < f.blob.whole/4 {
+	f.uncompressed += delta.FrameSize
+	if f.savingsChecked || f.uncompressed < savingsCheckAfter || f.blob.hashed < f.blob.blobSize/4 {
 		return len(p), nil
 	}
-	f.judged = true
-	if f.sent*100 > f.blob.size*worthShare {
-		return 0, declined{deltaNotWorth, fmt.Errorf("%d bytes for the first %d of the layer", f.sent, f.blob.size)}
+	f.savingsChecked = true
+	if f.written*100 > f.blob.hashed*maxDeltaPercent {
+		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("%d bytes for the first %d of the layer", f.written, f.blob.hashed)}
 	}
 	return len(p), nil
 }
 
-// layouts takes the layout of the blob.
-type layouts struct{ *packer }
+// layoutWriter takes the layout of the blob.
+type layoutWriter struct{ *recordWriter }
 
-func (l layouts) Write(p []byte) (int, error) {
+func (l layoutWriter) Write(p []byte) (int, error) {
 	l.layout = append(l.layout, p...)
-	if len(l.layout) >= maxRecord {
-		return len(p), l.flush()
+	if len(l.layout) >= maxRecordSize {
+		return len(p), l.flushPending()
 	}
 	return len(p), nil
 }
 
-// sealer takes the blob itself and has a seal made of each piece.
-type sealer struct {
-	*packer
-	sum   hash.Hash
-	piece int
-	n     int   // of the piece that is not complete
-	size  int64 // so far
-	whole int64 // of the blob
+// pieceHasher takes the blob itself and has a seal made of each piece.
+type pieceHasher struct {
+	*recordWriter
+	sum        hash.Hash
+	pieceSize  int
+	pieceBytes int   // of the piece that is not complete
+	hashed     int64 // so far
+	blobSize   int64 // of the blob
 }
 
-func newSealer(p *packer, size int64) *sealer {
-	return &sealer{packer: p, sum: sha256.New(), piece: pieceOf(size), whole: size}
+func newPieceHasher(p *recordWriter, size int64) *pieceHasher {
+	return &pieceHasher{recordWriter: p, sum: sha256.New(), pieceSize: pieceSize(size), blobSize: size}
 }
 
-func (s *sealer) Write(p []byte) (int, error) {
+func (s *pieceHasher) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0; {
-		k := min(len(rest), s.piece-s.n)
+		k := min(len(rest), s.pieceSize-s.pieceBytes)
 		s.sum.Write(rest[:k]) // a hash never errs
-		s.n, s.size, rest = s.n+k, s.size+int64(k), rest[k:]
-		if s.n == s.piece {
-			s.seal()
+		s.pieceBytes, s.hashed, rest = s.pieceBytes+k, s.hashed+int64(k), rest[k:]
+		if s.pieceBytes == s.pieceSize {
+			s.finishPiece()
 		}
 	}
 	return len(p), nil
 }
 
-func (s *sealer) seal() {
-	if s.n > 0 {
-		s.seals = append(s.seals, s.sum.Sum(nil)[:sealLen]...)
+func (s *pieceHasher) finishPiece() {
+	if s.pieceBytes > 0 {
+		s.checksums = append(s.checksums, s.sum.Sum(nil)[:checksumLen]...)
 		s.sum.Reset()
-		s.n = 0
+		s.pieceBytes = 0
 	}
 }
 
@@ -168,122 +168,124 @@ type expansionLimit struct {
 
 func (l *expansionLimit) Write(p []byte) (int, error) {
 	if l.remaining -= int64(len(p)); l.remaining < 0 {
-		return 0, declined{deltaNotWorth, fmt.Errorf("the layer expands to more than %d times its size", maxText)}
+		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("the layer expands to more than %d times its size", maxExpansionRatio)}
 	}
 	return l.w.Write(p)
 }
 
-// pack writes all records of the delta from the base that x knows to a blob.
-func pack(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, x *delta.Index) error {
-	p := &packer{w: to}
-	seals := newSealer(p, size)
-	text := x.NewWriter(&frames{packer: p, blob: seals})
-	if err := recipe.Split(io.TeeReader(blob, seals), &expansionLimit{text, maxText * size}, layouts{p}); err != nil {
+// encodeRecords writes all records of the delta from the base that x knows to a blob.
+func encodeRecords(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, baseIndex *delta.Index) error {
+	p := &recordWriter{w: to}
+	hasher := newPieceHasher(p, size)
+	uncompressed := baseIndex.NewWriter(&frameWriter{recordWriter: p, blob: hasher})
+	if err := recipe.Split(io.TeeReader(blob, hasher), &expansionLimit{uncompressed, maxExpansionRatio * size}, layoutWriter{p}); err != nil {
 		return err
 	}
-	if seals.seal(); seals.size != size {
-		return fmt.Errorf("the blob has %d bytes instead of %d", seals.size, size)
+	if hasher.finishPiece(); hasher.hashed != size {
+		return fmt.Errorf("the blob has %d bytes instead of %d", hasher.hashed, size)
 	}
-	return errors.Join(text.Close(), p.flush(), p.record(recEnd, nil))
+	return errors.Join(uncompressed.Close(), p.flushPending(), p.writeRecord(recEnd, nil))
 }
 
-// errPacked says that records are not what a sender writes.
-var errPacked = errors.New("the delta cannot be read")
+// errMalformedDelta says that records are not what a sender writes.
+var errMalformedDelta = errors.New("the delta cannot be read")
 
-// unpacker reads records: first those that came before the link broke, if it did.
-type unpacker struct {
-	old    *bufio.Reader // nil once they are read
-	in     *bufio.Reader
-	buf    [4 + maxRecord]byte
-	keep   func(record []byte) // told of those that are new
-	queues [recKinds]bytes.Buffer
-	alive  func() error // told of each record that says nothing
-	ended  bool
-	why    string // after ended: why it is not complete, or ""
+// recordReader reads records: first those that came before the link broke, if it did.
+type recordReader struct {
+	replay      *bufio.Reader // nil once they are read
+	in          *bufio.Reader
+	buf         [4 + maxRecordSize]byte
+	onRecord    func(record []byte) // told of those that are new
+	queues      [recKinds]bytes.Buffer
+	onKeepAlive func() error // told of each record that says nothing
+	ended       bool
+	failure     string // after ended: why it is not complete, or ""
 }
 
-func newUnpacker(old, r io.Reader, keep func([]byte), alive func() error) *unpacker {
-	return &unpacker{old: bufio.NewReader(old), in: bufio.NewReaderSize(r, maxRecord), keep: keep, alive: alive}
+func newRecordReader(replay, r io.Reader, onRecord func([]byte), onKeepAlive func() error) *recordReader {
+	return &recordReader{replay: bufio.NewReader(replay), in: bufio.NewReaderSize(r, maxRecordSize), onRecord: onRecord, onKeepAlive: onKeepAlive}
 }
 
-// next reads one record.
-func (u *unpacker) next() error {
+// readRecord reads one record.
+func (u *recordReader) readRecord() error {
 	in := u.in
-	if u.old != nil {
-		if _, err := u.old.Peek(1); err == io.EOF {
-			u.old = nil
+	if u.replay != nil {
+		if _, err := u.replay.Peek(1); err == io.EOF {
+			u.replay = nil
 		} else {
-			in = u.old
+			in = u.replay
 		}
 	}
 	if _, err := io.ReadFull(in, u.buf[:4]); err != nil {
-		return cutShort(err)
+		return unexpectedIfEOF(err)
 	}
 	kind, n := u.buf[0], int(binary.BigEndian.Uint32(u.buf[:])&0xffffff)
-	if kind == 0 || kind >= recKinds || n > maxRecord || u.queues[kind].Len() > maxAhead {
-		return fmt.Errorf("%w: a record of kind %d and %d bytes", errPacked, kind, n)
+	if kind == 0 || kind >= recKinds || n > maxRecordSize || u.queues[kind].Len() > maxBufferedPerKind {
+		return fmt.Errorf("%w: a record of kind %d and %d bytes", errMalformedDelta, kind, n)
 	}
 	record := u.buf[:4+n]
 	if _, err := io.ReadFull(in, record[4:]); err != nil {
-		return cutShort(err)
+		return unexpectedIfEOF(err)
 	}
 	u.queues[kind].Write(record[4:])
-	if in == u.in && kind != recAlive {
-		u.keep(record)
+	if in == u.in && kind != recKeepAlive {
+		u.onRecord(record)
 	}
 	switch kind {
-	case recAlive:
+	case recKeepAlive:
 		u.queues[kind].Reset()
-		return u.alive()
+		return u.onKeepAlive()
 	case recEnd:
-		u.ended, u.why = true, u.queues[kind].String()
+		u.ended, u.failure = true, u.queues[kind].String()
 	}
 	return nil
 }
 
-// cutShort is for places where more must follow.
-func cutShort(err error) error {
+// unexpectedIfEOF is for places where more must follow.
+func unexpectedIfEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}
 	return err
 }
 
-// stoppedError says that the sender ended a delta before its end.
-type stoppedError struct{ why string }
+// deltaAbortedError says that the sender ended a delta before its end.
+type deltaAbortedError struct{ reason string }
 
-func (e stoppedError) Error() string { return fmt.Sprintf("the sender ended the delta: %.40q", e.why) }
+func (e deltaAbortedError) Error() string {
+	return fmt.Sprintf("the sender ended the delta: %.40q", e.reason)
+}
 
-// recipe returns the first record.
-func (u *unpacker) recipe() (string, error) {
+// readRecipe returns the first record.
+func (u *recordReader) readRecipe() (string, error) {
 	for u.queues[recRecipe].Len() == 0 {
 		if u.ended {
-			return "", stoppedError{u.why}
+			return "", deltaAbortedError{u.failure}
 		}
-		if err := u.next(); err != nil {
+		if err := u.readRecord(); err != nil {
 			return "", err
 		}
 	}
 	return u.queues[recRecipe].String(), nil
 }
 
-// of returns the stream of one kind.
-func (u *unpacker) of(kind byte) io.Reader { return stream{u, kind} }
+// streamOf returns the stream of one kind.
+func (u *recordReader) streamOf(kind byte) io.Reader { return recordStream{u, kind} }
 
-type stream struct {
-	u    *unpacker
+type recordStream struct {
+	u    *recordReader
 	kind byte
 }
 
-func (s stream) Read(p []byte) (int, error) {
+func (s recordStream) Read(p []byte) (int, error) {
 	for s.u.queues[s.kind].Len() == 0 {
 		if s.u.ended {
-			if s.u.why != "" {
-				return 0, stoppedError{s.u.why}
+			if s.u.failure != "" {
+				return 0, deltaAbortedError{s.u.failure}
 			}
 			return 0, io.EOF
 		}
-		if err := s.u.next(); err != nil {
+		if err := s.u.readRecord(); err != nil {
 			return 0, err
 		}
 	}

@@ -9,57 +9,57 @@ import (
 )
 
 const (
-	// distrustTime is how long a node that sent wrong bytes of a blob is asked
+	// suspectTTL is how long a node that sent wrong bytes of a blob is asked
 	// for that blob last. Its copy may be mended in the meantime, and where it
 	// is not, one more download fails before the node is asked last again.
-	distrustTime = 10 * time.Minute
-	// maxDoubts bounds the memory; beyond it the oldest doubt goes.
-	maxDoubts = 1024
+	suspectTTL = 10 * time.Minute
+	// maxSuspects bounds the memory; beyond it the oldest doubt goes.
+	maxSuspects = 1024
 )
 
-// distrust is which nodes sent wrong bytes of what: one damaged copy must not hide the
+// suspectList is which nodes sent wrong bytes of what: one damaged copy must not hide the
 // good ones for long. It is a matter of order only; a doubted node is still
 // asked when no other serves. The zero value is ready.
-type distrust struct {
-	mu   sync.Mutex
-	when map[doubt]time.Time
+type suspectList struct {
+	mu    sync.Mutex
+	since map[suspectKey]time.Time
 }
 
-type doubt struct {
+type suspectKey struct {
 	node   string
 	digest digest.Digest
 }
 
 // add reports whether the doubt is new.
-func (t *distrust) add(k doubt, now time.Time) bool {
+func (t *suspectList) add(k suspectKey, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	at, known := t.when[k]
-	if t.when == nil {
-		t.when = map[doubt]time.Time{}
+	at, known := t.since[k]
+	if t.since == nil {
+		t.since = map[suspectKey]time.Time{}
 	}
-	if !known && len(t.when) == maxDoubts {
-		oldest, first := doubt{}, now
-		for k, at := range t.when {
+	if !known && len(t.since) == maxSuspects {
+		oldest, first := suspectKey{}, now
+		for k, at := range t.since {
 			if !at.After(first) {
 				oldest, first = k, at
 			}
 		}
-		delete(t.when, oldest)
+		delete(t.since, oldest)
 	}
-	t.when[k] = now
-	return !known || now.Sub(at) >= distrustTime
+	t.since[k] = now
+	return !known || now.Sub(at) >= suspectTTL
 }
 
-// of returns the nodes that are doubted about d, and since when.
-func (t *distrust) of(d digest.Digest) map[string]time.Time {
+// forBlob returns the nodes that are doubted about d, and since when.
+func (t *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var nodes map[string]time.Time
-	for k, at := range t.when {
+	for k, at := range t.since {
 		switch {
-		case time.Since(at) >= distrustTime:
-			delete(t.when, k)
+		case time.Since(at) >= suspectTTL:
+			delete(t.since, k)
 		case k.digest == d:
 			if nodes == nil {
 				nodes = map[string]time.Time{}
@@ -70,10 +70,10 @@ func (t *distrust) of(d digest.Digest) map[string]time.Time {
 	return nodes
 }
 
-// doubt has node asked last for d from now on, and says so once.
-func (b *Blobs) doubt(node string, d digest.Digest, why string) {
-	if b.distrust.add(doubt{node, d}, time.Now()) {
-		b.log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", why)
+// markSuspect has node asked last for d from now on, and says so once.
+func (b *Blobs) markSuspect(node string, d digest.Digest, reason string) {
+	if b.suspects.add(suspectKey{node, d}, time.Now()) {
+		b.log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", reason)
 	}
 }
 
@@ -81,10 +81,10 @@ func (b *Blobs) doubt(node string, d digest.Digest, why string) {
 // next download takes all of it from one node and knows more.
 func (dl *download) Lied() {
 	why := "it sent wrong bytes"
-	if n := len(dl.vouched); n > 1 {
+	if n := len(dl.contributors); n > 1 {
 		why = fmt.Sprintf("it or another of %d nodes sent wrong bytes", n)
 	}
-	for id := range dl.vouched {
-		dl.b.doubt(id, dl.digest, why)
+	for id := range dl.contributors {
+		dl.b.markSuspect(id, dl.digest, why)
 	}
 }

@@ -11,25 +11,25 @@ import (
 
 func TestDistrustIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b distrust
+		var b suspectList
 		d := digest.FromString("a")
-		if !b.add(doubt{"first", d}, time.Now()) || b.add(doubt{"first", d}, time.Now()) {
+		if !b.add(suspectKey{"first", d}, time.Now()) || b.add(suspectKey{"first", d}, time.Now()) {
 			t.Error("new once")
 		}
-		for i := range maxDoubts {
+		for i := range maxSuspects {
 			<-time.After(time.Millisecond)
-			b.add(doubt{fmt.Sprint("node", i), d}, time.Now())
+			b.add(suspectKey{fmt.Sprint("node", i), d}, time.Now())
 		}
-		got := b.of(d)
-		if _, kept := got["first"]; kept || len(got) != maxDoubts {
+		got := b.forBlob(d)
+		if _, kept := got["first"]; kept || len(got) != maxSuspects {
 			t.Errorf("%d doubts, the oldest among them: %v", len(got), kept)
 		}
-		if n := len(b.of(digest.FromString("b"))); n != 0 {
+		if n := len(b.forBlob(digest.FromString("b"))); n != 0 {
 			t.Errorf("%d doubts about another blob", n)
 		}
-		<-time.After(distrustTime)
-		if n := len(b.of(d)); n != 0 || len(b.when) != 0 {
-			t.Errorf("%d doubts remembered without end, %d in memory", n, len(b.when))
+		<-time.After(suspectTTL)
+		if n := len(b.forBlob(d)); n != 0 || len(b.since) != 0 {
+			t.Errorf("%d doubts remembered without end, %d in memory", n, len(b.since))
 		}
 	})
 }

@@ -10,50 +10,50 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// nudgeEvery is how often other members may make a pass due here.
-const nudgeEvery = 5 * time.Minute
+// minWakeInterval is how often other members may make a pass due here.
+const minWakeInterval = 5 * time.Minute
 
 // Due is ready when a pass is wanted soon. It says so once for however many
 // reasons; how soon, and how often, is the receiver's choice.
-func (b *Blobs) Due() <-chan struct{} { return b.due }
+func (b *Blobs) Due() <-chan struct{} { return b.passDue }
 
 // Wake makes a pass due.
 func (b *Blobs) Wake() {
 	select {
-	case b.due <- struct{}{}:
+	case b.passDue <- struct{}{}:
 	default: // one is due already
 	}
 }
 
-// evictAfter is how long after the cache has grown a pass is due. A pass looks at every blob,
+// evictionDelay is how long after the cache has grown a pass is due. A pass looks at every blob,
 // so one does for many downloads.
-const evictAfter = 30 * time.Second
+const evictionDelay = 30 * time.Second
 
 // Stored is called by the disk when the download is held durably. Each time a tenth of the
 // cache's size has come, a pass is due soon, but not before it may evict (BlobsConfig.Settle).
 func (dl *download) Stored(size int64) {
 	b := dl.b
-	if b.cacheSize == 0 || dl.repair || dl.pushed {
+	if b.cacheSize == 0 || dl.isRepair || dl.isPush {
 		return
 	}
-	if grown, step := b.grown.Add(size), b.cacheSize/10; grown <= step || grown-size > step {
+	if grown, step := b.cacheGrowth.Add(size), b.cacheSize/10; grown <= step || grown-size > step {
 		return // too little, or an earlier download sees to it
 	}
-	b.crew.run(context.Background(), func(ctx context.Context) {
+	b.tasks.start(context.Background(), func(ctx context.Context) {
 		select {
 		case <-ctx.Done():
-		case <-time.After(max(min(evictAfter, b.settle), b.settle-time.Since(b.started))):
-			b.grown.Store(0)
+		case <-time.After(max(min(evictionDelay, b.settleDelay), b.settleDelay-time.Since(b.started))):
+			b.cacheGrowth.Store(0)
 			b.Wake()
 		}
 	})
 }
 
-// watch makes a pass due when the membership changes, and when a member is
+// watchMembership makes a pass due when the membership changes, and when a member is
 // back: it may lack what was placed elsewhere meanwhile, or hold what was
 // missed. That someone went down is no reason; it may be back in a minute. Of
 // this zone it counts, too, who may keep what it pins.
-func (b *Blobs) watch(ctx context.Context) {
+func (b *Blobs) watchMembership(ctx context.Context) {
 	membership, up, stay := "", map[string]bool{}, map[string]bool{}
 	for {
 		changed := b.members.Changed()
@@ -79,12 +79,12 @@ func (b *Blobs) watch(ctx context.Context) {
 	}
 }
 
-// nudge tells the members that lack what they own: each makes its own copies,
+// nudgeLackingOwners tells the members that lack what they own: each makes its own copies,
 // and may have been away when they were placed.
-func (p *pass) nudge(ctx context.Context) error {
+func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 	var telling errgroup.Group
-	telling.SetLimit(askedAtOnce)
-	for node := range p.behind {
+	telling.SetLimit(maxConcurrentRequests)
+	for node := range p.lackingOwners {
 		telling.Go(func() error {
 			p.b.Nudge(ctx, node)
 			return nil
@@ -96,23 +96,23 @@ func (p *pass) nudge(ctx context.Context) error {
 // Nudge makes a pass due at a member that lacks blobs, unless it was nudged a short time ago.
 func (b *Blobs) Nudge(ctx context.Context, node string) {
 	if node == b.id {
-		b.wakeSeldom(&b.nudged)
-	} else if _, err := b.call(ctx, b.patience.Answer, http.MethodPost, node, "/blobs/wake", nil); err != nil {
+		b.wakeRateLimited(&b.lastNudge)
+	} else if _, err := b.callPeer(ctx, b.timeouts.Answer, http.MethodPost, node, "/blobs/wake", nil); err != nil {
 		b.log.Debug("could not tell a member that it lacks copies", "node", node, "error", err)
 	}
 }
 
 func (b *Blobs) serveWake(w http.ResponseWriter, _ *http.Request) error {
-	b.wakeSeldom(&b.nudged)
+	b.wakeRateLimited(&b.lastNudge)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-// wakeSeldom makes a pass due if the last one for the same reason was nudgeEvery ago, and
+// wakeRateLimited makes a pass due if the last one for the same reason was nudgeEvery ago, and
 // reports whether it did.
-func (b *Blobs) wakeSeldom(at *atomic.Pointer[time.Time]) bool {
-	now, last := time.Now(), at.Load()
-	if last != nil && now.Sub(*last) < nudgeEvery || !at.CompareAndSwap(last, &now) {
+func (b *Blobs) wakeRateLimited(lastWake *atomic.Pointer[time.Time]) bool {
+	now, last := time.Now(), lastWake.Load()
+	if last != nil && now.Sub(*last) < minWakeInterval || !lastWake.CompareAndSwap(last, &now) {
 		return false
 	}
 	b.Wake()

@@ -21,55 +21,55 @@ type Failure struct {
 	Why    string        `json:"why"`
 	At     time.Time     `json:"at"`
 
-	needs int64 // bytes of disk space, where these were lacking and are known
+	spaceNeeded int64 // bytes of disk space, where these were lacking and are known
 }
 
 const (
-	maxFailures = 32  // that a node remembers, the latest
-	maxReason   = 300 // bytes of a reason
+	maxFailures  = 32  // that a node remembers, the latest
+	maxReasonLen = 300 // bytes of a reason
 )
 
-// failures is what a node failed to copy to itself and still lacks. The zero value is
+// failureLog is what a node failed to copy to itself and still lacks. The zero value is
 // ready.
-type failures struct {
-	mu  sync.Mutex
-	all map[digest.Digest]Failure
+type failureLog struct {
+	mu       sync.Mutex
+	byDigest map[digest.Digest]Failure
 
-	retried atomic.Pointer[time.Time] // see RetryWithRoom
+	lastRetry atomic.Pointer[time.Time] // see RetryWithRoom
 }
 
-// note takes down how an attempt to copy d ended. Its size is 0 where that is not known.
-func (f *failures) note(d digest.Digest, size int64, err error) {
+// recordResult takes down how an attempt to copy d ended. Its size is 0 where that is not known.
+func (f *failureLog) recordResult(d digest.Digest, size int64, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err == nil {
-		delete(f.all, d)
+		delete(f.byDigest, d)
 		return
 	}
-	if f.all == nil {
-		f.all = map[digest.Digest]Failure{}
+	if f.byDigest == nil {
+		f.byDigest = map[digest.Digest]Failure{}
 	}
-	failure := Failure{Digest: d, Why: reason(err), At: time.Now()}
+	failure := Failure{Digest: d, Why: failureReason(err), At: time.Now()}
 	if errors.Is(err, oci.ErrDiskFull) {
-		failure.needs = max(size, f.all[d].needs)
+		failure.spaceNeeded = max(size, f.byDigest[d].spaceNeeded)
 	}
-	f.all[d] = failure
-	if len(f.all) > maxFailures {
+	f.byDigest[d] = failure
+	if len(f.byDigest) > maxFailures {
 		list := f.sorted()
-		delete(f.all, list[len(list)-1].Digest)
+		delete(f.byDigest, list[len(list)-1].Digest)
 	}
 }
 
-// keep forgets all failures but those of the blobs that repairs are about to copy.
-func (f *failures) keep(coming map[digest.Digest]repair) {
+// retainOnly forgets all failures but those of the blobs that repairs are about to copy.
+func (f *failureLog) retainOnly(incoming map[digest.Digest]repairTask) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.all, func(d digest.Digest, _ Failure) bool { return coming[d].digest == "" })
+	maps.DeleteFunc(f.byDigest, func(d digest.Digest, _ Failure) bool { return incoming[d].digest == "" })
 }
 
 // sorted returns the failures, the latest first. The caller holds f.mu.
-func (f *failures) sorted() []Failure {
-	return slices.SortedFunc(maps.Values(f.all), func(a, b Failure) int { return b.At.Compare(a.At) })
+func (f *failureLog) sorted() []Failure {
+	return slices.SortedFunc(maps.Values(f.byDigest), func(a, b Failure) int { return b.At.Compare(a.At) })
 }
 
 // Failures returns why this node could not copy blobs that it still lacks, the latest
@@ -90,21 +90,21 @@ func (b *Blobs) Failures() []Failure {
 func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) {
 	needed := int64(0)
 	for _, f := range b.Failures() {
-		needed += f.needs
+		needed += f.spaceNeeded
 	}
 	if needed == 0 || !fits(needed) {
 		return
 	}
 	b.failures.mu.Lock() // before the pass can note new ones
 	defer b.failures.mu.Unlock()
-	if b.wakeSeldom(&b.failures.retried) {
-		maps.DeleteFunc(b.failures.all, func(_ digest.Digest, f Failure) bool { return f.needs > 0 })
+	if b.wakeRateLimited(&b.failures.lastRetry) {
+		maps.DeleteFunc(b.failures.byDigest, func(_ digest.Digest, f Failure) bool { return f.spaceNeeded > 0 })
 	}
 }
 
-// reason is an error for people at other nodes: one line of bounded length. Of errors
+// failureReason is an error for people at other nodes: one line of bounded length. Of errors
 // that clients may see it is the message, whose causes can be long.
-func reason(err error) string {
+func failureReason(err error) string {
 	if errors.Is(err, oci.ErrDiskFull) {
 		return "not enough free disk space above the reserve for metadata" // smaller blobs may still fit
 	}
@@ -123,8 +123,8 @@ func OneLine(text string) string {
 		}
 		return r
 	}, text)
-	if len(text) > maxReason {
-		text = strings.ToValidUTF8(text[:maxReason], "") + "..."
+	if len(text) > maxReasonLen {
+		text = strings.ToValidUTF8(text[:maxReasonLen], "") + "..."
 	}
 	return text
 }

@@ -17,104 +17,104 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// askedAtOnce is how many of the nodes that probably lack a blob are asked
+// maxConcurrentRequests is how many of the nodes that probably lack a blob are asked
 // at a time.
-const askedAtOnce = 8
+const maxConcurrentRequests = 8
 
 // download finds the sources of one blob, one after the other, while it is written
 // to this disk. It belongs to the one goroutine that does that.
 // It is a Sender.
 type download struct {
-	b      *Blobs
-	digest digest.Digest
-	asks   bool  // the head of the zone for a neighbour; else this node was asked as the head
-	repair bool  // no client waited when it began
-	cause  Cause // of a repair
-	pushed bool  // a push offered the blob
-	yields bool  // to what clients wait for: that push does not wait
+	b             *Blobs
+	digest        digest.Digest
+	usesZoneHead  bool  // the head of the zone for a neighbour; else this node was asked as the head
+	isRepair      bool  // no client waited when it began
+	cause         Cause // of a repair
+	isPush        bool  // a push offered the blob
+	isLowPriority bool  // to what clients wait for: that push does not wait
 
-	urgent atomic.Bool // one waits now
+	clientWaiting atomic.Bool // one waits now
 
-	imports bool  // it comes from outside, see Import
-	resumes bool  // after other nodes, which may have a part of it
-	refused error // why it did not, last
+	isImport      bool  // it comes from outside, see Import
+	resumesImport bool  // after other nodes, which may have a part of it
+	upstreamErr   error // why it did not, last
 
-	size     int64           // of the blob, -1 until a source said
-	tried    map[string]bool // in this round
-	denied   map[string]bool // nodes that said that they lack it
-	vouched  map[string]bool // nodes that sent bytes, or the first to say the size
-	odd      bool            // a node has the blob in another size
-	reached  int64
-	deadline time.Time // for more than reached
+	size         int64           // of the blob, -1 until a source said
+	tried        map[string]bool // in this round
+	denied       map[string]bool // nodes that said that they lack it
+	contributors map[string]bool // nodes that sent bytes, or the first to say the size
+	sizeMismatch bool            // a node has the blob in another size
+	maxOffset    int64
+	deadline     time.Time // for more than reached
 
-	grows    bool     // into a copy that others may follow
-	position position // in the chain of the zone
-	shortcut shortcut
-	parts    parts // that came ahead of it
+	storesCopy bool          // into a copy that others may follow
+	position   chainPosition // in the chain of the zone
+	delta      deltaState
+	ranges     fetchedRanges // that came ahead of it
 }
 
-func (b *Blobs) newDownload(d digest.Digest, asks bool) *download {
+func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	return &download{
-		b: b, digest: d, asks: asks, size: -1, reached: -1, grows: true, position: position{named: make(chan struct{})},
-		tried: map[string]bool{}, denied: map[string]bool{}, vouched: map[string]bool{},
+		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true, position: chainPosition{placeKnown: make(chan struct{})},
+		tried: map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
 }
 
 // Resumes says that a download may begin in the middle of the blob, where an earlier one
 // ended: what came over a link, from outside or from another zone, does not cross it again.
-func (dl *download) Resumes() bool { return dl.imports || dl.b.abroad() }
+func (dl *download) Resumes() bool { return dl.isImport || dl.b.hasOtherZones() }
 
 // Next returns the bytes from off on of the next node that has more than that, and
 // the size of the whole blob. They come at the pace of repairs, for one.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
-	body, size, err := dl.search(ctx, off)
+	body, size, err := dl.openSourceWithRetry(ctx, off)
 	if err != nil {
-		dl.part()
-		dl.shortcut.kept.forget()
+		dl.unregister()
+		dl.delta.partial.discard()
 		return nil, 0, err
 	}
-	return dl.paced(ctx, body), size, nil
+	return dl.throttleIfRepair(ctx, body), size, nil
 }
 
-// paced holds the body of a repair to the pace of repairs.
-func (dl *download) paced(ctx context.Context, body io.ReadCloser) io.ReadCloser {
-	if !dl.repair {
+// throttleIfRepair holds the body of a repair to the pace of repairs.
+func (dl *download) throttleIfRepair(ctx context.Context, body io.ReadCloser) io.ReadCloser {
+	if !dl.isRepair {
 		return body
 	}
-	return pacedBody{pacer{ctx, body, dl.b.pace, &dl.urgent}, body}
+	return throttledBody{throttledReader{ctx, body, dl.b.repairLimiter, &dl.clientWaiting}, body}
 }
 
-// why is what its bytes are for now, should they come from another zone.
-func (dl *download) why() Cause {
-	if dl.pushed && (!dl.yields || !dl.urgent.Load()) {
+// currentCause is what its bytes are for now, should they come from another zone.
+func (dl *download) currentCause() Cause {
+	if dl.isPush && (!dl.isLowPriority || !dl.clientWaiting.Load()) {
 		return CausePush
 	}
-	if dl.repair && !dl.urgent.Load() {
+	if dl.isRepair && !dl.clientWaiting.Load() {
 		return dl.cause
 	}
 	return CausePull
 }
 
-// search does the work of Next. As long as no source has answered, one
+// openSourceWithRetry does the work of Next. As long as no source has answered, one
 // round decides: the blob is proved absent, or unavailable. Once a response
 // has begun, rounds follow each other until one has an answer, or there was no
 // progress for a long time, or the only answers contradict its size.
-func (dl *download) search(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if dl.size < 0 {
-		body, err := dl.attempt(ctx, off)
+		body, err := dl.openSourceOnce(ctx, off)
 		switch {
 		case err == nil:
 			return body, dl.size, nil
-		case dl.imports:
-			return nil, 0, dl.refused
+		case dl.isImport:
+			return nil, 0, dl.upstreamErr
 		}
-		return nil, 0, dl.verdict(ctx)
+		return nil, 0, dl.missError(ctx)
 	}
-	if off > dl.reached {
-		dl.reached, dl.deadline = off, time.Now().Add(dl.b.patience.Persist)
+	if off > dl.maxOffset {
+		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.timeouts.Persist)
 	}
-	for pause := dl.b.patience.Pause; ; pause = min(2*pause, 16*dl.b.patience.Pause) {
-		body, err := dl.attempt(ctx, off)
+	for pause := dl.b.timeouts.Pause; ; pause = min(2*pause, 16*dl.b.timeouts.Pause) {
+		body, err := dl.openSourceOnce(ctx, off)
 		if err == nil {
 			return body, dl.size, nil
 		}
@@ -122,10 +122,10 @@ func (dl *download) search(ctx context.Context, off int64) (io.ReadCloser, int64
 		if errors.As(err, &final) {
 			return nil, 0, err
 		}
-		if dl.odd {
+		if dl.sizeMismatch {
 			// After those that contradict, so that they are asked before.
-			for id := range dl.vouched {
-				dl.b.doubt(id, dl.digest, "the others have the blob in another size")
+			for id := range dl.contributors {
+				dl.b.markSuspect(id, dl.digest, "the others have the blob in another size")
 			}
 			return nil, 0, oci.ErrUnavailable.Because("the nodes disagree about the size of the blob")
 		}
@@ -141,39 +141,39 @@ func (dl *download) search(ctx context.Context, off int64) (io.ReadCloser, int64
 	}
 }
 
-var errNobody = errors.New("no node serves it")
+var errNoSource = errors.New("no node serves it")
 
-// round asks everyone not tried in this round, likely holders first and one by
+// openFromMembers asks everyone not tried in this round, likely holders first and one by
 // one, the others together, then those that seem down: gossip may be wrong. Last
 // come those that sent wrong bytes, those of long ago first.
-func (dl *download) round(ctx context.Context, off int64) (io.ReadCloser, error) {
-	if dl.grows {
-		body, err := dl.take(ctx, off)
-		if err == nil || errors.Is(err, errInTurn) && dl.size >= 0 {
+func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
+	if dl.storesCopy {
+		body, err := dl.openFromNeighbour(ctx, off)
+		if err == nil || errors.Is(err, errWaitForZone) && dl.size >= 0 {
 			return body, err
 		}
 	}
-	doubts := dl.b.distrust.of(dl.digest)
-	if to := dl.takeReferral(); to != "" && doubts[to].IsZero() {
+	suspects := dl.b.suspects.forBlob(dl.digest)
+	if to := dl.takeReferral(); to != "" && suspects[to].IsZero() {
 		clear(dl.tried) // that was no fault of theirs
-		if body, err := dl.get(ctx, question{node: to, off: off}); err == nil {
+		if body, err := dl.openFromNode(ctx, blobRequest{node: to, off: off}); err == nil {
 			return body, nil
 		}
 	}
 	r := dl.b.members.Ring()
-	var likely, others, down, doubted []string
+	var likely, others, down, suspected []string
 	gateway := ""
 	for _, s := range r.Sources(dl.digest, dl.b.id, dl.b.zone) {
 		if dl.tried[s.ID] {
 			continue
 		}
-		if s.Gateway && dl.asks && !dl.grows && dl.size < 0 {
+		if s.Gateway && dl.usesZoneHead && !dl.storesCopy && dl.size < 0 {
 			gateway = s.ID
 		}
 		switch {
-		case !doubts[s.ID].IsZero():
-			doubted = append(doubted, s.ID)
-		case s.Down || dl.b.avoids(s.ID):
+		case !suspects[s.ID].IsZero():
+			suspected = append(suspected, s.ID)
+		case s.Down || dl.b.isUnresponsive(s.ID):
 			down = append(down, s.ID)
 		case len(likely) <= 2*r.Replicas():
 			likely = append(likely, s.ID)
@@ -182,27 +182,27 @@ func (dl *download) round(ctx context.Context, off int64) (io.ReadCloser, error)
 		}
 	}
 	for _, id := range likely {
-		if body, err := dl.get(ctx, question{node: id, off: off, gateway: id == gateway}); err == nil {
+		if body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off, mayFill: id == gateway}); err == nil {
 			return body, nil
 		}
 	}
 	for _, group := range [][]string{others, down} {
-		if body, err := dl.getAny(ctx, group, off); err == nil {
+		if body, err := dl.openFromAny(ctx, group, off); err == nil {
 			return body, nil
 		}
 	}
-	slices.SortStableFunc(doubted, func(a, b string) int { return doubts[a].Compare(doubts[b]) })
-	for _, id := range doubted {
-		if body, err := dl.get(ctx, question{node: id, off: off}); err == nil {
+	slices.SortStableFunc(suspected, func(a, b string) int { return suspects[a].Compare(suspects[b]) })
+	for _, id := range suspected {
+		if body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off}); err == nil {
 			return body, nil
 		}
 	}
-	return nil, errNobody
+	return nil, errNoSource
 }
 
-// verdict says what a round without an answer proves: absence, if every member
+// missError says what a round without an answer proves: absence, if every member
 // denied having the blob.
-func (dl *download) verdict(ctx context.Context) error {
+func (dl *download) missError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
@@ -215,76 +215,76 @@ func (dl *download) verdict(ctx context.Context) error {
 	}
 	switch {
 	case len(nodes) == 0:
-		dl.b.stats.count(func(s *Stats) { s.MissUnavailable++ })
+		dl.b.stats.update(func(s *Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	case silent > 0:
-		dl.b.stats.count(func(s *Stats) { s.MissUnavailable++ })
+		dl.b.stats.update(func(s *Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("%d nodes that may hold the blob cannot be asked", silent)
 	}
-	dl.b.stats.count(func(s *Stats) { s.MissUnknown++ })
+	dl.b.stats.update(func(s *Stats) { s.MissUnknown++ })
 	return oci.ErrBlobUnknown
 }
 
-// get asks one node for the bytes from an offset on.
-func (dl *download) get(ctx context.Context, q question) (io.ReadCloser, error) {
+// openFromNode asks one node for the bytes from an offset on.
+func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
 	id := q.node
 	dl.tried[id] = true
-	q.digest, q.cause = dl.digest, dl.why()
-	q.repair = dl.repair && q.cause != CausePull
-	zone, other := dl.b.zoneOf(id)
-	if first := dl.shortcut.kept.sender(); other && first != "" && first != id {
+	q.digest, q.cause = dl.digest, dl.currentCause()
+	q.isRepair = dl.isRepair && q.cause != CausePull
+	zone, isRemote := dl.b.remoteZoneOf(id)
+	if first := dl.delta.partial.resumableFrom(); isRemote && first != "" && first != id {
 		// Only its sender can continue a delta. That may have failed because this zone's link
 		// was down, so it is asked again once another node shows that the link works.
-		if _, ok := dl.poll(ctx, []string{id}, q.off); !ok {
-			return nil, errNobody
+		if _, ok := dl.findHolder(ctx, []string{id}, q.off); !ok {
+			return nil, errNoSource
 		}
-		if body, err := dl.get(ctx, question{node: first, off: q.off}); err == nil {
+		if body, err := dl.openFromNode(ctx, blobRequest{node: first, off: q.off}); err == nil {
 			return body, nil
 		}
 	}
-	var said reply
-	if other {
-		said.how = dl.askDelta(ctx, zone, &q)
-		q.reply = &said
+	var resp deltaResponse
+	if isRemote {
+		resp.result = dl.prepareDeltaRequest(ctx, zone, &q)
+		q.deltaResponse = &resp
 	}
-	body, size, err := dl.b.ask(ctx, http.MethodGet, q)
+	body, size, err := dl.b.requestBlob(ctx, http.MethodGet, q)
 	if err == nil && dl.size >= 0 && size != dl.size {
 		_ = body.Close()
 		err = fmt.Errorf("it has %d bytes there and %d elsewhere", size, dl.size)
-		dl.odd = true
-		dl.b.doubt(id, dl.digest, err.Error())
+		dl.sizeMismatch = true
+		dl.b.markSuspect(id, dl.digest, err.Error())
 	}
 	if err == nil {
-		if q.gateway {
-			dl.b.stats.count(func(s *Stats) { s.GatewayServed++ })
+		if q.mayFill {
+			dl.b.stats.update(func(s *Stats) { s.GatewayServed++ })
 		}
 		if dl.size < 0 {
 			dl.size = size
-			dl.vouched[id] = true
+			dl.contributors[id] = true
 		}
 		// The head is to know that this download goes on, however slowly.
-		idle := func() { dl.tell(false) }
-		line := dl.b.across(ctx, body, id, q.last(size)+1-q.off, dl.why, idle)
-		if other {
-			line = dl.receive(ctx, line, said, q)
+		idle := func() { dl.reportProgressAsync(false) }
+		stream := dl.b.limitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, dl.currentCause, idle)
+		if isRemote {
+			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		} else {
-			dl.shortcut.kept.forget()
+			dl.delta.partial.discard()
 		}
-		y := dl.deliver(line, id)
-		if other && q.end == 0 {
-			dl.expectReferral(said.base == "")
+		src := dl.trackSource(stream, id)
+		if isRemote && q.end == 0 {
+			dl.setReferralsEnabled(resp.base == "")
 		}
-		if q.repair && dl.urgent.Load() {
-			dl.prioritiseSource() // a client came meanwhile
+		if q.isRepair && dl.clientWaiting.Load() {
+			dl.unthrottleSource() // a client came meanwhile
 		}
-		return y, nil
+		return src, nil
 	}
-	dl.note(ctx, id, err)
+	dl.recordSourceError(ctx, id, err)
 	return nil, err
 }
 
-// note remembers that a node did not serve.
-func (dl *download) note(ctx context.Context, id string, err error) {
+// recordSourceError remembers that a node did not serve.
+func (dl *download) recordSourceError(ctx context.Context, id string, err error) {
 	dl.tried[id] = true
 	if errors.Is(err, oci.ErrBlobUnknown) {
 		dl.denied[id] = true
@@ -293,15 +293,15 @@ func (dl *download) note(ctx context.Context, id string, err error) {
 	dl.b.log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 }
 
-// getAny asks nodes which of them has the blob, and then the first that does
+// openFromAny asks nodes which of them has the blob, and then the first that does
 // for its bytes.
-func (dl *download) getAny(ctx context.Context, ids []string, off int64) (io.ReadCloser, error) {
+func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (io.ReadCloser, error) {
 	for len(ids) > 0 {
-		id, ok := dl.poll(ctx, ids, off)
+		id, ok := dl.findHolder(ctx, ids, off)
 		if !ok {
 			break
 		}
-		if body, err := dl.get(ctx, question{node: id, off: off}); err == nil {
+		if body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off}); err == nil {
 			return body, nil
 		}
 		var rest []string
@@ -312,24 +312,24 @@ func (dl *download) getAny(ctx context.Context, ids []string, off int64) (io.Rea
 		}
 		ids = rest
 	}
-	return nil, errNobody
+	return nil, errNoSource
 }
 
-// poll asks ids at once, a few at a time, and returns the first that has more
+// findHolder asks ids at once, a few at a time, and returns the first that has more
 // than off bytes. Those whose answer was not needed any more stay untried.
-func (dl *download) poll(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
+func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
 	var asking errgroup.Group
-	asking.SetLimit(askedAtOnce)
-	cause := dl.why()
+	asking.SetLimit(maxConcurrentRequests)
+	cause := dl.currentCause()
 	for _, id := range ids {
 		asking.Go(func() error {
 			if ctx.Err() != nil {
 				return nil
 			}
-			_, _, err := dl.b.ask(ctx, http.MethodHead, question{node: id, digest: dl.digest, off: off, repair: cause != CausePull, cause: cause})
+			_, _, err := dl.b.requestBlob(ctx, http.MethodHead, blobRequest{node: id, digest: dl.digest, off: off, isRepair: cause != CausePull, cause: cause})
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
@@ -338,7 +338,7 @@ func (dl *download) poll(ctx context.Context, ids []string, off int64) (winner s
 				winner, ok = id, true
 				cancel()
 			default:
-				dl.note(ctx, id, err)
+				dl.recordSourceError(ctx, id, err)
 			}
 			return nil
 		})

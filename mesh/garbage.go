@@ -29,8 +29,8 @@ const MaxCandidates = 1000
 // stay.
 func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	select {
-	case b.listing <- struct{}{}:
-		defer func() { <-b.listing }()
+	case b.garbageListSlot <- struct{}{}:
+		defer func() { <-b.garbageListSlot }()
 	case <-ctx.Done():
 		return nil, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
@@ -41,11 +41,11 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	if !p.synced {
 		return nil, oci.ErrUnavailable.Because("cannot confirm the latest metadata with the leader")
 	}
-	p.sure = true // or will be
+	p.mayDelete = true // or will be
 	list := []Candidate{}
-	for batch, err := range b.batches(ctx) {
+	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
-			err = p.name(batch)
+			err = p.classifyUnwanted(batch)
 		}
 		if err != nil {
 			return nil, err
@@ -55,8 +55,8 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 			if len(list) == min(n, MaxCandidates+1) {
 				return list, nil
 			}
-			if decide(p.facts(v)) == drop {
-				list = append(list, Candidate{v.digest, v.size, v.used, fmt.Sprintf("no manifest names it, and it was not used for %v", b.grace)})
+			if decideAction(p.gatherFacts(v)) == actionDrop {
+				list = append(list, Candidate{v.digest, v.size, v.lastUsed, fmt.Sprintf("no manifest names it, and it was not used for %v", b.grace)})
 			}
 		}
 	}
@@ -75,26 +75,26 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 		return 0, err
 	}
 	defer b.Wake() // for the figures of Health
-	p := &pass{b: b}
-	for batch, err := range b.batches(ctx) {
+	p := &reconcilePass{b: b}
+	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
-			err = p.name(batch)
+			err = p.classifyUnwanted(batch)
 		}
 		if err != nil {
 			return freed, err
 		}
 		for i := range batch {
-			if v := &batch[i]; v.held && v.naming == unnamed && p.drop(v, notAfter(began)) {
+			if v := &batch[i]; v.held && v.refState == refNone && p.removeCopy(v, adjustForClockSetBack(began)) {
 				freed += v.size
-				b.stats.count(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
+				b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
 			}
 		}
 	}
 	return freed, nil
 }
 
-// notAfter returns t, or less by as much as the clock was set back since.
-func notAfter(t time.Time) time.Time {
+// adjustForClockSetBack returns t, or less by as much as the clock was set back since.
+func adjustForClockSetBack(t time.Time) time.Time {
 	now := time.Now()
 	return t.Add(min(now.Round(0).Sub(t)-now.Sub(t), 0))
 }
@@ -104,7 +104,7 @@ func (b *Blobs) GarbageOf(ctx context.Context, node string, n int) (list []Candi
 	if node == b.id {
 		return b.Garbage(ctx, n)
 	}
-	err = b.query(ctx, b.patience.Persist, node, fmt.Sprintf("/blobs/garbage?n=%d", n), nil, &list)
+	err = b.callPeerJSON(ctx, b.timeouts.Persist, node, fmt.Sprintf("/blobs/garbage?n=%d", n), nil, &list)
 	return list, err
 }
 
@@ -117,5 +117,5 @@ func (b *Blobs) serveGarbage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return b.answer(w, list)
+	return b.writeJSON(w, list)
 }

@@ -6,135 +6,135 @@ import (
 	"time"
 )
 
-// givesWay is the header of a PUT whose copy no push waits for. Its bytes give way
+// lowPriorityHeader is the header of a PUT whose copy no push waits for. Its bytes give way
 // to those that clients of the receiver's zone wait for.
-const givesWay = "Flotilla-Gives-Way"
+const lowPriorityHeader = "Flotilla-Gives-Way"
 
 const (
-	// wayShare is how many bytes come for clients to each byte that gives way.
-	wayShare = 8
-	// wayCredit bounds what may come at once, after clients were served quickly.
-	wayCredit = 64 << 10
-	// clearAfter is how long a zone sends nothing for clients until its link counts
+	// clientBytesPerLowPriorityByte is how many bytes come for clients to each byte that gives way.
+	clientBytesPerLowPriorityByte = 8
+	// maxLowPriorityCredit bounds what may come at once, after clients were served quickly.
+	maxLowPriorityCredit = 64 << 10
+	// linkIdleDelay is how long a zone sends nothing for clients until its link counts
 	// as free: longer than a round trip by satellite.
-	clearAfter = 2 * time.Second
-	// wayPause is how often a body that gives way looks whether it may go on.
-	wayPause = 50 * time.Millisecond
-	// wayNews is how often a node tells the limiter what came for its clients, and
+	linkIdleDelay = 2 * time.Second
+	// lowPriorityPollInterval is how often a body that gives way looks whether it may go on.
+	lowPriorityPollInterval = 50 * time.Millisecond
+	// clientReportInterval is how often a node tells the limiter what came for its clients, and
 	// for how long it relies on there being no clients at other nodes.
-	wayNews = 250 * time.Millisecond
+	clientReportInterval = 250 * time.Millisecond
 )
 
-// way is the link from one other zone. It needs no rate: what gives way gets a
+// linkPriority is the link from one other zone. It needs no rate: what gives way gets a
 // share of what comes for clients, however much the link carries. The limiter's
 // knows of the clients of all nodes of the zone, since these share the link, that of
 // another node of its own. The zero value is ready.
-type way struct {
-	mu     sync.Mutex
-	client time.Time // when bytes last came for a client
-	credit int64     // bytes that may come without giving way
+type linkPriority struct {
+	mu              sync.Mutex
+	lastClientBytes time.Time // when bytes last came for a client
+	credit          int64     // bytes that may come without giving way
 
-	untold int64     // bytes for clients that the limiter has not heard of
-	told   time.Time // when it last heard of some
-	clear  time.Time // until then the limiter knows of no clients
+	unreported    int64     // bytes for clients that the limiter has not heard of
+	lastReport    time.Time // when it last heard of some
+	zoneIdleUntil time.Time // until then the limiter knows of no clients
 }
 
-// came notes n bytes for clients.
-func (w *way) came(n int64) {
+// recordClientBytes notes n bytes for clients.
+func (w *linkPriority) recordClientBytes(n int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.client = time.Now()
-	w.credit = min(w.credit+n/wayShare, wayCredit)
+	w.lastClientBytes = time.Now()
+	w.credit = min(w.credit+n/clientBytesPerLowPriorityByte, maxLowPriorityCredit)
 }
 
-// busy reports whether clients wait for bytes.
-func (w *way) busy() bool {
+// hasClientTraffic reports whether clients wait for bytes.
+func (w *linkPriority) hasClientTraffic() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Since(w.client) < clearAfter
+	return time.Since(w.lastClientBytes) < linkIdleDelay
 }
 
-// news returns how many bytes for clients, n among them, the limiter is to hear of
+// takeBytesToReport returns how many bytes for clients, n among them, the limiter is to hear of
 // now, if any.
-func (w *way) news(n int64) int64 {
+func (w *linkPriority) takeBytesToReport(n int64) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	n += w.untold
-	if w.untold = n; n == 0 || time.Since(w.told) < wayNews {
+	n += w.unreported
+	if w.unreported = n; n == 0 || time.Since(w.lastReport) < clientReportInterval {
 		return 0
 	}
-	w.untold, w.told = 0, time.Now()
+	w.unreported, w.lastReport = 0, time.Now()
 	return n
 }
 
-// heard notes whether the limiter knows of clients.
-func (w *way) heard(busy bool) {
+// recordLimiterStatus notes whether the limiter knows of clients.
+func (w *linkPriority) recordLimiterStatus(busy bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.clear = time.Time{}
+	w.zoneIdleUntil = time.Time{}
 	if !busy {
-		w.clear = time.Now().Add(wayNews)
+		w.zoneIdleUntil = time.Now().Add(clientReportInterval)
 	}
 }
 
-// isClear reports whether the limiter need not be asked about clients.
-func (w *way) isClear() bool {
+// isZoneKnownIdle reports whether the limiter need not be asked about clients.
+func (w *linkPriority) isZoneKnownIdle() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Now().Before(w.clear)
+	return time.Now().Before(w.zoneIdleUntil)
 }
 
-// take returns how many of n bytes that give way may come now.
-func (w *way) take(n int64) int64 {
+// takeCredit returns how many of n bytes that give way may come now.
+func (w *linkPriority) takeCredit(n int64) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if time.Since(w.client) >= clearAfter {
-		return min(n, wayCredit)
+	if time.Since(w.lastClientBytes) >= linkIdleDelay {
+		return min(n, maxLowPriorityCredit)
 	}
 	n = min(n, w.credit)
 	w.credit -= n
 	return n
 }
 
-// giveWay waits until some of n bytes may come, and returns how many. held is
+// waitForCredit waits until some of n bytes may come, and returns how many. held is
 // called now and then.
-func (w *way) giveWay(ctx context.Context, n int64, held func()) (int64, error) {
+func (w *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()) (int64, error) {
 	for {
-		if got := w.take(n); got > 0 {
+		if got := w.takeCredit(n); got > 0 {
 			return got, nil
 		}
-		held()
+		onWait()
 		select {
 		case <-ctx.Done():
 			return 0, context.Cause(ctx)
-		case <-time.After(wayPause):
+		case <-time.After(lowPriorityPollInterval):
 		}
 	}
 }
 
-// came notes that n bytes came from another zone for clients of this node, and has
+// reportClientBytes notes that n bytes came from another zone for clients of this node, and has
 // the limiter hear of it.
-func (b *Blobs) came(ctx context.Context, from string, n int) {
-	q := b.rates.quota(from)
-	q.way.came(int64(n))
-	news := q.way.news(int64(n))
-	if news == 0 {
+func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
+	q := b.linkLimits.forZone(from)
+	q.priority.recordClientBytes(int64(n))
+	unreported := q.priority.takeBytesToReport(int64(n))
+	if unreported == 0 {
 		return
 	}
-	if limiter, _ := b.rateLimiterNode(from); limiter != b.id && !b.isAlone(q, limiter) {
-		b.crew.run(ctx, func(ctx context.Context) {
+	if limiter, _ := b.rateLimiterNode(from); limiter != b.id && !b.shouldSkipLimiter(q, limiter) {
+		b.tasks.start(ctx, func(ctx context.Context) {
 			// One of an earlier version allows the byte, which does no harm.
-			_, _ = b.consult(ctx, q, limiter, wish{From: from, Cause: CausePull, Bytes: 1, Came: news})
+			_, _ = b.askLimiterAndRecord(ctx, q, limiter, allowanceRequest{From: from, Cause: CausePull, Bytes: 1, Came: unreported})
 		})
 	}
 }
 
-// yield returns how many bytes a node may take now that asks the limiter whether
+// grantLowPriority returns how many bytes a node may take now that asks the limiter whether
 // other nodes of the zone have clients. It waits as long as grant does.
-func (b *Blobs) yield(ctx context.Context, q *quota, n int64) int64 {
-	ctx, cancel := context.WithTimeout(ctx, b.patience.Answer/4)
+func (b *Blobs) grantLowPriority(ctx context.Context, q *inboundLink, n int64) int64 {
+	ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()
-	n, err := q.way.giveWay(ctx, n, func() {})
+	n, err := q.priority.waitForCredit(ctx, n, func() {})
 	if err != nil {
 		return 0
 	}

@@ -78,7 +78,7 @@ func (h *Health) add(o Health) {
 	h.TimeToGo, h.ShortTime = max(h.TimeToGo, o.TimeToGo), max(h.ShortTime, o.ShortTime)
 	h.ZoneRate = 0
 	h.Received = addTraffic(h.Received, o.Received)
-	h.Saved, h.Deltas = addTraffic(h.Saved, o.Saved), addResults(h.Deltas, o.Deltas)
+	h.Saved, h.Deltas = addTraffic(h.Saved, o.Saved), addDeltaResults(h.Deltas, o.Deltas)
 	h.ShortOnes = slices.Concat(h.ShortOnes, o.ShortOnes)
 	for _, f := range []struct {
 		to   *int64
@@ -95,103 +95,103 @@ func (h *Health) add(o Health) {
 	}
 }
 
-// count adds v to the figures of the pass.
-func (p *pass) count(v *blob) {
-	h := &p.tally
+// addToHealth adds v to the figures of the pass.
+func (p *reconcilePass) addToHealth(v *blobState) {
+	h := &p.health
 	if v.held {
 		h.HeldBlobs++
 		h.HeldBytes += v.size
-		if v.spare() {
+		if v.isSurplus() {
 			h.CacheBlobs++
 			h.CacheBytes += v.size
 		}
 	}
-	if v.naming == wanted && v.keeps() && !v.held {
+	if v.refState == refWanted && v.isOwnedOnlyForPin() && !v.held {
 		h.Unkept++
-		p.b.unkept.add(v.digest)
+		p.b.missingPins.add(v.digest)
 	}
-	if p.missed(v) {
+	if p.needsHandover(v) {
 		h.OnlyHere++
-		if v.naming == wanted {
-			p.tellLacking(v)
+		if v.refState == refWanted {
+			p.recordLackingOwners(v)
 		}
 	}
-	if v.naming == wanted && v.accountant {
-		p.account(v)
+	if v.refState == refWanted && v.isReporter {
+		p.countReplication(v)
 	}
 }
 
-// unlinked is how long a push may take from a blob's being placed to its being
+// pushLinkWindow is how long a push may take from a blob's being placed to its being
 // named. Both are steps of one request.
-const unlinked = 5 * time.Minute
+const pushLinkWindow = 5 * time.Minute
 
-// unlinkedYet reports whether a push may be about to name v.
-func (p *pass) unlinkedYet(v *blob) bool {
-	return v.held && v.naming == unnamed && time.Since(v.used) < unlinked
+// mayBeLinkedSoon reports whether a push may be about to name v.
+func (p *reconcilePass) mayBeLinkedSoon(v *blobState) bool {
+	return v.held && v.refState == refNone && time.Since(v.lastUsed) < pushLinkWindow
 }
 
-// missed reports whether copies of v would be missing if this node left, which
+// needsHandover reports whether copies of v would be missing if this node left, which
 // the ring has own none: not every owner said that it has one, or this node is
 // the one to keep it for its zone. Of what a push is about to name nobody makes
 // copies, so one other must do, as it does for what is cached.
-func (p *pass) missed(v *blob) bool {
-	if p.owner || !v.held {
+func (p *reconcilePass) needsHandover(v *blobState) bool {
+	if p.ownsBlobs || !v.held {
 		return false
 	}
-	if v.naming.mirrored() {
-		return p.tally.Leaves && len(v.has) == 0
+	if v.refState.isMirrorOnly() {
+		return p.health.Leaves && len(v.holders) == 0
 	}
-	if v.keeps() {
+	if v.isOwnedOnlyForPin() {
 		return true
 	}
-	copies, _ := p.copies(v, v.owners)
-	if v.naming == unnamed {
-		return p.unlinkedYet(v) && copies == 0
+	copies, _ := p.countCopies(v, v.owners)
+	if v.refState == refNone {
+		return p.mayBeLinkedSoon(v) && copies == 0
 	}
 	return copies == 0 || copies < len(v.owners)
 }
 
-// account counts v for the whole mesh.
-func (p *pass) account(v *blob) {
-	h := &p.tally
+// countReplication counts v for the whole mesh.
+func (p *reconcilePass) countReplication(v *blobState) {
+	h := &p.health
 	h.Blobs++
-	owners := v.owners[:v.share]
-	copies, zones := p.copies(v, owners)
+	owners := v.owners[:v.ringOwners]
+	copies, zones := p.countCopies(v, owners)
 	switch {
 	case v.lost:
 		h.Lost++
 	case copies < len(owners):
-		if h.Short++; h.Short <= maxShort {
+		if h.Short++; h.Short <= maxRecheckedShort {
 			h.ShortOnes = append(h.ShortOnes, v.digest)
 		} else {
 			h.ShortOnes = nil
 		}
 	}
-	if copies > 1 && zones == 1 && zonesOf(owners) > 1 {
+	if copies > 1 && zones == 1 && countZones(owners) > 1 {
 		h.OneZone++
 	}
 	if v.held {
-		p.tellLacking(v)
+		p.recordLackingOwners(v)
 	}
 }
 
-// tellLacking notes that the owners of v that lack it are to hear of that.
-func (p *pass) tellLacking(v *blob) {
-	for _, id := range v.lacking() {
-		p.behind[id] = true
+// recordLackingOwners notes that the owners of v that lack it are to hear of that.
+func (p *reconcilePass) recordLackingOwners(v *blobState) {
+	for _, id := range v.ownersWithoutCopy() {
+		p.lackingOwners[id] = true
 	}
 }
 
-// copies returns how many of some owners hold v, as far as they said so, and in
+// countCopies returns how many of some owners hold v, as far as they said so, and in
 // how many zones these lie.
-func (p *pass) copies(v *blob, owners []ring.Node) (copies, zones int) {
+func (p *reconcilePass) countCopies(v *blobState, owners []ring.Node) (copies, zones int) {
 	holders := slices.DeleteFunc(slices.Clone(owners), func(n ring.Node) bool {
-		return !slices.Contains(v.has, n.ID) && !(v.held && n.ID == p.b.id)
+		return !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
 	})
-	return len(holders), zonesOf(holders)
+	return len(holders), countZones(holders)
 }
 
-func zonesOf(nodes []ring.Node) int {
+func countZones(nodes []ring.Node) int {
 	n := 0
 	for i := range nodes {
 		if !slices.ContainsFunc(nodes[:i], func(o ring.Node) bool { return o.Zone == nodes[i].Zone }) {
@@ -201,32 +201,32 @@ func zonesOf(nodes []ring.Node) int {
 	return n
 }
 
-// report is the figures that others see; the zero value has none.
-type report struct {
-	mu      sync.Mutex
-	last    Health
-	repairs *pass // that makes copies now, or nil
+// healthReport is the figures that others see; the zero value has none.
+type healthReport struct {
+	mu            sync.Mutex
+	last          Health
+	repairingPass *reconcilePass // that makes copies now, or nil
 }
 
-// publish changes the figures of the pass and shows them.
-func (p *pass) publish(change func(h *Health)) {
-	r := &p.b.report
+// updateHealth changes the figures of the pass and shows them.
+func (p *reconcilePass) updateHealth(change func(h *Health)) {
+	r := &p.b.health
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	change(&p.tally)
-	r.last = p.view()
+	change(&p.health)
+	r.last = p.currentHealth()
 }
 
-// view returns the figures of the pass as they are now: bytes that have arrived of a
+// currentHealth returns the figures of the pass as they are now: bytes that have arrived of a
 // blob are not missing any more, and the others take as long as those did. The caller
 // holds report.mu.
-func (p *pass) view() Health {
-	h := p.tally
-	all, pinned := p.arrived()
+func (p *reconcilePass) currentHealth() Health {
+	h := p.health
+	all, pinned := p.receivedRepairBytes()
 	h.BytesToMove, h.ShortBytes = max(h.BytesToMove-all, 0), max(h.ShortBytes-(all-pinned), 0)
-	perByte := float64(time.Second) / float64(p.b.pace.Limit())
-	if moved := p.toMove - h.BytesToMove; moved > 0 {
-		perByte = float64(time.Since(p.repairing)) / float64(moved)
+	perByte := float64(time.Second) / float64(p.b.repairLimiter.Limit())
+	if moved := p.initialBytesToMove - h.BytesToMove; moved > 0 {
+		perByte = float64(time.Since(p.repairStart)) / float64(moved)
 	}
 	h.TimeToGo = time.Duration(perByte * float64(h.BytesToMove))
 	h.ShortTime = time.Duration(perByte * float64(h.ShortBytes))
@@ -234,45 +234,45 @@ func (p *pass) view() Health {
 	return h
 }
 
-// arrived returns how much is here of the blobs that the repairs copy to this node, and of
+// receivedRepairBytes returns how much is here of the blobs that the repairs copy to this node, and of
 // those that they copy for pins.
-func (p *pass) arrived() (all, pinned int64) {
-	if len(p.coming) == 0 {
+func (p *reconcilePass) receivedRepairBytes() (all, pinned int64) {
+	if len(p.incoming) == 0 {
 		return 0, 0
 	}
 	for _, t := range p.b.Transfers() {
-		r, comes := p.coming[t.Digest]
+		r, comes := p.incoming[t.Digest]
 		if comes {
 			all += t.Received
 		}
-		if r.keeps {
+		if r.forPin {
 			pinned += t.Received
 		}
 	}
 	return all, pinned
 }
 
-// repairing notes that p makes copies, or nil that none does.
-func (r *report) repairing(p *pass) {
+// setRepairingPass notes that p makes copies, or nil that none does.
+func (r *healthReport) setRepairingPass(p *reconcilePass) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.repairs = p
+	r.repairingPass = p
 }
 
 // Health returns what this node's last pass saw, and what came here until now and
 // may come.
 func (b *Blobs) Health() Health {
-	unkept, all := b.recountUnkept()
-	b.report.mu.Lock()
-	defer b.report.mu.Unlock()
-	if p := b.report.repairs; p != nil { // the time since the last copy counts too
-		b.report.last = p.view()
+	unkept, all := b.recountMissingPins()
+	b.health.mu.Lock()
+	defer b.health.mu.Unlock()
+	if p := b.health.repairingPass; p != nil { // the time since the last copy counts too
+		b.health.last = p.currentHealth()
 	}
-	h := b.report.last
+	h := b.health.last
 	if all || unkept > h.Unkept {
 		h.Unkept = unkept
 	}
-	h.ZoneRate, h.Inflow = b.rates.perSecond, b.inbound.inflow()
+	h.ZoneRate, h.Inflow = b.linkLimits.perSecond, b.inbound.remoteRate()
 	h.Received, _ = b.Traffic()
 	h.Deltas, h.Saved = b.Deltas()
 	return h
@@ -283,23 +283,23 @@ func (b *Blobs) HealthOf(ctx context.Context, node string) (h Health, err error)
 	if node == b.id {
 		return b.Health(), nil
 	}
-	err = b.query(ctx, healthWait, node, "/blobs/health", nil, &h)
+	err = b.callPeerJSON(ctx, statusTimeout, node, "/blobs/health", nil, &h)
 	return h, err
 }
 
-// healthWait is how long the members are given to tell their health, or what
+// statusTimeout is how long the members are given to tell their health, or what
 // they receive.
-const healthWait = 2 * time.Second
+const statusTimeout = 2 * time.Second
 
 // MeshHealth adds up what the members' last passes saw. Its time is that of the
 // oldest, its membership "" where they saw different ones. Members that have no
 // figures, or do not tell them, are silent: the sum lacks theirs.
 func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
-	asking, cancel := context.WithTimeout(ctx, healthWait)
+	asking, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	nodes := b.members.Ring().Nodes()
 	all := make([]Health, len(nodes))
-	b.askLive(nodes, func(i int, node string) {
+	b.forEachLiveNode(nodes, func(i int, node string) {
 		if h, err := b.HealthOf(asking, node); err == nil {
 			all[i] = h
 		}
@@ -317,25 +317,25 @@ func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
 			sum.UnkeptAt = append(sum.UnkeptAt, nodes[i].ID)
 		}
 	}
-	b.recount(ctx, &sum)
+	b.recheckShortBlobs(ctx, &sum)
 	return sum, silent
 }
 
-// maxShort bounds the blobs with too few copies that are looked at again for each sum.
-const maxShort = 32
+// maxRecheckedShort bounds the blobs with too few copies that are looked at again for each sum.
+const maxRecheckedShort = 32
 
-// recount takes blobs out of h.Short that have all their copies by now, or that nothing
+// recheckShortBlobs takes blobs out of h.Short that have all their copies by now, or that nothing
 // names any more: the passes that counted them may be minutes old. Where there are
 // many it leaves the figure, and h.ShortOnes empty.
-func (b *Blobs) recount(ctx context.Context, h *Health) {
-	if h.Short != int64(len(h.ShortOnes)) || h.Short > maxShort {
+func (b *Blobs) recheckShortBlobs(ctx context.Context, h *Health) {
+	if h.Short != int64(len(h.ShortOnes)) || h.Short > maxRecheckedShort {
 		h.ShortOnes = nil
 		return
 	}
 	if h.Short == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, healthWait)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	where, err := b.Where(ctx, h.ShortOnes)
 	if err != nil {
@@ -355,5 +355,5 @@ func (b *Blobs) recount(ctx context.Context, h *Health) {
 }
 
 func (b *Blobs) serveHealth(w http.ResponseWriter, _ *http.Request) error {
-	return b.answer(w, b.Health())
+	return b.writeJSON(w, b.Health())
 }

@@ -19,10 +19,10 @@ import (
 func TestEstimateOnSlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		p := &pass{b: b, repairing: time.Now(), toMove: 10_000, tally: Health{BytesToMove: 10_000}}
-		b.report.repairing(p)
+		p := &reconcilePass{b: b, repairStart: time.Now(), initialBytesToMove: 10_000, health: Health{BytesToMove: 10_000}}
+		b.health.setRepairingPass(p)
 		time.Sleep(time.Second)
-		p.publish(func(h *Health) { h.BytesToMove -= 1000 })
+		p.updateHealth(func(h *Health) { h.BytesToMove -= 1000 })
 		if h := b.Health(); h.Pace != 1000 || h.TimeToGo != 9*time.Second {
 			t.Errorf("%d bytes a second, %v to go", h.Pace, h.TimeToGo)
 		}
@@ -41,10 +41,10 @@ func TestPartsThatArrived(t *testing.T) {
 		b := receiver(t, 0)
 		d := digest.FromString("x")
 		dl := b.newDownload(d, true)
-		dl.repair, dl.size = true, 10_000
-		p := &pass{b: b, repairing: time.Now(), toMove: 20_000, tally: Health{BytesToMove: 20_000}, coming: map[digest.Digest]repair{d: {digest: d}}}
-		b.report.repairing(p)
-		y := dl.deliver(near{io.NopCloser(strings.NewReader(strings.Repeat("x", 10_000)))}, "near")
+		dl.isRepair, dl.size = true, 10_000
+		p := &reconcilePass{b: b, repairStart: time.Now(), initialBytesToMove: 20_000, health: Health{BytesToMove: 20_000}, incoming: map[digest.Digest]repairTask{d: {digest: d}}}
+		b.health.setRepairingPass(p)
+		y := dl.trackSource(sameZoneBody{io.NopCloser(strings.NewReader(strings.Repeat("x", 10_000)))}, "near")
 		for range 5 {
 			if _, err := io.ReadFull(y, make([]byte, 1000)); err != nil {
 				t.Fatal(err)
@@ -66,22 +66,22 @@ func TestPartsThatArrived(t *testing.T) {
 // until a copy is made or not wanted any more.
 func TestFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var f failures
+		var f failureLog
 		of := func(i int) digest.Digest { return digest.FromString(strconv.Itoa(i)) }
 		for i := range maxFailures + 8 {
-			f.note(of(i), 0, oci.ErrDiskFull.Wrap(errors.New("/a/path")))
+			f.recordResult(of(i), 0, oci.ErrDiskFull.Wrap(errors.New("/a/path")))
 			time.Sleep(time.Second)
 		}
-		f.note(of(20), 0, errors.New("\x1b[2J"+strings.Repeat("é", maxReason)))
+		f.recordResult(of(20), 0, errors.New("\x1b[2J"+strings.Repeat("é", maxReasonLen)))
 		list := f.sorted()
 		if len(list) != maxFailures || list[0].Digest != of(20) || list[1].Why != "not enough free disk space above the reserve for metadata" || list[len(list)-1].Digest != of(8) {
 			t.Errorf("%d failures: %+v", len(list), list)
 		}
-		if why := list[0].Why; !utf8.ValidString(why) || len(why) > maxReason+3 || strings.ContainsRune(why, 0x1b) {
+		if why := list[0].Why; !utf8.ValidString(why) || len(why) > maxReasonLen+3 || strings.ContainsRune(why, 0x1b) {
 			t.Errorf("reason %q", why)
 		}
-		f.note(of(20), 0, nil)
-		f.keep(map[digest.Digest]repair{of(20): {digest: of(20)}, of(30): {digest: of(30)}})
+		f.recordResult(of(20), 0, nil)
+		f.retainOnly(map[digest.Digest]repairTask{of(20): {digest: of(20)}, of(30): {digest: of(30)}})
 		if list := f.sorted(); len(list) != 1 || list[0].Digest != of(30) {
 			t.Errorf("left: %+v", list)
 		}
@@ -96,20 +96,20 @@ func (emptyDisk) Has(digest.Digest) bool { return false }
 // TestRetryWithRoom: blobs that did not fit are tried again once all of them do, but not again
 // and again.
 func TestRetryWithRoom(t *testing.T) {
-	b := &Blobs{local: emptyDisk{}, due: make(chan struct{}, 1)}
-	b.failures.note(digest.FromString("elsewhere"), 1000, oci.ErrUnavailable)
+	b := &Blobs{local: emptyDisk{}, passDue: make(chan struct{}, 1)}
+	b.failures.recordResult(digest.FromString("elsewhere"), 1000, oci.ErrUnavailable)
 	for _, step := range []struct {
 		free         int64
 		due, failing int
 	}{{150, 0, 3}, {200, 1, 1}, {200, 0, 3}} {
-		b.failures.note(digest.FromString("a"), 100, oci.ErrDiskFull)
-		b.failures.note(digest.FromString("b"), 100, oci.ErrDiskFull)
+		b.failures.recordResult(digest.FromString("a"), 100, oci.ErrDiskFull)
+		b.failures.recordResult(digest.FromString("b"), 100, oci.ErrDiskFull)
 		b.RetryWithRoom(func(bytes int64) bool { return bytes <= step.free })
-		if len(b.due) != step.due || len(b.Failures()) != step.failing {
-			t.Fatalf("%+v: %d passes are due, failures: %v", step, len(b.due), b.Failures())
+		if len(b.passDue) != step.due || len(b.Failures()) != step.failing {
+			t.Fatalf("%+v: %d passes are due, failures: %v", step, len(b.passDue), b.Failures())
 		}
 		for range step.due {
-			<-b.due
+			<-b.passDue
 		}
 	}
 }

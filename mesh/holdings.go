@@ -14,31 +14,31 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// maxQuestion is how many blobs one node asks another about at once, and so
+// maxHoldingsDigests is how many blobs one node asks another about at once, and so
 // bounds the work that one question makes: as many looks at the disk.
-const maxQuestion = 1000
+const maxHoldingsDigests = 1000
 
-// maxQuestionBytes is the longest question there is.
-const maxQuestionBytes = maxQuestion * 65
+// maxHoldingsRequestSize is the longest question there is.
+const maxHoldingsRequestSize = maxHoldingsDigests * 65
 
-// underMembership is the parameter that turns a question into a request for
+// membershipParam is the parameter that turns a question into a request for
 // confirmations: the fingerprint of the membership by which the asker decides.
-const underMembership = "under"
+const membershipParam = "under"
 
-// holdings asks a member which of ds it holds durably. With the fingerprint of
+// requestHoldings asks a member which of ds it holds durably. With the fingerprint of
 // a membership it asks for more, see confirmer: what is confirmed stays while the
 // asker gives up its own copy.
-func (b *Blobs) holdings(ctx context.Context, node string, ds []digest.Digest, membership string) ([]bool, error) {
+func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Digest, membership string) ([]bool, error) {
 	body, err := packDigests(ds)
 	if err != nil {
 		return nil, err
 	}
-	path, wait := "/blobs/holdings", b.patience.Answer
+	path, wait := "/blobs/holdings", b.timeouts.Answer
 	if membership != "" {
 		// The first mark in a folder after a start syncs the folder.
-		path, wait = path+"?"+underMembership+"="+url.QueryEscape(membership), b.patience.Stall
+		path, wait = path+"?"+membershipParam+"="+url.QueryEscape(membership), b.timeouts.Stall
 	}
-	answer, err := b.call(ctx, wait, http.MethodPost, node, path, body)
+	answer, err := b.callPeer(ctx, wait, http.MethodPost, node, path, body)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (b *Blobs) holdings(ctx context.Context, node string, ds []digest.Digest, m
 
 // serveHoldings answers with a bit for each digest of the question.
 func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxQuestionBytes))
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxHoldingsRequestSize))
 	if err != nil {
 		return oci.ErrSizeInvalid.Wrap(err)
 	}
@@ -62,9 +62,9 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	yes := b.local.Has
-	if membership := r.URL.Query().Get(underMembership); membership != "" {
-		if yes, err = b.confirmer(membership, ds); err != nil {
+	holds := b.local.Has
+	if membership := r.URL.Query().Get(membershipParam); membership != "" {
+		if holds, err = b.newCopyConfirmer(membership, ds); err != nil {
 			return err
 		}
 	}
@@ -73,7 +73,7 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 		if err := r.Context().Err(); err != nil {
 			return oci.ErrUnavailable.Wrap(err)
 		}
-		if yes(d) {
+		if holds(d) {
 			answer[i/8] |= 1 << (i % 8)
 		}
 	}
@@ -82,23 +82,23 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// confirmer vouches for this node's copies of ds to a member that wants to give
+// newCopyConfirmer vouches for this node's copies of ds to a member that wants to give
 // up its own. Only an owner may, or the keeper where the zone pins the blob,
 // under the membership by which the asker decides: else two nodes that both need
 // not hold a blob could each rely on the other. What is confirmed is marked used,
 // so that a decision to drop it here, made before and not yet carried out, comes
 // to nothing.
-func (b *Blobs) confirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
+func (b *Blobs) newCopyConfirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
 	r := b.members.Ring()
 	if r.Fingerprint() != membership {
 		return func(digest.Digest) bool { return false }, nil
 	}
-	kept, err := b.kept(r, ds)
+	kept, err := b.keptOnlyForPins(r, ds)
 	if err != nil {
 		return nil, err
 	}
 	return func(d digest.Digest) bool {
-		if !kept[d] && !owns(r.Owners(d), b.id) {
+		if !kept[d] && !containsNode(r.Owners(d), b.id) {
 			return false
 		}
 		_, held := b.local.Touch(d)
@@ -106,16 +106,16 @@ func (b *Blobs) confirmer(membership string, ds []digest.Digest) (func(digest.Di
 	}, nil
 }
 
-// algorithms are the digest algorithms by the byte that stands for them in a
+// algorithmByCode are the digest algorithms by the byte that stands for them in a
 // question. A digest there is that byte and the bare sum.
-var algorithms = [...]digest.Algorithm{1: digest.SHA256, 2: digest.SHA512}
+var algorithmByCode = [...]digest.Algorithm{1: digest.SHA256, 2: digest.SHA512}
 
 func packDigests(ds []digest.Digest) ([]byte, error) {
 	out := make([]byte, 0, len(ds)*33)
 	for _, d := range ds {
 		name, sum, _ := strings.Cut(string(d), ":")
-		code := slices.Index(algorithms[:], digest.Algorithm(name))
-		if code < 1 || len(sum) != 2*algorithms[code].Size() {
+		code := slices.Index(algorithmByCode[:], digest.Algorithm(name))
+		if code < 1 || len(sum) != 2*algorithmByCode[code].Size() {
 			return nil, oci.ErrDigestInvalid
 		}
 		var err error
@@ -130,11 +130,11 @@ func unpackDigests(b []byte) ([]digest.Digest, error) {
 	var ds []digest.Digest
 	for len(b) > 0 {
 		code := int(b[0])
-		if code < 1 || code >= len(algorithms) || len(b) <= algorithms[code].Size() || len(ds) == maxQuestion {
+		if code < 1 || code >= len(algorithmByCode) || len(b) <= algorithmByCode[code].Size() || len(ds) == maxHoldingsDigests {
 			return nil, oci.ErrDigestInvalid
 		}
-		end := 1 + algorithms[code].Size()
-		ds = append(ds, digest.NewDigestFromBytes(algorithms[code], b[1:end]))
+		end := 1 + algorithmByCode[code].Size()
+		ds = append(ds, digest.NewDigestFromBytes(algorithmByCode[code], b[1:end]))
 		b = b[end:]
 	}
 	return ds, nil

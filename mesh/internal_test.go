@@ -34,7 +34,7 @@ func FuzzBlobSize(f *testing.F) {
 			return
 		}
 		resp := &http.Response{StatusCode: status, ContentLength: length, Header: http.Header{"Content-Range": {contentRange}}}
-		size, err := blobSize(resp, question{off: off, end: end})
+		size, err := parseBlobSize(resp, blobRequest{off: off, end: end})
 		if err == nil && (size < 0 || off > 0 && size <= off) {
 			t.Fatalf("%q from %d on is of a blob of %d bytes", contentRange, off, size)
 		}
@@ -57,12 +57,12 @@ func FuzzUploadID(f *testing.F) {
 	}
 	b := &Blobs{id: "here", members: oneMember{member}}
 	f.Fuzz(func(t *testing.T, id string) {
-		h, err := b.homeOf(oci.Upload{ID: id})
+		h, err := b.findUploadHome(oci.Upload{ID: id})
 		if err != nil {
 			return
 		}
 		u, err := url.Parse("https://" + h.node + "/uploads/" + url.PathEscape(h.ID))
-		if err != nil || !h.here && u.Host != member || path.Dir(path.Clean(u.Path)) != "/uploads" {
+		if err != nil || !h.isLocal && u.Host != member || path.Dir(path.Clean(u.Path)) != "/uploads" {
 			t.Fatalf("%q leads to %v, %v", id, u, err)
 		}
 	})

@@ -29,8 +29,8 @@ type Pins interface {
 	Pinned(ds []digest.Digest) ([]bool, error)
 }
 
-// pinned is Pinned with an answer for each of ds.
-func (b *Blobs) pinned(ds []digest.Digest) ([]bool, error) {
+// lookupPins is Pinned with an answer for each of ds.
+func (b *Blobs) lookupPins(ds []digest.Digest) ([]bool, error) {
 	var pinned []bool
 	if b.pins != nil {
 		var err error
@@ -44,9 +44,9 @@ func (b *Blobs) pinned(ds []digest.Digest) ([]bool, error) {
 	return pinned, nil
 }
 
-// kept returns those of ds that this node keeps for its zone and does not own.
-func (b *Blobs) kept(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
-	pinned, err := b.pinned(ds)
+// keptOnlyForPins returns those of ds that this node keeps for its zone and does not own.
+func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
+	pinned, err := b.lookupPins(ds)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,7 @@ func (b *Blobs) kept(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, 
 		if !pinned[i] {
 			continue
 		}
-		if k, ok := r.Keeper(d, b.zone); ok && k.ID == b.id && !owns(r.Owners(d), b.id) {
+		if k, ok := r.Keeper(d, b.zone); ok && k.ID == b.id && !containsNode(r.Owners(d), b.id) {
 			kept[d] = true
 		}
 	}
@@ -67,10 +67,10 @@ func (b *Blobs) kept(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, 
 func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
 	err := b.local.Full()
 	if err == nil {
-		b.prioritise(d) // a repair may be bringing it
+		b.unthrottle(d) // a repair may be bringing it
 		err = b.local.ObtainFrom(ctx, d, b.newDownload(d, true))
 	}
-	b.failures.note(d, 0, err)
+	b.failures.recordResult(d, 0, err)
 	return err
 }
 
@@ -79,31 +79,31 @@ func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
 // says so, the next pass of Reconcile tries again, as it does for the rest. What
 // the ring has this node own is on its way by then.
 func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
-	kept, err := b.kept(b.members.Ring(), ds)
+	kept, err := b.keptOnlyForPins(b.members.Ring(), ds)
 	if err != nil {
 		return err
 	}
 	maps.DeleteFunc(kept, func(d digest.Digest, _ bool) bool { return b.local.Has(d) })
 	for d := range kept {
-		b.unkept.add(d)
+		b.missingPins.add(d)
 	}
-	defer b.recountUnkept() // makes room for the next ones
+	defer b.recountMissingPins() // makes room for the next ones
 	var fetching errgroup.Group
-	fetching.SetLimit(repairsAtOnce)
+	fetching.SetLimit(maxConcurrentRepairs)
 	failed := make(chan error, len(kept))
 	for d := range kept {
 		fetching.Go(func() error {
 			err := b.local.Full()
 			if err == nil {
-				err = b.bring(ctx, d, CauseRepair)
+				err = b.downloadAtRepairRate(ctx, d, CauseRepair)
 			}
-			b.failures.note(d, 0, err)
+			b.failures.recordResult(d, 0, err)
 			if err != nil {
-				b.stats.count(func(s *Stats) { s.RepairFailed++ })
+				b.stats.update(func(s *Stats) { s.RepairFailed++ })
 				failed <- fmt.Errorf("%s: %w", d, err)
 				return nil // the others go on
 			}
-			b.stats.count(func(s *Stats) { s.Repaired++ })
+			b.stats.update(func(s *Stats) { s.Repaired++ })
 			return nil
 		})
 	}

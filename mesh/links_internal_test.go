@@ -17,18 +17,18 @@ import (
 // ever; where copies are quickly made, there are more at once.
 func TestLinkTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := links{log: slog.New(slog.DiscardHandler)}
+		l := linkQueues{log: slog.New(slog.DiscardHandler)}
 		var entered []string
 		enter := func(name string, awaited bool) {
 			go func() {
-				if _, err := l.enter(t.Context(), "b", &turn{awaited: func() bool { return awaited }}, time.Hour); err != nil {
+				if _, err := l.acquire(t.Context(), "b", &queuedCopy{isAwaited: func() bool { return awaited }}, time.Hour); err != nil {
 					t.Error(err)
 				}
 				entered = append(entered, name)
 			}()
 			synctest.Wait()
 		}
-		for range minCopies {
+		for range minLinkConcurrency {
 			enter("first", false)
 		}
 		for _, name := range []string{"later 1", "later 2", "later 3"} {
@@ -37,23 +37,23 @@ func TestLinkTurns(t *testing.T) {
 		for range 4 {
 			enter("push", true)
 		}
-		k := l.link("b")
+		k := l.forZone("b")
 		for range 7 {
-			k.leave(true, time.Minute)
+			k.release(true, time.Minute)
 			synctest.Wait()
 		}
 		want := []string{"push", "push", "push", "later 1", "push", "later 2", "later 3"}
-		if got := entered[minCopies:]; !slices.Equal(got, want) {
+		if got := entered[minLinkConcurrency:]; !slices.Equal(got, want) {
 			t.Errorf("entered in the order %v", got)
 		}
 		for range 4 {
-			k.leave(true, time.Millisecond)
+			k.release(true, time.Millisecond)
 		}
-		if k.width != 2*minCopies || k.busy != 0 {
-			t.Errorf("%d at once, %d under way", k.width, k.busy)
+		if k.concurrency != 2*minLinkConcurrency || k.inFlight != 0 {
+			t.Errorf("%d at once, %d under way", k.concurrency, k.inFlight)
 		}
-		if k.leave(true, time.Minute); k.width != minCopies {
-			t.Errorf("%d at once on a slow link", k.width)
+		if k.release(true, time.Minute); k.concurrency != minLinkConcurrency {
+			t.Errorf("%d at once on a slow link", k.concurrency)
 		}
 	})
 }
@@ -62,25 +62,25 @@ func TestLinkTurns(t *testing.T) {
 // for it, in time.
 func TestLinkFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := links{log: slog.New(slog.DiscardHandler)}
+		l := linkQueues{log: slog.New(slog.DiscardHandler)}
 		ctx, cancel := context.WithCancel(t.Context())
 		later := func() bool { return false }
-		for range minCopies + maxQueue - 1 {
-			go func() { _, _ = l.enter(ctx, "b", &turn{awaited: later}, time.Hour) }()
+		for range minLinkConcurrency + maxLinkQueueLen - 1 {
+			go func() { _, _ = l.acquire(ctx, "b", &queuedCopy{isAwaited: later}, time.Hour) }()
 		}
 		synctest.Wait()
 		began := time.Now()
-		if _, err := l.enter(ctx, "b", &turn{awaited: func() bool { return true }}, time.Minute); !errors.Is(err, errLinkBusy) || time.Since(began) != time.Minute {
+		if _, err := l.acquire(ctx, "b", &queuedCopy{isAwaited: func() bool { return true }}, time.Minute); !errors.Is(err, errLinkBusy) || time.Since(began) != time.Minute {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
-		go func() { _, _ = l.enter(ctx, "b", &turn{awaited: later}, time.Hour) }()
+		go func() { _, _ = l.acquire(ctx, "b", &queuedCopy{isAwaited: later}, time.Hour) }()
 		synctest.Wait()
-		if _, err := l.enter(ctx, "b", &turn{awaited: later}, time.Hour); !errors.Is(err, errLinkBusy) {
+		if _, err := l.acquire(ctx, "b", &queuedCopy{isAwaited: later}, time.Hour); !errors.Is(err, errLinkBusy) {
 			t.Errorf("beyond the bound: %v", err)
 		}
 		cancel()
 		synctest.Wait()
-		if k := l.link("b"); len(k.waiting) != 0 {
+		if k := l.forZone("b"); len(k.waiting) != 0 {
 			t.Errorf("%d wait after the end", len(k.waiting))
 		}
 	})
@@ -96,11 +96,11 @@ func (endless) Read(p []byte) (int, error) { return len(p), nil }
 func TestGiveWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		link := &b.rates.quota("b").way
-		link.came(1)
+		link := &b.linkLimits.forZone("b").priority
+		link.recordClientBytes(1)
 		var got atomic.Int64
 		ctx, cancel := context.WithCancel(t.Context())
-		repair := b.across(ctx, io.NopCloser(endless{}), "far", -1, always(CauseRepair), func() {})
+		repair := b.limitResponseBody(ctx, io.NopCloser(endless{}), "far", -1, always(CauseRepair), func() {})
 		go func() {
 			for ctx.Err() == nil && got.Load() < 10<<20 {
 				n, _ := repair.Read(make([]byte, 8<<10))
@@ -109,13 +109,13 @@ func TestGiveWay(t *testing.T) {
 		}()
 		const perSecond, seconds = 250_000, 60
 		for range 10 * seconds {
-			link.came(perSecond / 10)
+			link.recordClientBytes(perSecond / 10)
 			time.Sleep(100 * time.Millisecond)
 		}
 		if share := float64(got.Load()) / (perSecond * seconds); share < 0.1 || share > 0.13 {
 			t.Errorf("repairs had %.2f of what clients had", share)
 		}
-		time.Sleep(clearAfter + time.Second)
+		time.Sleep(linkIdleDelay + time.Second)
 		if got.Load() < 10<<20 {
 			t.Errorf("%d bytes where no client waits", got.Load())
 		}
@@ -129,7 +129,7 @@ func TestGiveWay(t *testing.T) {
 // tells the limiter of them.
 func TestGiveWayInZone(t *testing.T) {
 	b := receiver(t, 0)
-	b.patience.Answer = 40 * time.Millisecond // a request waits for a quarter of that
+	b.timeouts.Answer = 40 * time.Millisecond // a request waits for a quarter of that
 	ask := asker(t, b, "near")
 	for _, row := range []struct{ name, body, want string }{
 		{"no clients", `{"from":"b","cause":"push","bytes":1048576,"yields":true}`, `{"bytes":65536,"rate":0}`},

@@ -9,8 +9,8 @@ import (
 // and short enough to follow when a download gets the share of one that has ended.
 const meterSeconds = 8
 
-// meter measures how many bytes a second arrive now. The zero value is ready.
-type meter struct {
+// rateMeter measures how many bytes a second arrive now. The zero value is ready.
+type rateMeter struct {
 	mu     sync.Mutex
 	began  time.Time // of the first bytes after a pause
 	second int       // since then, of the last ones
@@ -19,7 +19,7 @@ type meter struct {
 
 // advance moves on to the second of now, and reports whether any bytes are recent. The caller
 // holds m.mu.
-func (m *meter) advance(now time.Time) bool {
+func (m *rateMeter) advance(now time.Time) bool {
 	if now.Sub(m.began) >= time.Duration(m.second+meterSeconds)*time.Second {
 		clear(m.bytes[:])
 		return false
@@ -31,7 +31,7 @@ func (m *meter) advance(now time.Time) bool {
 	return m.bytes != [meterSeconds]int64{}
 }
 
-func (m *meter) add(n int, now time.Time) {
+func (m *rateMeter) add(n int, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.advance(now) {
@@ -41,7 +41,7 @@ func (m *meter) add(n int, now time.Time) {
 }
 
 // rate returns bytes a second; 0 in the first second, which says little.
-func (m *meter) rate(now time.Time) int64 {
+func (m *rateMeter) rate(now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.advance(now) || m.second == 0 {

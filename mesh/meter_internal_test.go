@@ -7,7 +7,7 @@ import (
 
 // TestMeter: the rate is that of the last seconds, whatever came before.
 func TestMeter(t *testing.T) {
-	var m meter
+	var m rateMeter
 	now := time.Now()
 	for _, step := range []struct {
 		rate, seconds int

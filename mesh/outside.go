@@ -38,39 +38,39 @@ type Outside interface {
 	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
 }
 
-// quickly is how long a node that is to fetch a blob from outside waits for the
+// probeTimeout is how long a node that is to fetch a blob from outside waits for the
 // others to say that they have it.
-const quickly = time.Second
+const probeTimeout = time.Second
 
-// outsideID stands for the registry in what is told of a download, and for the zone that
+// upstreamID stands for the registry in what is told of a download, and for the zone that
 // it is in.
-const outsideID = "outside"
+const upstreamID = "outside"
 
 // Import makes a copy of d here from outside, unless another live member has one.
 // It calls grows as soon as others can follow a copy that is being made, and returns
 // nil once a whole one is held durably, here or there. resume says that others may have a
 // part of d already: then theirs comes first.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	if b.local.Has(d) || !resume && b.heldElsewhere(ctx, d) {
+	if b.local.Has(d) || !resume && b.isHeldByOtherMember(ctx, d) {
 		return nil
 	}
 	dl := b.newDownload(d, true)
-	dl.imports, dl.resumes = true, resume
+	dl.isImport, dl.resumesImport = true, resume
 	f, _, err := b.local.FillFrom(ctx, d, dl)
 	if errors.Is(err, oci.ErrDiskFull) {
 		b.Wake()
 	}
 	if err != nil {
-		return fmt.Errorf("import blob: %w", vocabulary(err))
+		return fmt.Errorf("import blob: %w", asOCIError(err))
 	}
-	b.prioritise(d)
+	b.unthrottle(d)
 	free := context.AfterFunc(ctx, func() { _ = f.Close() })
 	_, err = f.Read(make([]byte, 1)) // others follow a copy that has some bytes
 	if free() {
 		_ = f.Close()
 	}
 	if err != nil && err != io.EOF {
-		return fmt.Errorf("import blob: %w", vocabulary(err))
+		return fmt.Errorf("import blob: %w", asOCIError(err))
 	}
 	grows()
 	return b.local.ObtainFrom(ctx, d, dl)
@@ -78,22 +78,22 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 
 // Adopt has the owners of d hold a copy, and this node, as after a push of d here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
-	if err := b.bring(ctx, d, CauseRepair); err != nil {
-		return fmt.Errorf("copy blob: %w", vocabulary(err))
+	if err := b.downloadAtRepairRate(ctx, d, CauseRepair); err != nil {
+		return fmt.Errorf("copy blob: %w", asOCIError(err))
 	}
-	return b.place(ctx, d, "")
+	return b.replicate(ctx, d, "")
 }
 
-// heldElsewhere reports whether another member says at once that it holds d.
-func (b *Blobs) heldElsewhere(ctx context.Context, d digest.Digest) bool {
-	ctx, cancel := context.WithTimeout(ctx, quickly)
+// isHeldByOtherMember reports whether another member says at once that it holds d.
+func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	found := make(chan struct{}, 1)
-	b.askLive(b.members.Ring().Nodes(), func(_ int, node string) {
+	b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
 		if node == b.id || ctx.Err() != nil {
 			return
 		}
-		if held, err := b.holdings(ctx, node, []digest.Digest{d}, ""); err == nil && held[0] {
+		if held, err := b.requestHoldings(ctx, node, []digest.Digest{d}, ""); err == nil && held[0] {
 			select {
 			case found <- struct{}{}:
 			default:
@@ -104,166 +104,166 @@ func (b *Blobs) heldElsewhere(ctx context.Context, d digest.Digest) bool {
 	return len(found) > 0
 }
 
-// attempt is one round over the sources. The registry outside is the last of them,
+// openSourceOnce is one round over the sources. The registry outside is the last of them,
 // and for a blob that this node imports the only one but for what others have of
 // it since before.
-func (dl *download) attempt(ctx context.Context, off int64) (io.ReadCloser, error) {
-	find := dl.round
-	if dl.imports {
-		find = dl.further
+func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
+	find := dl.openFromMembers
+	if dl.isImport {
+		find = dl.openPartialCopy
 	}
 	body, err := find(ctx, off)
-	if err == nil || dl.b.outside == nil {
+	if err == nil || dl.b.upstreams == nil {
 		return body, err
 	}
-	return dl.enter(ctx, off)
+	return dl.openUpstream(ctx, off)
 }
 
-// further asks the live members for a copy that has more than off bytes, if there
+// openPartialCopy asks the live members for a copy that has more than off bytes, if there
 // may be one.
-func (dl *download) further(ctx context.Context, off int64) (io.ReadCloser, error) {
-	if !dl.resumes {
-		return nil, errNobody
+func (dl *download) openPartialCopy(ctx context.Context, off int64) (io.ReadCloser, error) {
+	if !dl.resumesImport {
+		return nil, errNoSource
 	}
 	var ids []string
 	for _, n := range dl.b.members.Ring().Nodes() {
-		if n.ID != dl.b.id && !n.Down && !dl.b.avoids(n.ID) {
+		if n.ID != dl.b.id && !n.Down && !dl.b.isUnresponsive(n.ID) {
 			ids = append(ids, n.ID)
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, quickly)
-	id, ok := dl.poll(asking, ids, off)
+	asking, cancel := context.WithTimeout(ctx, probeTimeout)
+	id, ok := dl.findHolder(asking, ids, off)
 	cancel()
 	if !ok {
-		return nil, errNobody
+		return nil, errNoSource
 	}
-	dl.line(ctx, off)
+	dl.joinChainAsOrigin(ctx, off)
 	ctx, stop := context.WithCancel(ctx)
-	body, err := dl.get(ctx, question{node: id, off: off})
+	body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off})
 	if err != nil {
 		stop()
 		return nil, err
 	}
-	return brisk{body, stop}, nil
+	return partialCopyBody{body, stop}, nil
 }
 
-// brisk is the body of a copy that others have in part. Where it stops they wait for
+// partialCopyBody is the body of a copy that others have in part. Where it stops they wait for
 // this node, which asks outside for the rest then.
-type brisk struct {
+type partialCopyBody struct {
 	io.ReadCloser
 	stop context.CancelFunc
 }
 
 // Read implements io.Reader.
-func (b brisk) Read(p []byte) (int, error) {
-	silent := time.AfterFunc(quickly, b.stop)
+func (b partialCopyBody) Read(p []byte) (int, error) {
+	silent := time.AfterFunc(probeTimeout, b.stop)
 	defer silent.Stop()
 	return b.ReadCloser.Read(p)
 }
 
 // Close implements io.Closer.
-func (b brisk) Close() error {
+func (b partialCopyBody) Close() error {
 	defer b.stop()
 	return b.ReadCloser.Close()
 }
 
-// enter asks the registry outside for the bytes from off on. Another mesh may send a delta.
-func (dl *download) enter(ctx context.Context, off int64) (io.ReadCloser, error) {
-	q, ask := question{node: outsideID, off: off}, http.Header{}
-	var said reply
-	how := dl.askDelta(ctx, outsideID, &q)
+// openUpstream asks the registry outside for the bytes from off on. Another mesh may send a delta.
+func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser, error) {
+	q, reqHeader := blobRequest{node: upstreamID, off: off}, http.Header{}
+	var resp deltaResponse
+	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
 	q.end = 0 // a registry may not serve ranges: no sample, but a trial of the link
-	if len(q.bases) > 0 && !dl.b.outside.GivesDeltas(ctx, dl.digest) {
+	if len(q.bases) > 0 && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
 		q.bases = nil
 	}
-	q.askDelta(ask)
-	body, size, told, err := dl.b.outside.Fetch(ctx, dl.digest, off, ask)
-	if err == nil && how != "" && dl.b.outside.GivesDeltas(ctx, dl.digest) { // which its answer has shown
-		said.how = how
+	q.setDeltaHeaders(reqHeader)
+	body, size, respHeader, err := dl.b.upstreams.Fetch(ctx, dl.digest, off, reqHeader)
+	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // which its answer has shown
+		resp.result = result
 	}
 	if err == nil && len(q.bases) > 0 {
-		var odd error
-		if said, odd = readReply(told, told.Get("IM") != "", q.bases); odd != nil {
+		var parseErr error
+		if resp, parseErr = parseDeltaResponse(respHeader, respHeader.Get("IM") != "", q.bases); parseErr != nil {
 			_ = body.Close()
-			dl.b.log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", odd)
-			dl.shortcut.whole = deltaBroken
-			dl.tellHow(outsideID, deltaBroken)
-			return dl.enter(ctx, off) // names no bases now
+			dl.b.log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
+			dl.delta.disabledReason = deltaBroken
+			dl.recordDeltaResult(upstreamID, deltaBroken)
+			return dl.openUpstream(ctx, off) // names no bases now
 		}
 	}
 	if err == nil && dl.size >= 0 && size != dl.size {
 		_ = body.Close()
-		dl.odd = true
+		dl.sizeMismatch = true
 		err = fmt.Errorf("the blob has %d bytes outside and %d here", size, dl.size)
 	}
 	if err != nil {
-		dl.refused = err
+		dl.upstreamErr = err
 		return nil, err
 	}
 	dl.size = size
-	if dl.grows {
-		dl.line(ctx, off)
+	if dl.storesCopy {
+		dl.joinChainAsOrigin(ctx, off)
 	}
-	y := dl.deliver(dl.receive(ctx, dl.outer(ctx, body, size-off), said, q), outsideID)
+	src := dl.trackSource(dl.decodeRemoteBody(ctx, dl.limitUpstreamBody(ctx, body, size-off), resp, q), upstreamID)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
 	dl.position.source = "" // no node to be asked for anything
-	return y, nil
+	return src, nil
 }
 
-// outer is a body from outside, which the zone's rate holds back like one from another
+// upstreamBody is a body from outside, which the zone's rate holds back like one from another
 // zone. Its silence is not borne as that of a node would be.
-type outer struct{ *crossing }
+type upstreamBody struct{ *crossZoneBody }
 
-func (o outer) link() (crosses, held bool) { return false, o.held.Load() }
+func (o upstreamBody) linkState() (crosses, held bool) { return false, o.isThrottled.Load() }
 
-// outer returns body, of which so many bytes are left, as it comes into this zone.
-func (dl *download) outer(ctx context.Context, body io.ReadCloser, left int64) sent {
+// limitUpstreamBody returns body, of which so many bytes are left, as it comes into this zone.
+func (dl *download) limitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64) sourceBody {
 	ctx, cancel := context.WithCancel(ctx)
-	return outer{&crossing{body: body, b: dl.b, ctx: ctx, cancel: cancel, from: outsideID, why: dl.why, left: left, idle: func() {}}}
+	return upstreamBody{&crossZoneBody{body: body, b: dl.b, ctx: ctx, cancel: cancel, from: upstreamID, cause: dl.currentCause, remaining: remaining, onThrottled: func() {}}}
 }
 
-// line makes the download known to those who ask for it here, and gives it a place
+// joinChainAsOrigin makes the download known to those who ask for it here, and gives it a place
 // where this node is the head of its zone. Elsewhere it is followed for the bytes
 // that it has.
-func (dl *download) line(ctx context.Context, off int64) {
-	dl.join(ctx, off)
+func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
+	dl.register(ctx, off)
 	place := dl.position.place
-	if place == 0 && dl.b.head(dl.digest) == dl.b.id {
+	if place == 0 && dl.b.localZoneHead(dl.digest) == dl.b.id {
 		s := line.Step{Node: dl.b.id, At: off}
 		place = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now()).Place
 	}
-	dl.position.settle(place, "")
+	dl.position.assign(place, "")
 }
 
-// namings returns how the metadata names each of ds, which it does not want; named
+// classifyReferences returns how the metadata names each of ds, which it does not want; named
 // says whether it names them at all.
-func (b *Blobs) namings(ds []digest.Digest, named []bool) ([]naming, error) {
-	all := make([]naming, len(ds))
-	var ask []digest.Digest
-	var asked []int // where they are in ds
+func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
+	all := make([]refState, len(ds))
+	var lookup []digest.Digest
+	var indexes []int // where they are in ds
 	for i, d := range ds {
 		switch {
 		case named[i]:
-			all[i] = referenced
-			ask, asked = append(ask, d), append(asked, i)
-		case b.outside != nil && b.outside.IsLoose(d):
-			all[i] = cached
+			all[i] = refReferenced
+			lookup, indexes = append(lookup, d), append(indexes, i)
+		case b.upstreams != nil && b.upstreams.IsLoose(d):
+			all[i] = refCached
 		}
 	}
-	if b.outside == nil || len(ask) == 0 {
+	if b.upstreams == nil || len(lookup) == 0 {
 		return all, nil
 	}
-	only, again, err := b.outside.Mirrored(ask)
+	onlyMirrored, refetchable, err := b.upstreams.Mirrored(lookup)
 	if err != nil {
 		return nil, fmt.Errorf("what is mirrored: %w", err)
 	}
-	for i, at := range asked {
+	for i, at := range indexes {
 		switch {
-		case only[i] && again[i]:
-			all[at] = cached
-		case only[i]:
-			all[at] = orphaned
+		case onlyMirrored[i] && refetchable[i]:
+			all[at] = refCached
+		case onlyMirrored[i]:
+			all[at] = refOrphaned
 		}
 	}
 	return all, nil

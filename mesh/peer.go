@@ -23,22 +23,22 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/{digest}":        b.serveBlob, // and HEAD
 		"PUT /blobs/{digest}":        b.serveCopy,
 		"POST /blobs/holdings":       b.serveHoldings,
-		"POST /blobs/{digest}/line":  b.serveStep,
-		"POST /blobs/{digest}/check": b.serveCheck,
+		"POST /blobs/{digest}/line":  b.serveChainStep,
+		"POST /blobs/{digest}/check": b.serveSizeCheck,
 		"POST /blobs/wake":           b.serveWake,
 		"POST /blobs/allowance":      b.serveAllowance,
 		"GET /blobs/health":          b.serveHealth,
 		"GET /blobs/transfers":       b.serveTransfers,
 		"GET /blobs/garbage":         b.serveGarbage,
-		"POST /uploads/{$}":          b.serveStart,
-		"PATCH /uploads/{id}":        b.serveUpload(b.appendHere),
-		"GET /uploads/{id}":          b.serveUpload(b.sizeHere),
-		"PUT /uploads/{id}":          b.serveUpload(b.finishHere),
-		"DELETE /uploads/{id}":       b.serveUpload(b.cancelHere),
+		"POST /uploads/{$}":          b.serveUploadStart,
+		"PATCH /uploads/{id}":        b.uploadHandler(b.appendLocalUpload),
+		"GET /uploads/{id}":          b.uploadHandler(b.localUploadSize),
+		"PUT /uploads/{id}":          b.uploadHandler(b.finishLocalUpload),
+		"DELETE /uploads/{id}":       b.uploadHandler(b.cancelLocalUpload),
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := serve(w, r); err != nil {
-				refuse(w, err)
+				writePeerError(w, err)
 			}
 		})
 	}
@@ -54,8 +54,8 @@ func WithCaller(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, callerKey{}, id)
 }
 
-// caller returns the node that WithCaller named, or "".
-func caller(ctx context.Context) string {
+// callerID returns the node that WithCaller named, or "".
+func callerID(ctx context.Context) string {
 	id, _ := ctx.Value(callerKey{}).(string)
 	return id
 }
@@ -64,16 +64,16 @@ func caller(ctx context.Context) string {
 // and has more than the offset by now. It begins a download only for a node of
 // this zone that takes it for the zone's gateway.
 func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
-	q, err := readQuestion(r)
+	q, err := parseBlobRequest(r)
 	if err != nil {
 		return err
 	}
-	if !q.repair {
-		b.prioritise(q.digest)
+	if !q.isRepair {
+		b.unthrottle(q.digest)
 	}
-	quiet := b.stayAlive(w, q)
-	f, size, err := b.find(r.Context(), q)
-	quiet()
+	stopKeepAlive := b.startKeepAlive(w, q)
+	f, size, err := b.openForPeer(r.Context(), q)
+	stopKeepAlive()
 	if err != nil {
 		return err
 	}
@@ -88,22 +88,22 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrSizeInvalid.Because("the blob has only %d bytes", size)
 	}
 	if len(q.bases) > 0 && b.scratch != nil {
-		m, how := b.openDelta(r.Context(), q, size)
+		m, result := b.openDelta(r.Context(), q, size)
 		if m != nil {
 			defer b.deltas.release(m)
-			sent := b.sendDelta(w, r, b.departing(w, r), q, m, how, size)
-			b.stats.count(func(s *Stats) { s.BytesToPeers += sent })
+			sent := b.sendDelta(w, r, b.blobResponseWriter(w, r), q, m, result, size)
+			b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 			return nil
 		}
-		w.Header().Set(howSent, how)
+		w.Header().Set(deltaResultHeader, result)
 	}
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {
 		return err
 	}
-	status, length := http.StatusOK, q.last(size)+1-q.off
+	status, length := http.StatusOK, q.lastByte(size)+1-q.off
 	if q.off > 0 || q.end > 0 {
 		status = http.StatusPartialContent
-		w.Header().Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", q.off, q.last(size), size))
+		w.Header().Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", q.off, q.lastByte(size), size))
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.FormatInt(length, 10))
@@ -112,26 +112,26 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	_ = http.NewResponseController(w).Flush() // the asker knows the size before the first byte is here
-	sent, err := b.copyOut(b.departing(w, r), f, length)
-	b.stats.count(func(s *Stats) { s.BytesToPeers += sent })
+	sent, err := b.copyBuffered(b.blobResponseWriter(w, r), f, length)
+	b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 	if err != nil {
 		b.log.Debug("a peer did not get all of a blob", "digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
 	return nil // the header is out: a short body tells the rest
 }
 
-// stayAlive answers a node that may have to wait for its answer with "102
+// startKeepAlive answers a node that may have to wait for its answer with "102
 // Processing" now and then, until quiet is called: a process that is stopped
 // sends none, and is not waited for. A node of an earlier version bears no more
 // than five of these, and waits no longer than for four.
-func (b *Blobs) stayAlive(w http.ResponseWriter, q question) (quiet func()) {
-	if !q.waits() {
+func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
+	if !q.mayBlock() {
 		return func() {}
 	}
 	over := make(chan struct{})
 	var telling sync.WaitGroup
 	telling.Go(func() {
-		tick := time.NewTicker(b.patience.Answer / 2)
+		tick := time.NewTicker(b.timeouts.Answer / 2)
 		defer tick.Stop()
 		for {
 			select {
@@ -148,20 +148,20 @@ func (b *Blobs) stayAlive(w http.ResponseWriter, q question) (quiet func()) {
 	}
 }
 
-// find opens the blob for a peer's question.
-func (b *Blobs) find(ctx context.Context, q question) (io.ReadSeekCloser, int64, error) {
+// openForPeer opens the blob for a peer's question.
+func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
 	f, size, err := b.local.Open(ctx, q.digest)
-	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durable {
+	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
 		return f, size, err
 	}
-	if f, size, ok := b.follow(ctx, q); ok {
+	if f, size, ok := b.openGrowingCopy(ctx, q); ok {
 		return f, size, nil
 	}
-	if !q.gateway || q.off > 0 {
+	if !q.mayFill || q.off > 0 {
 		return nil, 0, err
 	}
-	b.stats.count(func(s *Stats) { s.GatewayFills++ })
-	if f, size, err = b.fillFor(ctx, q); err == nil {
+	b.stats.update(func(s *Stats) { s.GatewayFills++ })
+	if f, size, err = b.downloadAsZoneHead(ctx, q); err == nil {
 		return f, size, nil
 	}
 	b.log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
@@ -170,9 +170,9 @@ func (b *Blobs) find(ctx context.Context, q question) (io.ReadSeekCloser, int64,
 	return b.local.Open(ctx, q.digest)
 }
 
-// copyOut copies n bytes of f to w through a large buffer.
-func (b *Blobs) copyOut(w io.Writer, f io.Reader, n int64) (int64, error) {
-	buf := b.buffers.Get().(*[copyBuffer]byte)
+// copyBuffered copies n bytes of f to w through a large buffer.
+func (b *Blobs) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
+	buf := b.buffers.Get().(*[copyBufferSize]byte)
 	defer b.buffers.Put(buf)
 	sent, err := io.CopyBuffer(w, struct{ io.Reader }{io.LimitReader(f, n)}, buf[:])
 	if err == nil && sent < n {
@@ -181,61 +181,61 @@ func (b *Blobs) copyOut(w io.Writer, f io.Reader, n int64) (int64, error) {
 	return sent, err
 }
 
-// deadlined gives up on a receiver that takes no bytes. What does not fill a
+// deadlineWriter gives up on a receiver that takes no bytes. What does not fill a
 // buffer is all that there is now: it goes out at once, else the receiver of a
 // copy that grows slowly would take this node for a dead one.
-type deadlined struct {
+type deadlineWriter struct {
 	w       io.Writer
 	control *http.ResponseController
-	limit   time.Duration
+	timeout time.Duration
 }
 
-func (d deadlined) Write(p []byte) (int, error) {
-	_ = d.control.SetWriteDeadline(time.Now().Add(d.limit)) // not every transport can
+func (d deadlineWriter) Write(p []byte) (int, error) {
+	_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // not every transport can
 	n, err := d.w.Write(p)
-	if err == nil && n < copyBuffer {
-		_ = d.control.SetWriteDeadline(time.Now().Add(d.limit)) // w may have set its own
+	if err == nil && n < copyBufferSize {
+		_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // w may have set its own
 		err = d.control.Flush()
 	}
 	return n, err
 }
 
-// serveUpload makes a handler of one thing that is done to an upload here.
-func (b *Blobs) serveUpload(do func(r *http.Request, u oci.Upload) (int64, error)) func(http.ResponseWriter, *http.Request) error {
+// uploadHandler makes a handler of one thing that is done to an upload here.
+func (b *Blobs) uploadHandler(do func(r *http.Request, u oci.Upload) (int64, error)) func(http.ResponseWriter, *http.Request) error {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		r.Body = b.arriving(w, r, r.Body, func() Cause { return CausePush })
+		r.Body = b.limitRequestBody(w, r, r.Body, func() Cause { return CausePush })
 		size, err := do(r, oci.Upload{Repo: r.URL.Query().Get("repo"), ID: r.PathValue("id")})
 		if err != nil {
 			return err
 		}
-		return b.answer(w, progress{Size: size})
+		return b.writeJSON(w, uploadSizeResponse{Size: size})
 	}
 }
 
-// serveStart opens an upload for a member that is being drained.
-func (b *Blobs) serveStart(w http.ResponseWriter, r *http.Request) error {
+// serveUploadStart opens an upload for a member that is being drained.
+func (b *Blobs) serveUploadStart(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
-	id, err := b.startHere(r.Context(), query.Get("repo"), digest.Algorithm(query.Get("algorithm")))
+	id, err := b.startLocalUpload(r.Context(), query.Get("repo"), digest.Algorithm(query.Get("algorithm")))
 	if err != nil {
 		return err
 	}
-	return b.answer(w, started{ID: id})
+	return b.writeJSON(w, uploadStartResponse{ID: id})
 }
 
-func (b *Blobs) appendHere(r *http.Request, u oci.Upload) (int64, error) {
-	off, err := offset(r)
+func (b *Blobs) appendLocalUpload(r *http.Request, u oci.Upload) (int64, error) {
+	off, err := parseUploadOffset(r)
 	if err != nil {
 		return 0, err
 	}
 	return b.local.Append(r.Context(), u, off, r.Body)
 }
 
-func (b *Blobs) sizeHere(r *http.Request, u oci.Upload) (int64, error) {
+func (b *Blobs) localUploadSize(r *http.Request, u oci.Upload) (int64, error) {
 	return b.local.Size(r.Context(), u)
 }
 
-func (b *Blobs) finishHere(r *http.Request, u oci.Upload) (int64, error) {
-	off, err := offset(r)
+func (b *Blobs) finishLocalUpload(r *http.Request, u oci.Upload) (int64, error) {
+	off, err := parseUploadOffset(r)
 	if err != nil {
 		return 0, err
 	}
@@ -243,14 +243,14 @@ func (b *Blobs) finishHere(r *http.Request, u oci.Upload) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return b.finish(r.Context(), u, off, r.Body, d)
+	return b.finishAndReplicate(r.Context(), u, off, r.Body, d)
 }
 
-func (b *Blobs) cancelHere(r *http.Request, u oci.Upload) (int64, error) {
+func (b *Blobs) cancelLocalUpload(r *http.Request, u oci.Upload) (int64, error) {
 	return 0, b.local.Cancel(r.Context(), u)
 }
 
-func offset(r *http.Request) (int64, error) {
+func parseUploadOffset(r *http.Request) (int64, error) {
 	off, err := strconv.ParseInt(r.URL.Query().Get("off"), 10, 64)
 	if err != nil {
 		return 0, oci.ErrUploadInvalid.Because("offset %.40q", r.URL.Query().Get("off"))

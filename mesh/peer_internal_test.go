@@ -24,19 +24,19 @@ func (c told) WriteHeader(status int) {
 func TestStayAlive(t *testing.T) {
 	for _, row := range []struct {
 		name string
-		q    question
+		q    blobRequest
 		want int // times in five seconds
 	}{
-		{"for the gateway", question{gateway: true}, 2},
-		{"for the first byte", question{place: 7}, 2},
-		{"further on", question{place: 7, off: 1}, 0},
-		{"out of the line", question{}, 0},
+		{"for the gateway", blobRequest{mayFill: true}, 2},
+		{"for the first byte", blobRequest{place: 7}, 2},
+		{"further on", blobRequest{place: 7, off: 1}, 0},
+		{"out of the line", blobRequest{}, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := &Blobs{patience: Patience{Answer: 4 * time.Second}}
+				b := &Blobs{timeouts: Patience{Answer: 4 * time.Second}}
 				statuses := make(told, 10)
-				quiet := b.stayAlive(statuses, row.q)
+				quiet := b.startKeepAlive(statuses, row.q)
 				<-time.After(5 * time.Second)
 				quiet()
 				<-time.After(5 * time.Second)

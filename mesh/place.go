@@ -21,65 +21,67 @@ import (
 )
 
 const (
-	// passOn is the header of a PUT that names further nodes of the receiver's
+	// relayHeader is the header of a PUT that names further nodes of the receiver's
 	// zone, which it is to send its copy to; and of the answer, which names those
 	// that it sees to.
-	passOn = "Flotilla-Pass-On"
-	// maxPassOn bounds the nodes that one PUT may name.
-	maxPassOn = 64
-	// hesitation is how long the first node of another zone may take no bytes
+	relayHeader = "Flotilla-Pass-On"
+	// maxRelayTargets bounds the nodes that one PUT may name.
+	maxRelayTargets = 64
+	// slowReceiverDelay is how long the first node of another zone may take no bytes
 	// until the others there are not kept waiting for it: longer than a handshake
 	// and its answer that the blob is under way there.
-	hesitation = 3 * underWay
+	slowReceiverDelay = 3 * runningDownloadWait
 )
 
 // placement is one blob on its way from this disk, where it is durable, to the
 // nodes that should hold it. Each lane of it is a goroutine.
 type placement struct {
-	b       *Blobs
-	digest  digest.Digest
-	cause   Cause         // should bytes cross to another zone
-	repo    string        // where it is being pushed, if that is known
-	pace    *rate.Limiter // nil: as fast as it goes
-	wanted  int           // copies at other nodes
-	lanes   [][]ring.Node // the nodes that should have them
-	results chan struct{} // one for each copy made from here; closed at the end
-	working atomic.Int64  // lanes
-	near    atomic.Int64  // of these, those that begin in this zone: they hold a token of Blobs.placing
-	made    atomic.Int64  // copies, those that others see to included
-	waits   atomic.Bool   // a push waits for copies
-	short   atomic.Bool   // this zone alone has too few of them for it
-	refused atomic.Bool   // a link had no room for a copy, which is left to a repair
+	b                *Blobs
+	digest           digest.Digest
+	cause            Cause         // should bytes cross to another zone
+	repo             string        // where it is being pushed, if that is known
+	limiter          *rate.Limiter // nil: as fast as it goes
+	wanted           int           // copies at other nodes
+	lanes            [][]ring.Node // the nodes that should have them
+	results          chan struct{} // one for each copy made from here; closed at the end
+	activeLanes      atomic.Int64  // lanes
+	activeLocalLanes atomic.Int64  // of these, those that begin in this zone: they hold a token of Blobs.placing
+	copiesMade       atomic.Int64  // copies, those that others see to included
+	pushWaiting      atomic.Bool   // a push waits for copies
+	needsRemoteCopy  atomic.Bool   // this zone alone has too few of them for it
+	linkQueueFull    atomic.Bool   // a link had no room for a copy, which is left to a repair
 
-	mu   sync.Mutex
-	next []ring.Node // candidates left, best first
+	mu        sync.Mutex
+	fallbacks []ring.Node // candidates left, best first
 }
 
-// awaited reports whether a push waits for the copies that go to other zones.
-func (p *placement) awaited() bool { return p.waits.Load() && p.short.Load() }
+// isPushWaitingForRemote reports whether a push waits for the copies that go to other zones.
+func (p *placement) isPushWaitingForRemote() bool {
+	return p.pushWaiting.Load() && p.needsRemoteCopy.Load()
+}
 
 // newPlacement returns what is to be done so that copies of d come to the nodes
 // of to, with next in place of those that fail. A node of this zone has a lane
 // of its own. Over a link to another one goes one copy, to the first node that
 // takes it, which passes it on to the others.
-func (b *Blobs) newPlacement(d digest.Digest, to, next []ring.Node) *placement {
-	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(to), next: next, results: make(chan struct{}, len(to))}
-	abroad := map[string]int{}
-	for _, n := range to {
-		if i, begun := abroad[n.Zone]; begun {
+func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node) *placement {
+	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks, results: make(chan struct{}, len(targets))}
+	laneByZone := map[string]int{}
+	for _, n := range targets {
+		if i, begun := laneByZone[n.Zone]; begun {
 			p.lanes[i] = append(p.lanes[i], n)
 			continue
 		}
 		if n.Zone != b.zone {
-			abroad[n.Zone] = len(p.lanes)
+			laneByZone[n.Zone] = len(p.lanes)
 		}
 		p.lanes = append(p.lanes, []ring.Node{n})
 	}
 	return p
 }
 
-// separate gives each node a lane of its own.
-func (p *placement) separate() {
+// useOneLanePerNode gives each node a lane of its own.
+func (p *placement) useOneLanePerNode() {
 	var lanes [][]ring.Node
 	for _, lane := range p.lanes {
 		for i := range lane {
@@ -89,7 +91,7 @@ func (p *placement) separate() {
 	p.lanes = lanes
 }
 
-// place offers the blob d to its first live ranks at once and returns when
+// replicate offers the blob d to its first live ranks at once and returns when
 // enough copies are durable for a push to be acknowledged, this node's own
 // among them: any durable copy counts, since none is dropped before the owners
 // confirm theirs. That of a node which is to leave does not: it may have found
@@ -98,14 +100,14 @@ func (p *placement) separate() {
 //
 // So a push waits for another zone only where its own has too few nodes for it.
 // The copy for that zone takes its turn on the link, see links.
-func (b *Blobs) place(ctx context.Context, d digest.Digest, repo string) error {
-	defer b.pushes.add(d) // its name comes next
+func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
+	defer b.recentPushes.add(d) // its name comes next
 	r := b.members.Ring()
 	if len(r.Nodes()) == 0 {
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
 	ranked := r.Rank(d)
-	enough := max(1, min(2, r.Replicas(), len(ranked)))
+	required := max(1, min(2, r.Replicas(), len(ranked)))
 	live := slices.DeleteFunc(ranked, func(n ring.Node) bool { return n.Down })
 	first := min(r.Replicas(), len(live))
 	others := func(nodes []ring.Node) []ring.Node {
@@ -117,38 +119,38 @@ func (b *Blobs) place(ctx context.Context, d digest.Digest, repo string) error {
 	if self, _ := r.Node(b.id); self.Leaves {
 		copies = 0
 	}
-	if copies+len(p.lanes) < enough {
-		p.separate()
+	if copies+len(p.lanes) < required {
+		p.useOneLanePerNode()
 	}
-	return p.await(ctx, copies, enough)
+	return p.startAndWait(ctx, copies, required)
 }
 
-// await starts the lanes and returns once enough copies are durable, where there
+// startAndWait starts the lanes and returns once enough copies are durable, where there
 // are some already.
-func (p *placement) await(ctx context.Context, copies, enough int) error {
-	near := p.nearLanes()
-	if near > 0 {
+func (p *placement) startAndWait(ctx context.Context, copies, required int) error {
+	localLanes := p.countLocalLanes()
+	if localLanes > 0 {
 		select {
-		case p.b.placing <- struct{}{}:
+		case p.b.placementSlots <- struct{}{}:
 		case <-ctx.Done():
 			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 		}
 	}
-	p.short.Store(copies+near < enough)
-	p.waits.Store(true)
-	defer p.waits.Store(false)
+	p.needsRemoteCopy.Store(copies+localLanes < required)
+	p.pushWaiting.Store(true)
+	defer p.pushWaiting.Store(false)
 	p.start(ctx)
-	for ; copies < enough; copies++ {
+	for ; copies < required; copies++ {
 		select {
 		case _, more := <-p.results:
 			if more {
 				continue
 			}
-			p.b.stats.count(func(s *Stats) { s.PlaceShort++ })
-			if p.refused.Load() {
+			p.b.stats.update(func(s *Stats) { s.PlaceShort++ })
+			if p.linkQueueFull.Load() {
 				return oci.ErrUnavailable.Because("%v", errLinkBusy)
 			}
-			return oci.ErrUnavailable.Because("only %d of %d required copies were written", copies, enough)
+			return oci.ErrUnavailable.Because("only %d of %d required copies were written", copies, required)
 		case <-ctx.Done():
 			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 		}
@@ -156,8 +158,8 @@ func (p *placement) await(ctx context.Context, copies, enough int) error {
 	return nil
 }
 
-// nearLanes returns how many lanes begin in this zone.
-func (p *placement) nearLanes() (n int) {
+// countLocalLanes returns how many lanes begin in this zone.
+func (p *placement) countLocalLanes() (n int) {
 	for _, nodes := range p.lanes {
 		if nodes[0].Zone == p.b.zone {
 			n++
@@ -174,39 +176,39 @@ func (p *placement) start(ctx context.Context) {
 		close(p.results)
 		return
 	}
-	p.near.Store(int64(p.nearLanes()))
-	p.working.Store(int64(len(p.lanes)))
+	p.activeLocalLanes.Store(int64(p.countLocalLanes()))
+	p.activeLanes.Store(int64(len(p.lanes)))
 	for _, nodes := range p.lanes {
-		p.open(ctx, nodes, nodes[0].Zone == p.b.zone)
+		p.startLane(ctx, nodes, nodes[0].Zone == p.b.zone)
 	}
 }
 
-// open begins one lane, which is counted already; near says in which numbers.
-func (p *placement) open(ctx context.Context, nodes []ring.Node, near bool) {
+// startLane begins one lane, which is counted already; near says in which numbers.
+func (p *placement) startLane(ctx context.Context, nodes []ring.Node, isLocal bool) {
 	send := func(ctx context.Context) {
-		p.run(ctx, &lane{nodes: nodes})
-		p.finish(ctx, near)
+		p.runLane(ctx, &lane{nodes: nodes})
+		p.finishLane(ctx, isLocal)
 	}
-	if !p.b.crew.run(ctx, send) {
-		p.finish(ctx, near)
+	if !p.b.tasks.start(ctx, send) {
+		p.finishLane(ctx, isLocal)
 	}
 }
 
-// finish is called at the end of each lane; the last call ends the placement.
-func (p *placement) finish(ctx context.Context, near bool) {
-	if near && p.near.Add(-1) == 0 {
-		<-p.b.placing
+// finishLane is called at the end of each lane; the last call ends the placement.
+func (p *placement) finishLane(ctx context.Context, isLocal bool) {
+	if isLocal && p.activeLocalLanes.Add(-1) == 0 {
+		<-p.b.placementSlots
 	}
-	if p.working.Add(-1) > 0 {
+	if p.activeLanes.Add(-1) > 0 {
 		return
 	}
 	close(p.results)
-	made := p.made.Load()
+	made := p.copiesMade.Load()
 	if made == int64(p.wanted) {
 		return
 	}
 	p.b.Wake()
-	if !p.refused.Load() { // else links told of it
+	if !p.linkQueueFull.Load() { // else links told of it
 		p.b.log.Warn("blob is under-replicated", "digest", p.digest,
 			"placed", made, "wanted", p.wanted, "request", oci.RequestID(ctx))
 	}
@@ -214,9 +216,9 @@ func (p *placement) finish(ctx context.Context, near bool) {
 
 // lane is the nodes that still lack their copy.
 type lane struct {
-	mu    sync.Mutex
-	nodes []ring.Node
-	over  bool // no node sends in it any more
+	mu         sync.Mutex
+	nodes      []ring.Node
+	isFinished bool // no node sends in it any more
 }
 
 // pop takes the first node off, and returns the others of its zone too: it may
@@ -225,27 +227,27 @@ func (l *lane) pop() (first ring.Node, others []ring.Node, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.nodes) == 0 {
-		l.over = true
+		l.isFinished = true
 		return ring.Node{}, nil, false
 	}
 	first, l.nodes = l.nodes[0], l.nodes[1:]
 	for _, n := range l.nodes {
-		if n.Zone == first.Zone && len(others) < maxPassOn {
+		if n.Zone == first.Zone && len(others) < maxRelayTargets {
 			others = append(others, n)
 		}
 	}
 	return first, others, true
 }
 
-// put adds a node behind the others.
-func (l *lane) put(n ring.Node) {
+// push adds a node behind the others.
+func (l *lane) push(n ring.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.nodes = append(slices.Clone(l.nodes), n)
 }
 
-// strike takes the nodes with these ids off, and returns how many they were.
-func (l *lane) strike(ids []string) int {
+// removeNodes takes the nodes with these ids off, and returns how many they were.
+func (l *lane) removeNodes(ids []string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	before := len(l.nodes)
@@ -253,109 +255,109 @@ func (l *lane) strike(ids []string) int {
 	return before - len(l.nodes)
 }
 
-// run makes the copies of one lane: it sends the blob to the first node, and on
+// runLane makes the copies of one lane: it sends the blob to the first node, and on
 // to whom that one does not see to. A node that fails is replaced by the next
 // rank.
-func (p *placement) run(ctx context.Context, l *lane) {
+func (p *placement) runLane(ctx context.Context, l *lane) {
 	for {
 		n, others, ok := l.pop()
 		if !ok {
 			return
 		}
-		passed, err := p.sendTo(ctx, n, others, func() { p.split(ctx, l) })
+		relayed, err := p.sendToNode(ctx, n, others, func() { p.splitSlowLane(ctx, l) })
 		if err == nil {
-			p.made.Add(1 + int64(l.strike(passed)))
-			p.b.stats.count(func(s *Stats) { s.CopiesPlaced++ })
+			p.copiesMade.Add(1 + int64(l.removeNodes(relayed)))
+			p.b.stats.update(func(s *Stats) { s.CopiesPlaced++ })
 			p.results <- struct{}{}
 			continue
 		}
 		if errors.Is(err, errLinkBusy) {
-			p.refused.Store(true) // as the others there and the next ranks would be
+			p.linkQueueFull.Store(true) // as the others there and the next ranks would be
 			return
 		}
-		p.b.stats.count(func(s *Stats) { s.CopiesFailed++ })
+		p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
 		p.b.log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
 		if n.Zone == p.b.zone {
-			p.short.Store(true)
+			p.needsRemoteCopy.Store(true)
 		}
-		if next, ok := p.take(); ok && ctx.Err() == nil {
-			l.put(next)
+		if next, ok := p.nextFallback(); ok && ctx.Err() == nil {
+			l.push(next)
 		}
 	}
 }
 
-// sendTo sends the blob to one node, as soon as the link to its zone has room.
-func (p *placement) sendTo(ctx context.Context, n ring.Node, others []ring.Node, slow func()) (passed []string, err error) {
-	o := offer{cause: p.cause, repo: p.repo, pace: p.pace, others: others, slow: func() {}}
-	if p.pace == nil {
-		o.slow = slow
+// sendToNode sends the blob to one node, as soon as the link to its zone has room.
+func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node, onSlow func()) (relayed []string, err error) {
+	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() {}}
+	if p.limiter == nil {
+		o.onSlow = onSlow
 	}
 	if n.Zone == p.b.zone {
-		passed, _, err = p.b.send(ctx, n.ID, p.digest, o)
-		return passed, err
+		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
+		return relayed, err
 	}
-	k, err := p.b.links.enter(ctx, n.Zone, &turn{awaited: p.awaited, repair: p.pace != nil}, p.b.patience.Durable)
+	k, err := p.b.linkQueues.acquire(ctx, n.Zone, &queuedCopy{isAwaited: p.isPushWaitingForRemote, isRepair: p.limiter != nil}, p.b.timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
 	made, begun := false, time.Now()
-	defer func() { k.leave(made, time.Since(begun)) }()
-	o.later = !p.awaited()
-	passed, made, err = p.b.send(ctx, n.ID, p.digest, o)
-	return passed, err
+	defer func() { k.release(made, time.Since(begun)) }()
+	o.isLowPriority = !p.isPushWaitingForRemote()
+	relayed, made, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
+	return relayed, err
 }
 
-// split sends to the others of a lane without waiting for its first node any
+// splitSlowLane sends to the others of a lane without waiting for its first node any
 // longer, where a push may wait for their copies.
-func (p *placement) split(ctx context.Context, l *lane) {
-	if !p.awaited() {
+func (p *placement) splitSlowLane(ctx context.Context, l *lane) {
+	if !p.isPushWaitingForRemote() {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.over && len(l.nodes) > 0 {
-		p.working.Add(1)
-		p.open(ctx, l.nodes, false)
+	if !l.isFinished && len(l.nodes) > 0 {
+		p.activeLanes.Add(1)
+		p.startLane(ctx, l.nodes, false)
 		l.nodes = nil
 	}
 }
 
-// take returns the best candidate left.
-func (p *placement) take() (ring.Node, bool) {
+// nextFallback returns the best candidate left.
+func (p *placement) nextFallback() (ring.Node, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.next) == 0 {
+	if len(p.fallbacks) == 0 {
 		return ring.Node{}, false
 	}
-	n := p.next[0]
-	p.next = p.next[1:]
+	n := p.fallbacks[0]
+	p.fallbacks = p.fallbacks[1:]
 	return n, true
 }
 
-// offer is what goes with a copy that is sent.
-type offer struct {
-	cause  Cause         // should its bytes cross to another zone
-	repo   string        // where the blob is being pushed, if that is known
-	pace   *rate.Limiter // nil: as fast as it goes
-	others []ring.Node   // of the receiver's zone, whom it is to pass the copy on to
-	slow   func()        // called now and then where the receiver takes its time
-	later  bool          // no push waits for the copy
-	delta  bool          // a delta may do
+// copyOffer is what goes with a copy that is sent.
+type copyOffer struct {
+	cause         Cause         // should its bytes cross to another zone
+	repo          string        // where the blob is being pushed, if that is known
+	limiter       *rate.Limiter // nil: as fast as it goes
+	relayTo       []ring.Node   // of the receiver's zone, whom it is to pass the copy on to
+	onSlow        func()        // called now and then where the receiver takes its time
+	isLowPriority bool          // no push waits for the copy
+	offersDelta   bool          // a delta may do
 }
 
-// errBroke says that a connection ended under a copy. The receiver may have
+// errConnectionBroke says that a connection ended under a copy. The receiver may have
 // answered before it had all, as it does where the rest comes from elsewhere, and
 // the answer got lost: it is asked once more.
-var errBroke = errors.New("the connection broke")
+var errConnectionBroke = errors.New("the connection broke")
 
-// send offers this node's copy of d to another node, which takes it (made) or says
+// sendCopy offers this node's copy of d to another node, which takes it (made) or says
 // that it has it, and returns whom that node passes it on to. As long as the
 // blob comes there from elsewhere, send waits for that.
-func (b *Blobs) send(ctx context.Context, node string, d digest.Digest, o offer) (passed []string, made bool, err error) {
+func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o copyOffer) (relayed []string, created bool, err error) {
 	got, deadline, broke := int64(-1), time.Time{}, false
 	for {
-		resp, err := b.sendOnce(ctx, node, d, o)
-		if errors.Is(err, errBroke) && !broke {
+		resp, err := b.offerCopyOnce(ctx, node, d, o)
+		if errors.Is(err, errConnectionBroke) && !broke {
 			broke = true
 			continue
 		}
@@ -363,11 +365,11 @@ func (b *Blobs) send(ctx context.Context, node string, d digest.Digest, o offer)
 			return nil, false, err
 		}
 		if resp.StatusCode != http.StatusAccepted {
-			return splitIDs(resp.Header.Get(passOn)), resp.StatusCode == http.StatusCreated, nil
+			return splitIDs(resp.Header.Get(relayHeader)), resp.StatusCode == http.StatusCreated, nil
 		}
-		at, _ := strconv.ParseInt(resp.Header.Get(reached), 10, 64) // none: no progress
+		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // none: no progress
 		if at > got {
-			got, deadline = at, time.Now().Add(b.patience.Durable)
+			got, deadline = at, time.Now().Add(b.timeouts.Durable)
 		}
 		if time.Now().After(deadline) {
 			return nil, false, fmt.Errorf("wait for a download there: %w", errNoAnswer)
@@ -375,62 +377,62 @@ func (b *Blobs) send(ctx context.Context, node string, d digest.Digest, o offer)
 		select {
 		case <-ctx.Done():
 			return nil, false, context.Cause(ctx)
-		case <-time.After(b.patience.Pause):
+		case <-time.After(b.timeouts.Pause):
 		}
 	}
 }
 
-// sendOnce returns the answer to one offer that was not refused; it has no body.
+// offerCopyOnce returns the answer to one offer that was not refused; it has no body.
 // The offer begins with a request without a body, which settles it where the node
 // has the blob: a server that answers without reading a body ends the connection. A
 // node of an earlier version takes it for an empty blob of another digest.
-func (b *Blobs) sendOnce(ctx context.Context, node string, d digest.Digest, o offer) (*http.Response, error) {
+func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Response, error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err != nil {
 		return nil, fmt.Errorf("open the copy to send: %w", err)
 	}
 	defer f.Close()
-	o.delta = b.scratch != nil && size >= minDelta
-	resp, err := b.put(ctx, node, d, o, nil, 0)
+	o.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
+	resp, err := b.putCopy(ctx, node, d, o, nil, 0)
 	if size == 0 || !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid) {
 		return resp, err
 	}
-	return b.put(ctx, node, d, o, f, size)
+	return b.putCopy(ctx, node, d, o, f, size)
 }
 
-// put sends the bytes of r, or none, and returns an answer without a body.
-func (b *Blobs) put(ctx context.Context, node string, d digest.Digest, o offer, r io.Reader, size int64) (*http.Response, error) {
+// putCopy sends the bytes of r, or none, and returns an answer without a body.
+func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o copyOffer, r io.Reader, size int64) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	req, err := b.newOffer(ctx, node, d, o)
+	req, err := b.newOfferRequest(ctx, node, d, o)
 	if err != nil {
 		return nil, err
 	}
-	if o.pace != nil && size > 0 {
+	if o.limiter != nil && size > 0 {
 		// Where copies of one blob go to several nodes, the first to be done takes
 		// the flag with it; the others keep to the pace.
-		urgent, _ := b.mending.LoadOrStore(d, new(atomic.Bool))
-		defer b.mending.CompareAndDelete(d, urgent)
-		r = pacer{ctx, r, o.pace, urgent.(*atomic.Bool)}
+		urgent, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
+		defer b.repairSends.CompareAndDelete(d, urgent)
+		r = throttledReader{ctx, r, o.limiter, urgent.(*atomic.Bool)}
 	}
-	body := newOutgoing(r, limits{
-		stall: b.patience.Stall, answer: b.patience.Durable,
-		down: func() bool { return b.members.Down(node) }, slow: o.slow,
+	body := newOutgoingBody(r, sendTimeouts{
+		stall: b.timeouts.Stall, answer: b.timeouts.Durable,
+		isPeerDown: func() bool { return b.members.Down(node) }, onSlow: o.onSlow,
 	}, cancel)
-	body.tally = b.announce(req.Header, node, o.cause)
-	idle := time.AfterFunc(hesitation, func() {
-		if !body.taken() {
-			o.slow()
+	body.counter = b.setCauseHeader(req.Header, node, o.cause)
+	idle := time.AfterFunc(slowReceiverDelay, func() {
+		if !body.hasStarted() {
+			o.onSlow()
 		}
 	})
 	defer func() {
 		idle.Stop()
-		sent, _ := body.end()
-		b.stats.count(func(s *Stats) { s.BytesToPeers += sent })
+		sent, _ := body.finish()
+		b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 	}()
-	resp, err := b.do(req, body, size, size > tinyBlob)
-	if err != nil && body.taken() && ctx.Err() == nil {
-		return nil, fmt.Errorf("%w: %w", errBroke, err)
+	resp, err := b.doWithBody(req, body, size, size > tinyBlobSize)
+	if err != nil && body.hasStarted() && ctx.Err() == nil {
+		return nil, fmt.Errorf("%w: %w", errConnectionBroke, err)
 	}
 	if err != nil {
 		return nil, err
@@ -438,32 +440,32 @@ func (b *Blobs) put(ctx context.Context, node string, d digest.Digest, o offer, 
 	defer resp.Body.Close()
 	switch resp.StatusCode {
 	case http.StatusOK:
-		b.stats.count(func(s *Stats) { s.CopiesHeld++ })
+		b.stats.update(func(s *Stats) { s.CopiesHeld++ })
 		return resp, nil
 	case http.StatusCreated, http.StatusAccepted:
 		return resp, nil
 	}
-	return nil, decode(resp)
+	return nil, decodePeerError(resp)
 }
 
-// newOffer returns the request for an offer, but for its body.
-func (b *Blobs) newOffer(ctx context.Context, node string, d digest.Digest, o offer) (*http.Request, error) {
+// newOfferRequest returns the request for an offer, but for its body.
+func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://"+node+"/blobs/"+d.String(), nil)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set(sentBy, b.id)
-	if len(o.others) > 0 {
-		req.Header.Set(passOn, joinIDs(o.others))
+	req.Header.Set(senderHeader, b.id)
+	if len(o.relayTo) > 0 {
+		req.Header.Set(relayHeader, joinIDs(o.relayTo))
 	}
-	if o.pace != nil {
-		req.Header.Set(forRepair, string(o.cause))
+	if o.limiter != nil {
+		req.Header.Set(repairHeader, string(o.cause))
 	}
-	if o.later {
-		req.Header.Set(givesWay, "1")
+	if o.isLowPriority {
+		req.Header.Set(lowPriorityHeader, "1")
 	}
-	if o.delta {
-		req.Header.Set(deltaOffer, strconv.Quote(o.repo))
+	if o.offersDelta {
+		req.Header.Set(deltaOfferHeader, strconv.Quote(o.repo))
 	}
 	return req, nil
 }
@@ -480,5 +482,5 @@ func splitIDs(s string) []string {
 	if s == "" {
 		return nil
 	}
-	return strings.SplitN(s, ",", maxPassOn+1)
+	return strings.SplitN(s, ",", maxRelayTargets+1)
 }

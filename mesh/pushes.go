@@ -7,48 +7,48 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// maxPushed bounds the blobs that pushes tells apart. Where more were pushed, all
+// maxRecentPushes bounds the blobs that pushes tells apart. Where more were pushed, all
 // count as such.
-const maxPushed = 100_000
+const maxRecentPushes = 100_000
 
-// pushes is which blobs were placed here of late by pushes, which may be about to name
+// recentPushes is which blobs were placed here of late by pushes, which may be about to name
 // them. What only mirrored repositories name goes to make room however lately it was
 // used, but not while a push relies on it. A blob is noted before its bytes are marked
 // used, and again when they are placed; it is remembered for unlinked at least. The zero
 // value is ready.
-type pushes struct {
-	mu          sync.Mutex
-	turned      time.Time
-	now, before map[digest.Digest]struct{}
+type recentPushes struct {
+	mu                sync.Mutex
+	rotatedAt         time.Time
+	current, previous map[digest.Digest]struct{}
 }
 
-func (p *pushes) add(d digest.Digest) {
+func (p *recentPushes) add(d digest.Digest) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.turn()
-	if len(p.now) < maxPushed {
-		p.now[d] = struct{}{}
+	p.rotate()
+	if len(p.current) < maxRecentPushes {
+		p.current[d] = struct{}{}
 	}
 }
 
-func (p *pushes) has(d digest.Digest) bool {
+func (p *recentPushes) has(d digest.Digest) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.turn()
-	_, now := p.now[d]
-	_, before := p.before[d]
-	return now || before || max(len(p.now), len(p.before)) == maxPushed
+	p.rotate()
+	_, now := p.current[d]
+	_, before := p.previous[d]
+	return now || before || max(len(p.current), len(p.previous)) == maxRecentPushes
 }
 
-// turn forgets what is old enough; the lock is held.
-func (p *pushes) turn() {
-	age := time.Since(p.turned)
-	if age < unlinked {
+// rotate forgets what is old enough; the lock is held.
+func (p *recentPushes) rotate() {
+	age := time.Since(p.rotatedAt)
+	if age < pushLinkWindow {
 		return
 	}
-	p.before = p.now
-	if age >= 2*unlinked {
-		p.before = nil
+	p.previous = p.current
+	if age >= 2*pushLinkWindow {
+		p.previous = nil
 	}
-	p.now, p.turned = map[digest.Digest]struct{}{}, time.Now()
+	p.current, p.rotatedAt = map[digest.Digest]struct{}{}, time.Now()
 }

@@ -40,7 +40,7 @@ func receiver(t *testing.T, rate int64) *Blobs {
 
 // claims returns how many wait for bytes from zone b.
 func (b *Blobs) claims() int {
-	kept := b.rates.quota("b").kept
+	kept := b.linkLimits.forZone("b").zoneBucket
 	kept.mu.Lock()
 	defer kept.mu.Unlock()
 	return len(kept.waiting)
@@ -49,8 +49,8 @@ func (b *Blobs) claims() int {
 func always(c Cause) func() Cause { return func() Cause { return c } }
 
 // from returns n bytes as node sends them.
-func (b *Blobs) from(node string, n int, why func() Cause) sent {
-	return b.across(context.Background(), io.NopCloser(bytes.NewReader(make([]byte, n))), node, int64(n), why, func() {})
+func (b *Blobs) from(node string, n int, why func() Cause) sourceBody {
+	return b.limitResponseBody(context.Background(), io.NopCloser(bytes.NewReader(make([]byte, n))), node, int64(n), why, func() {})
 }
 
 // TestCrossing: several bodies together take the time that the rate says, and
@@ -118,7 +118,7 @@ func TestCrossingRises(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				for range 3 { // pulls that have no end
-					body := b.across(ctx, io.NopCloser(zeros{}), "far", -1, always(CausePull), func() {})
+					body := b.limitResponseBody(ctx, io.NopCloser(zeros{}), "far", -1, always(CausePull), func() {})
 					go func() { _, _ = io.Copy(io.Discard, body) }()
 				}
 				synctest.Wait()
@@ -152,7 +152,7 @@ func TestCrossingCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 64<<10)
 		body := b.from("far", 1<<20, always(CausePull))
-		held := func() bool { _, held := body.link(); return held }
+		held := func() bool { _, held := body.linkState(); return held }
 		for range 2 { // the first grant is there
 			if _, err := body.Read(make([]byte, minGrant)); err != nil {
 				t.Fatal(err)
@@ -182,14 +182,14 @@ func TestOutgoingHeldBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		var slow atomic.Int64
-		o := newOutgoing(strings.NewReader("x"), limits{
+		o := newOutgoingBody(strings.NewReader("x"), sendTimeouts{
 			stall: 10 * time.Second, answer: 15 * time.Second,
-			down: func() bool { return false }, slow: func() { slow.Add(1) },
+			isPeerDown: func() bool { return false }, onSlow: func() { slow.Add(1) },
 		}, cancel)
 		wait := func() {
 			for range 20 {
 				time.Sleep(9 * time.Second)
-				_ = o.alive(http.StatusProcessing, nil)
+				_ = o.onInterimResponse(http.StatusProcessing, nil)
 			}
 			if ctx.Err() != nil || slow.Load() > 0 {
 				t.Fatalf("given up: %v; called slow %d times", context.Cause(ctx), slow.Load())
@@ -198,7 +198,7 @@ func TestOutgoingHeldBack(t *testing.T) {
 		wait()
 		_, _ = io.ReadAll(o)
 		wait()
-		o.wrote(httptrace.WroteRequestInfo{})
+		o.onRequestWritten(httptrace.WroteRequestInfo{})
 		wait()
 		time.Sleep(time.Minute)
 		if context.Cause(ctx) != errNoAnswer {
@@ -233,7 +233,7 @@ func TestAllowance(t *testing.T) {
 			t.Errorf("%s: %d %s", row.name, status, answer)
 		}
 	}
-	if n := len(b.rates.quotas); n != 0 {
+	if n := len(b.linkLimits.byZone); n != 0 {
 		t.Errorf("%d quotas after that", n)
 	}
 	for _, want := range []string{`{"bytes":4096,"rate":1}`, `{"bytes":0,"rate":1}`} {
@@ -241,8 +241,8 @@ func TestAllowance(t *testing.T) {
 			t.Errorf("%d %s, want %s", status, answer, want)
 		}
 	}
-	for range maxAsking {
-		b.rates.asking <- struct{}{}
+	for range maxAllowanceRequests {
+		b.linkLimits.requestSlots <- struct{}{}
 	}
 	if status, answer := ask(t.Context(), `{"from":"b","cause":"pull","bytes":1}`); status != http.StatusServiceUnavailable {
 		t.Errorf("beyond the bound: %d %s", status, answer)
@@ -252,7 +252,7 @@ func TestAllowance(t *testing.T) {
 // TestAllowanceCancelled: an asker that goes leaves nothing at the limiter.
 func TestAllowanceCancelled(t *testing.T) {
 	b := receiver(t, 1)
-	b.patience.Answer = time.Hour // a request waits for a quarter of that
+	b.timeouts.Answer = time.Hour // a request waits for a quarter of that
 	ask := asker(t, b, "near")
 	ctx, cancel := context.WithCancel(t.Context())
 	var asking sync.WaitGroup
@@ -262,7 +262,7 @@ func TestAllowanceCancelled(t *testing.T) {
 	soon(t, "they wait", func() bool { return b.claims() == 9 }) // one has a grant
 	cancel()
 	asking.Wait()
-	soon(t, "nothing is left", func() bool { return b.claims() == 0 && len(b.rates.asking) == 0 })
+	soon(t, "nothing is left", func() bool { return b.claims() == 0 && len(b.linkLimits.requestSlots) == 0 })
 }
 
 // asker returns what asks b for an allowance as node, over a socket.

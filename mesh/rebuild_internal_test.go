@@ -46,10 +46,10 @@ func sealed(t testing.TB, base, text []byte) (layer, records []byte) {
 	layer = z.Bytes()
 	recipe, err := recode.Recognise(bytes.NewReader(layer), int64(len(layer)))
 	if err == nil {
-		err = (&packer{w: &out}).record(recRecipe, []byte(recipe.String()))
+		err = (&recordWriter{w: &out}).writeRecord(recRecipe, []byte(recipe.String()))
 	}
 	if err == nil {
-		err = pack(&out, bytes.NewReader(layer), int64(len(layer)), recipe, delta.NewIndex(base))
+		err = encodeRecords(&out, bytes.NewReader(layer), int64(len(layer)), recipe, delta.NewIndex(base))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -59,8 +59,8 @@ func sealed(t testing.TB, base, text []byte) (layer, records []byte) {
 
 // unpack makes a layer of the records.
 func unpack(records, base []byte, size int64) ([]byte, error) {
-	u := newUnpacker(bytes.NewReader(nil), bytes.NewReader(records), func([]byte) {}, func() error { return nil })
-	word, err := u.recipe()
+	u := newRecordReader(bytes.NewReader(nil), bytes.NewReader(records), func([]byte) {}, func() error { return nil })
+	word, err := u.readRecipe()
 	if err != nil {
 		return nil, err
 	}
@@ -68,9 +68,9 @@ func unpack(records, base []byte, size int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := pieces{size: size, seals: u.of(recSeals)}
-	w := recipe.NewWriter(&out, u.of(recLayout))
-	_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), u.of(recDelta)))
+	out := pieceVerifier{size: size, checksums: u.streamOf(recChecksums)}
+	w := recipe.NewWriter(&out, u.streamOf(recLayout))
+	_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), u.streamOf(recDelta)))
 	return out.ready, errors.Join(err, w.Close())
 }
 
@@ -108,13 +108,13 @@ func BenchmarkRebuild(b *testing.B) {
 
 // late is a line that has nothing for a while, and then all at once.
 type late struct {
-	near
+	sameZoneBody
 	after time.Duration
 }
 
 func (l late) Read(p []byte) (int, error) {
 	time.Sleep(l.after)
-	return l.near.Read(p)
+	return l.sameZoneBody.Read(p)
 }
 
 // TestComputingAtOnce: where this node and the sender compute at the same time, that time
@@ -124,13 +124,13 @@ func TestComputingAtOnce(t *testing.T) {
 		b := receiver(t, 0)
 		const beats = 20
 		var records bytes.Buffer
-		p := &packer{w: &records}
+		p := &recordWriter{w: &records}
 		for range beats {
-			if err := p.record(recAlive, nil); err != nil {
+			if err := p.writeRecord(recKeepAlive, nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := p.record(recRecipe, make([]byte, 60<<10)); err != nil {
+		if err := p.writeRecord(recRecipe, make([]byte, 60<<10)); err != nil {
 			t.Fatal(err)
 		}
 		for _, row := range []struct {
@@ -138,19 +138,19 @@ func TestComputingAtOnce(t *testing.T) {
 			busy, silent time.Duration // of this node, and then of the sender
 			want         time.Duration
 		}{
-			{"both", beats * beat, 0, beats * beat},
-			{"only the sender", 0, beat, beat},
+			{"both", beats * deltaKeepAliveInterval, 0, beats * deltaKeepAliveInterval},
+			{"only the sender", 0, deltaKeepAliveInterval, deltaKeepAliveInterval},
 		} {
-			line := b.across(t.Context(), io.NopCloser(bytes.NewReader(records.Bytes())), "far", -1, always(CausePull), func() {})
-			line.(*crossing).delta = true
-			r := &rebuilt{dl: &download{b: b}, node: "far", size: 1 << 20, since: time.Now()}
-			r.line = late{near{line}, row.silent}
-			r.records = newUnpacker(bytes.NewReader(nil), lineOf{r}, r.keep, r.alive)
+			line := b.limitResponseBody(t.Context(), io.NopCloser(bytes.NewReader(records.Bytes())), "far", -1, always(CausePull), func() {})
+			line.(*crossZoneBody).isDelta = true
+			r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20, computeStart: time.Now()}
+			r.body = late{sameZoneBody{line}, row.silent}
+			r.records = newRecordReader(bytes.NewReader(nil), timedBodyReader{r}, r.saveForResume, r.onKeepAlive)
 			time.Sleep(row.busy)
-			if _, err := r.records.recipe(); err != nil || r.spent != row.want {
-				t.Errorf("%s: %v of computing, %v", row.name, r.spent, err)
+			if _, err := r.records.readRecipe(); err != nil || r.computeTime != row.want {
+				t.Errorf("%s: %v of computing, %v", row.name, r.computeTime, err)
 			}
-			if best, _ := b.rates.quota("b").pace.seen(time.Now()); best != 0 {
+			if best, _ := b.linkLimits.forZone("b").speed.peakRate(time.Now()); best != 0 {
 				t.Errorf("%s: the link is said to carry %d bytes a second", row.name, best)
 			}
 			if err := line.Close(); err != nil {
@@ -165,25 +165,25 @@ func TestComputingAtOnce(t *testing.T) {
 // has applied one quickly or an hour has passed.
 func TestWorthBelow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRebuilds()
+		r := newRebuildPool()
 		want := func(when string, rate int64) {
 			t.Helper()
-			if got := r.worthBelow(); got != rate {
+			if got := r.breakEvenLinkRate(); got != rate {
 				t.Errorf("%s deltas pay below %d bytes a second", when, got)
 			}
 		}
-		want("at first", fastLink)
-		r.late(busyLink / 2)
-		want("too late for a thin link", fastLink)
-		r.late(2 * busyLink)
-		want("too late for a quick link", busyLink)
-		time.Sleep(paceAge)
-		want("an hour later", fastLink)
-		r.late(2 * busyLink)
-		r.took(4*fastLink, time.Second)
-		want("after a quick one", fastLink)
-		r.took(busyLink, time.Second)
-		want("after a slow one", busyLink/2)
+		want("at first", fastLinkRate)
+		r.recordTooSlow(fastLinkRateWhenBusy / 2)
+		want("too late for a thin link", fastLinkRate)
+		r.recordTooSlow(2 * fastLinkRateWhenBusy)
+		want("too late for a quick link", fastLinkRateWhenBusy)
+		time.Sleep(speedTTL)
+		want("an hour later", fastLinkRate)
+		r.recordTooSlow(2 * fastLinkRateWhenBusy)
+		r.recordSpeed(4*fastLinkRate, time.Second)
+		want("after a quick one", fastLinkRate)
+		r.recordSpeed(fastLinkRateWhenBusy, time.Second)
+		want("after a slow one", fastLinkRateWhenBusy/2)
 	})
 }
 
@@ -191,15 +191,15 @@ func TestWorthBelow(t *testing.T) {
 func TestStandstill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		b.always = true
-		r := &rebuilt{dl: &download{b: b}, node: "far", size: 1 << 20}
+		b.alwaysDeltas = true
+		r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20}
 		var err error
-		for r.spent <= 2*standstill && err == nil {
-			r.waited = beat
-			err = r.alive()
+		for r.computeTime <= 2*rebuildStallTimeout && err == nil {
+			r.waitTime = deltaKeepAliveInterval
+			err = r.onKeepAlive()
 		}
-		if r.spent < standstill || r.spent > standstill+2*beat {
-			t.Errorf("%v after %v", err, r.spent)
+		if r.computeTime < rebuildStallTimeout || r.computeTime > rebuildStallTimeout+2*deltaKeepAliveInterval {
+			t.Errorf("%v after %v", err, r.computeTime)
 		}
 		b.Close()
 	})

@@ -41,31 +41,31 @@ type Wanted struct {
 	Lost   bool  // recorded as lost
 }
 
-// errMoved ends a pass: who owns what is not what it was when the pass began,
+// errMembershipChanged ends a pass: who owns what is not what it was when the pass began,
 // and what it found out and has not done yet may be wrong by now.
-var errMoved = errors.New("the membership changed")
+var errMembershipChanged = errors.New("the membership changed")
 
-// pass is one round of Reconcile.
-type pass struct {
+// reconcilePass is one round of Reconcile.
+type reconcilePass struct {
 	b          *Blobs
 	ring       *ring.Ring // as of the latest look; its membership is that of the start
 	membership string     // fingerprint of it
-	owner      bool       // this node owns blobs under it
+	ownsBlobs  bool       // this node owns blobs under it
 
-	cutoff time.Time // garbage is what was not used since
-	synced bool      // the metadata was current when the pass began
-	since  time.Time // the log's time then
-	sure   bool      // copies may go
+	cutoff    time.Time // garbage is what was not used since
+	synced    bool      // the metadata was current when the pass began
+	logTime   time.Time // the log's time then
+	mayDelete bool      // copies may go
 
-	repairs shortlist[repair] // fewest copies first
-	surplus shortlist[blob]   // copies that need not be here, least recently used first
-	behind  map[string]bool   // members that own what they lack and this node holds
-	silent  map[string]int    // how often in a row a member gave no answer
+	repairs        shortlist[repairTask] // fewest copies first
+	surplus        shortlist[blobState]  // copies that need not be here, least recently used first
+	lackingOwners  map[string]bool       // members that own what they lack and this node holds
+	failedRequests map[string]int        // how often in a row a member gave no answer
 
-	tally     Health                   // figures so far; guarded by b.report while repairs run
-	repairing time.Time                // since when they do
-	toMove    int64                    // how many bytes were missing then
-	coming    map[digest.Digest]repair // those that copy a blob to this node
+	health             Health                       // figures so far; guarded by b.report while repairs run
+	repairStart        time.Time                    // since when they do
+	initialBytesToMove int64                        // how many bytes were missing then
+	incoming           map[digest.Digest]repairTask // those that copy a blob to this node
 }
 
 // Reconcile is one pass over all that is held here and all that the metadata
@@ -76,19 +76,19 @@ type pass struct {
 // changed meanwhile.
 func (b *Blobs) Reconcile(ctx context.Context) error {
 	select {
-	case b.reconciling <- struct{}{}:
-		defer func() { <-b.reconciling }()
+	case b.passSlot <- struct{}{}:
+		defer func() { <-b.passSlot }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	b.stats.count(func(s *Stats) { s.Passes++ })
+	b.stats.update(func(s *Stats) { s.Passes++ })
 	p, err := b.newPass(ctx)
 	if err != nil {
 		return fmt.Errorf("reconcile: %w", err)
 	}
-	b.unkept.passBegins()
-	for _, step := range []func(context.Context) error{p.survey, p.nudge, p.evict, p.repair} {
-		if err := step(ctx); errors.Is(err, errMoved) {
+	b.missingPins.beginPass()
+	for _, step := range []func(context.Context) error{p.scanBlobs, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
+		if err := step(ctx); errors.Is(err, errMembershipChanged) {
 			b.log.Info("the membership changed under a pass, which ends early")
 			b.Wake()
 			return nil
@@ -109,21 +109,21 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 // too: by that the metadata has it, and refuses the name. This holds whichever node's
 // clock leaps, unless this one's was behind log time by half of the grace or more
 // when the bytes came.
-func (b *Blobs) newPass(ctx context.Context) (*pass, error) {
+func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
 	r := b.members.Ring()
 	if len(r.Nodes()) == 0 || b.names == nil {
 		return nil, oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
 	self, _ := r.Node(b.id)
-	p := &pass{
-		b: b, ring: r, membership: r.Fingerprint(), owner: self.Weight > 0,
-		cutoff: time.Now().Add(-b.grace), behind: map[string]bool{}, silent: map[string]int{},
-		repairs: shortlist[repair]{most: maxListed, compare: repair.compare},
-		surplus: shortlist[blob]{most: maxListed, compare: func(a, b blob) int { return a.used.Compare(b.used) }},
+	p := &reconcilePass{
+		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0,
+		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
+		repairs: shortlist[repairTask]{limit: maxShortlistLen, compare: repairTask.compare},
+		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: func(a, b blobState) int { return a.lastUsed.Compare(b.lastUsed) }},
 	}
-	p.tally.Membership, p.tally.Owns, p.tally.Leaves = p.membership, p.owner, self.Leaves
+	p.health.Membership, p.health.Owns, p.health.Leaves = p.membership, p.ownsBlobs, self.Leaves
 	var err error
-	p.since, err = b.names.Sync(ctx)
+	p.logTime, err = b.names.Sync(ctx)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -131,72 +131,72 @@ func (b *Blobs) newPass(ctx context.Context) (*pass, error) {
 		b.log.Info("nothing is removed in this pass: the latest metadata could not be confirmed with the leader", "error", err)
 	}
 	p.synced = err == nil
-	if old := p.since.Add(-b.grace); old.Before(p.cutoff) {
+	if old := p.logTime.Add(-b.grace); old.Before(p.cutoff) {
 		p.cutoff = old
 	}
-	p.tally.Synced = p.synced
+	p.health.Synced = p.synced
 	// Before a power cut marks of use may not have reached the disk.
-	p.sure = p.synced && time.Since(b.started) >= b.settle
+	p.mayDelete = p.synced && time.Since(b.started) >= b.settleDelay
 	return p, nil
 }
 
-// moved looks again at the members, and reports whether the membership is
+// refreshRing looks again at the members, and reports whether the membership is
 // another one.
-func (p *pass) moved() bool {
+func (p *reconcilePass) refreshRing() bool {
 	p.ring = p.b.members.Ring()
 	return p.ring.Fingerprint() != p.membership
 }
 
-// survey looks at every blob and decides. Garbage goes at once; the rest waits
+// scanBlobs looks at every blob and decides. Garbage goes at once; the rest waits
 // until all is known.
-func (p *pass) survey(ctx context.Context) error {
-	for batch, err := range p.b.batches(ctx) {
+func (p *reconcilePass) scanBlobs(ctx context.Context) error {
+	for batch, err := range p.b.blobBatches(ctx) {
 		if err == nil {
-			err = p.name(batch)
+			err = p.classifyUnwanted(batch)
 		}
 		if err != nil {
 			return err
 		}
-		if p.moved() {
-			return errMoved
+		if p.refreshRing() {
+			return errMembershipChanged
 		}
 		if err := p.findOwners(batch); err != nil {
 			return err
 		}
-		p.ask(ctx, batch, p.asksOwners, liveOwners, p.leaving())
-		p.ask(ctx, batch, p.asksAll, p.othersOf, "")
-		p.ask(ctx, batch, p.asksFormer, p.formerOwners, "")
+		p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
+		p.findHolders(ctx, batch, p.shouldAskAllMembers, p.unaskedNodes, "")
+		p.findHolders(ctx, batch, p.shouldAskFormerOwners, p.formerOwners, "")
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		for i := range batch {
-			p.redate(&batch[i])
-			p.count(&batch[i])
-			p.conclude(&batch[i])
+			p.resetFutureUseTime(&batch[i])
+			p.addToHealth(&batch[i])
+			p.applyDecision(&batch[i])
 		}
 	}
-	p.publish(func(h *Health) { h.At = time.Now() })
-	p.b.unkept.allAdded()
+	p.updateHealth(func(h *Health) { h.At = time.Now() })
+	p.b.missingPins.finishPass()
 	return nil
 }
 
-// redate marks v used now where its last use lies ahead, which a clock that was
+// resetFutureUseTime marks v used now where its last use lies ahead, which a clock that was
 // wrong for a while has left: it would stay until then. This node's clock may be
 // the one that is wrong now, and behind; log time tells.
-func (p *pass) redate(v *blob) {
+func (p *reconcilePass) resetFutureUseTime(v *blobState) {
 	now := time.Now().Add(p.b.grace / 24)
-	if v.held && v.used.After(now) && p.synced && !p.since.After(now) {
+	if v.held && v.lastUsed.After(now) && p.synced && !p.logTime.After(now) {
 		p.b.local.Touch(v.digest)
 	}
 }
 
-// name finds out what names the blobs that are held and not wanted.
-func (p *pass) name(batch []blob) error {
+// classifyUnwanted finds out what names the blobs that are held and not wanted.
+func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
 	var ds []digest.Digest
-	var asked []int // where they are in batch
+	var indexes []int // where they are in batch
 	for i, v := range batch {
-		if v.naming == unnamed {
-			ds, asked = append(ds, v.digest), append(asked, i)
+		if v.refState == refNone {
+			ds, indexes = append(ds, v.digest), append(indexes, i)
 		}
 	}
 	if len(ds) == 0 {
@@ -206,46 +206,46 @@ func (p *pass) name(batch []blob) error {
 	if err != nil {
 		return err
 	}
-	namings, err := p.b.namings(ds, named)
+	namings, err := p.b.classifyReferences(ds, named)
 	if err != nil {
 		return err
 	}
-	for i, at := range asked {
-		batch[at].naming = namings[i]
-		batch[at].pushed = namings[i].mirrored() && p.b.pushes.has(ds[i])
+	for i, at := range indexes {
+		batch[at].refState = namings[i]
+		batch[at].recentlyPushed = namings[i].isMirrorOnly() && p.b.recentPushes.has(ds[i])
 	}
 	return nil
 }
 
 // findOwners finds out whose the blobs of batch are.
-func (p *pass) findOwners(batch []blob) error {
+func (p *reconcilePass) findOwners(batch []blobState) error {
 	ds := make([]digest.Digest, len(batch))
 	for i, v := range batch {
 		ds[i] = v.digest
 	}
-	pinned, err := p.b.pinned(ds)
+	pinned, err := p.b.lookupPins(ds)
 	if err != nil {
 		return err
 	}
 	for i := range batch {
 		v := &batch[i]
 		v.owners = p.ring.Owners(v.digest)
-		v.share = len(v.owners)
-		v.accountant = p.accounts(v)
+		v.ringOwners = len(v.owners)
+		v.isReporter = p.isReporterFor(v)
 		if pinned[i] {
-			if k, ok := p.ring.Keeper(v.digest, p.b.zone); ok && !owns(v.owners, k.ID) {
+			if k, ok := p.ring.Keeper(v.digest, p.b.zone); ok && !containsNode(v.owners, k.ID) {
 				v.owners = append(v.owners, k)
 			}
 		}
-		v.owner = owns(v.owners, p.b.id)
+		v.isOwner = containsNode(v.owners, p.b.id)
 	}
 	return nil
 }
 
-// accounts reports whether this node counts v, whose owners are the ring's yet,
+// isReporterFor reports whether this node counts v, whose owners are the ring's yet,
 // for the whole mesh, and finds out whether it is lost: its first live owner
 // does, or the next request.
-func (p *pass) accounts(v *blob) bool {
+func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	if live := liveOwners(v); len(live) > 0 {
 		return live[0].ID == p.b.id
 	}
@@ -257,162 +257,162 @@ func (p *pass) accounts(v *blob) bool {
 	return false
 }
 
-// conclude does what is decided about v, or notes it for later.
-func (p *pass) conclude(v *blob) {
-	switch decide(p.facts(v)) {
-	case drop:
-		if p.drop(v, p.cutoff) {
-			p.tally.Dropped++
-			p.b.stats.count(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
+// applyDecision does what is decided about v, or notes it for later.
+func (p *reconcilePass) applyDecision(v *blobState) {
+	switch decideAction(p.gatherFacts(v)) {
+	case actionDrop:
+		if p.removeCopy(v, p.cutoff) {
+			p.health.Dropped++
+			p.b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
 		}
-	case fetch:
-		p.plan(repair{digest: v.digest, size: v.size, copies: len(v.has), lost: v.lost, cause: p.cause(v), keeps: v.keeps()})
-	case send:
-		to := v.lacking()
-		if v.naming.mirrored() {
+	case actionFetch:
+		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin()})
+	case actionSend:
+		to := v.ownersWithoutCopy()
+		if v.refState.isMirrorOnly() {
 			to = to[:1]
 		}
-		p.plan(repair{digest: v.digest, size: v.size, copies: 1 + len(v.has), to: to, cause: p.cause(v), unnamed: v.naming == unnamed})
+		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
 	}
 	if v.held && v.lost { // nothing is missing here but the record of it
-		p.plan(repair{digest: v.digest, copies: 1 + len(v.has), lost: true})
+		p.queueRepair(repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
 	}
-	if v.spare() {
-		p.surplus.add(blob{digest: v.digest, size: v.size, used: v.used, held: true, naming: v.naming})
+	if v.isSurplus() {
+		p.surplus.add(blobState{digest: v.digest, size: v.size, lastUsed: v.lastUsed, held: true, refState: v.refState})
 	}
 }
 
-func (p *pass) plan(r repair) {
+func (p *reconcilePass) queueRepair(r repairTask) {
 	p.repairs.add(r)
-	p.tally.BytesToMove += r.bytes()
-	if !r.keeps {
-		p.tally.ShortBytes += r.bytes()
+	p.health.BytesToMove += r.bytesToMove()
+	if !r.forPin {
+		p.health.ShortBytes += r.bytesToMove()
 	}
 }
 
-func (p *pass) facts(v *blob) facts {
-	f := facts{
-		held: v.held, owner: v.owner, naming: v.naming, lost: v.lost,
-		sources: len(v.has), denied: p.denied(v), lacking: len(v.lacking()), leads: v.accountant,
-		sure: p.sure, idle: v.used.Before(p.cutoff),
-		stranded: p.tally.Leaves && v.naming <= orphaned && p.missed(v),
+func (p *reconcilePass) gatherFacts(v *blobState) blobFacts {
+	f := blobFacts{
+		held: v.held, isOwner: v.isOwner, refState: v.refState, lost: v.lost,
+		sources: len(v.holders), deniedByAll: p.isDeniedByAll(v), lackingOwners: len(v.ownersWithoutCopy()), ranksFirst: v.isReporter,
+		mayDelete: p.mayDelete, pastGrace: v.lastUsed.Before(p.cutoff),
+		needsHandover: p.health.Leaves && v.refState <= refOrphaned && p.needsHandover(v),
 	}
 	if v.held {
-		f.leads = !slices.ContainsFunc(v.has, func(id string) bool { return v.before(id, p.b.id) })
+		f.ranksFirst = !slices.ContainsFunc(v.holders, func(id string) bool { return v.ranksBefore(id, p.b.id) })
 	}
 	return f
 }
 
-// denied reports whether every other member said that it lacks v, and none
+// isDeniedByAll reports whether every other member said that it lacks v, and none
 // seems down.
-func (p *pass) denied(v *blob) bool {
-	if v.held || len(v.has) > 0 || !v.owner {
+func (p *reconcilePass) isDeniedByAll(v *blobState) bool {
+	if v.held || len(v.holders) > 0 || !v.isOwner {
 		return false
 	}
 	return !slices.ContainsFunc(p.ring.Nodes(), func(n ring.Node) bool {
-		return n.Down || n.ID != p.b.id && !slices.Contains(v.lacks, n.ID)
+		return n.Down || n.ID != p.b.id && !slices.Contains(v.nonHolders, n.ID)
 	})
 }
 
-// drop removes the copy of v unless it was used at or after cutoff.
-func (p *pass) drop(v *blob, cutoff time.Time) bool {
+// removeCopy removes the copy of v unless it was used at or after cutoff.
+func (p *reconcilePass) removeCopy(v *blobState, cutoff time.Time) bool {
 	removed, err := p.b.local.Remove(v.digest, cutoff)
 	if err != nil {
 		p.b.log.Warn("a copy could not be dropped", "digest", v.digest, "error", err)
 	}
 	if removed {
-		p.tally.HeldBlobs--
-		p.tally.HeldBytes -= v.size
+		p.health.HeldBlobs--
+		p.health.HeldBytes -= v.size
 	}
 	return removed
 }
 
-// leaving returns the membership by which a node that leaves has the owners
+// membershipIfDraining returns the membership by which a node that leaves has the owners
 // vouch for their copies; "" for one that stays. Its own copies go with it, so
 // what the others say they hold must not be on its way out.
-func (p *pass) leaving() string {
-	if p.tally.Leaves {
+func (p *reconcilePass) membershipIfDraining() string {
+	if p.health.Leaves {
 		return p.membership
 	}
 	return ""
 }
 
-// asksOwners reports whether it matters what the owners of v hold.
-func (p *pass) asksOwners(v *blob) bool {
+// shouldAskOwners reports whether it matters what the owners of v hold.
+func (p *reconcilePass) shouldAskOwners(v *blobState) bool {
 	switch {
-	case v.naming == unnamed:
-		return !p.owner && p.unlinkedYet(v)
-	case v.naming.mirrored():
-		return p.tally.Leaves
-	case v.held && (v.naming == referenced || !p.owner):
+	case v.refState == refNone:
+		return !p.ownsBlobs && p.mayBeLinkedSoon(v)
+	case v.refState.isMirrorOnly():
+		return p.health.Leaves
+	case v.held && (v.refState == refReferenced || !p.ownsBlobs):
 		return true
 	}
-	return v.naming == wanted && (v.accountant || v.owner && !v.held)
+	return v.refState == refWanted && (v.isReporter || v.isOwner && !v.held)
 }
 
-// asksAll reports whether it matters what everyone holds of v: no owner has it.
-func (p *pass) asksAll(v *blob) bool {
-	if len(v.has) > 0 {
+// shouldAskAllMembers reports whether it matters what everyone holds of v: no owner has it.
+func (p *reconcilePass) shouldAskAllMembers(v *blobState) bool {
+	if len(v.holders) > 0 {
 		return false
 	}
-	return v.naming == wanted && v.owner && !v.held || v.naming == referenced && v.held || v.naming.mirrored() && p.tally.Leaves
+	return v.refState == refWanted && v.isOwner && !v.held || v.refState == refReferenced && v.held || v.refState.isMirrorOnly() && p.health.Leaves
 }
 
-func liveOwners(v *blob) []ring.Node {
+func liveOwners(v *blobState) []ring.Node {
 	return slices.DeleteFunc(slices.Clone(v.owners), func(n ring.Node) bool { return n.Down })
 }
 
-// othersOf returns the nodes not asked about v yet, those that seem down
+// unaskedNodes returns the nodes not asked about v yet, those that seem down
 // included: gossip may be wrong.
-func (p *pass) othersOf(v *blob) []ring.Node {
-	return slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool { return slices.Contains(v.lacks, n.ID) })
+func (p *reconcilePass) unaskedNodes(v *blobState) []ring.Node {
+	return slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool { return slices.Contains(v.nonHolders, n.ID) })
 }
 
-// maxSilent is how often in a row a member may give no answer before it is
+// maxFailedRequests is how often in a row a member may give no answer before it is
 // asked nothing more in a pass: each time costs the pass some seconds.
-const maxSilent = 3
+const maxFailedRequests = 3
 
-// ask finds out which nodes hold the blobs of batch that matter, with one question to
+// findHolders finds out which nodes hold the blobs of batch that matter, with one question to
 // each member that is asked at all. A member that does not answer has said nothing about
 // any.
-func (p *pass) ask(ctx context.Context, batch []blob, matters func(*blob) bool, whom func(*blob) []ring.Node, membership string) {
-	about := map[string][]*blob{}
+func (p *reconcilePass) findHolders(ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string) {
+	byNode := map[string][]*blobState{}
 	for i := range batch {
-		if v := &batch[i]; matters(v) {
-			for _, n := range whom(v) {
-				if n.ID != p.b.id && p.silent[n.ID] < maxSilent {
-					about[n.ID] = append(about[n.ID], v)
+		if v := &batch[i]; include(v) {
+			for _, n := range nodesToAsk(v) {
+				if n.ID != p.b.id && p.failedRequests[n.ID] < maxFailedRequests {
+					byNode[n.ID] = append(byNode[n.ID], v)
 				}
 			}
 		}
 	}
-	p.poll(ctx, about, membership)
+	p.queryHoldings(ctx, byNode, membership)
 }
 
-// poll asks each member about some blobs, and notes in these what it says.
-func (p *pass) poll(ctx context.Context, about map[string][]*blob, membership string) {
+// queryHoldings asks each member about some blobs, and notes in these what it says.
+func (p *reconcilePass) queryHoldings(ctx context.Context, byNode map[string][]*blobState, membership string) {
 	var mu sync.Mutex
 	var asking errgroup.Group
-	asking.SetLimit(askedAtOnce)
-	for node, blobs := range about {
+	asking.SetLimit(maxConcurrentRequests)
+	for node, blobs := range byNode {
 		ds := make([]digest.Digest, len(blobs))
 		for i, v := range blobs {
 			ds[i] = v.digest
 		}
 		asking.Go(func() error {
-			held, err := p.b.holdings(ctx, node, ds, membership)
+			held, err := p.b.requestHoldings(ctx, node, ds, membership)
 			mu.Lock()
 			defer mu.Unlock()
-			if p.silent[node]++; err != nil {
+			if p.failedRequests[node]++; err != nil {
 				p.b.log.Debug("a member does not say what it holds", "node", node, "error", err)
 				return nil
 			}
-			p.silent[node] = 0
+			p.failedRequests[node] = 0
 			for i, yes := range held {
 				if v := blobs[i]; yes {
-					v.has = append(v.has, node)
+					v.holders = append(v.holders, node)
 				} else {
-					v.lacks = append(v.lacks, node)
+					v.nonHolders = append(v.nonHolders, node)
 				}
 			}
 			return nil

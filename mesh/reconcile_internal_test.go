@@ -31,7 +31,7 @@ func FuzzQuestion(f *testing.F) {
 			return
 		}
 		for _, d := range ds {
-			if err := d.Validate(); err != nil || len(ds) > maxQuestion {
+			if err := d.Validate(); err != nil || len(ds) > maxHoldingsDigests {
 				t.Fatalf("accepted %q among %d: %v", d, len(ds), err)
 			}
 		}
@@ -43,11 +43,11 @@ func FuzzQuestion(f *testing.F) {
 
 func TestQuestionsAreBounded(t *testing.T) {
 	d := digest.FromString("a")
-	question, err := packDigests(slices.Repeat([]digest.Digest{d}, maxQuestion))
+	question, err := packDigests(slices.Repeat([]digest.Digest{d}, maxHoldingsDigests))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if ds, err := unpackDigests(question); err != nil || len(ds) != maxQuestion {
+	if ds, err := unpackDigests(question); err != nil || len(ds) != maxHoldingsDigests {
 		t.Errorf("%d digests, %v", len(ds), err)
 	}
 	for _, row := range []struct {
@@ -55,7 +55,7 @@ func TestQuestionsAreBounded(t *testing.T) {
 		body []byte
 	}{
 		{"one blob too many", append(question, question[:33]...)},
-		{"more bytes than any question has", make([]byte, maxQuestionBytes+1)},
+		{"more bytes than any question has", make([]byte, maxHoldingsRequestSize+1)},
 	} {
 		w := httptest.NewRecorder()
 		(&Blobs{}).PeerHandler().ServeHTTP(w, httptest.NewRequest("POST", "/blobs/holdings", bytes.NewReader(row.body)))
@@ -71,25 +71,25 @@ func TestQuestionsAreBounded(t *testing.T) {
 }
 
 func TestShortlist(t *testing.T) {
-	l := shortlist[int]{most: 10, compare: cmp.Compare[int]}
+	l := shortlist[int]{limit: 10, compare: cmp.Compare[int]}
 	for i := range 1000 {
 		l.add(i * 7919 % 1000)
 		if len(l.items) > 20 {
 			t.Fatalf("%d items in memory", len(l.items))
 		}
 	}
-	if got := l.sorted(); !slices.Equal(got, []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}) || !l.cut {
-		t.Errorf("kept %v, cut %v", got, l.cut)
+	if got := l.sorted(); !slices.Equal(got, []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}) || !l.truncated {
+		t.Errorf("kept %v, cut %v", got, l.truncated)
 	}
-	few := shortlist[int]{most: 10, compare: cmp.Compare[int], items: []int{2, 1}}
-	if got := few.sorted(); !slices.Equal(got, []int{1, 2}) || few.cut {
-		t.Errorf("kept %v, cut %v", got, few.cut)
+	few := shortlist[int]{limit: 10, compare: cmp.Compare[int], items: []int{2, 1}}
+	if got := few.sorted(); !slices.Equal(got, []int{1, 2}) || few.truncated {
+		t.Errorf("kept %v, cut %v", got, few.truncated)
 	}
 }
 
 func TestRepairOrder(t *testing.T) {
-	list := []repair{{copies: 0}, {copies: 2}, {copies: 1}, {copies: 3}}
-	slices.SortFunc(list, repair.compare)
+	list := []repairTask{{copies: 0}, {copies: 2}, {copies: 1}, {copies: 3}}
+	slices.SortFunc(list, repairTask.compare)
 	var got []int
 	for _, r := range list {
 		got = append(got, r.copies)
@@ -102,12 +102,12 @@ func TestRepairOrder(t *testing.T) {
 // TestUnion merges letters: what is held in upper case, what is wanted in lower.
 func TestUnion(t *testing.T) {
 	broken := errors.New("broken")
-	of := func(names string, n naming) iter.Seq2[blob, error] {
-		return func(yield func(blob, error) bool) {
+	of := func(names string, n refState) iter.Seq2[blobState, error] {
+		return func(yield func(blobState, error) bool) {
 			for _, r := range names {
-				v, err := blob{digest: digest.Digest(r), held: n == unnamed, naming: n}, error(nil)
+				v, err := blobState{digest: digest.Digest(r), held: n == refNone, refState: n}, error(nil)
 				if r == '!' {
-					v, err = blob{}, broken
+					v, err = blobState{}, broken
 				}
 				if !yield(v, err) {
 					return
@@ -132,11 +132,11 @@ func TestUnion(t *testing.T) {
 		{"!", "", "!", 9},
 	} {
 		got, n := "", 0
-		for v, err := range union(of(row.held, unnamed), of(row.wanted, wanted)) {
+		for v, err := range mergeByDigest(of(row.held, refNone), of(row.wanted, refWanted)) {
 			switch {
 			case err != nil:
 				got += "!"
-			case v.held && v.naming == wanted:
+			case v.held && v.refState == refWanted:
 				got += "=" + string(v.digest)
 			case v.held:
 				got += "+" + string(v.digest)
@@ -160,13 +160,13 @@ func TestWhoActs(t *testing.T) {
 	for i := range 6 {
 		nodes = append(nodes, ring.Node{ID: fmt.Sprint("node ", i), Weight: uint32(i % 3)})
 	}
-	v := blob{owners: ring.New(nodes, 2).Owners(digest.FromString("a"))}
+	v := blobState{owners: ring.New(nodes, 2).Owners(digest.FromString("a"))}
 	for holders := 1; holders < 1<<len(nodes); holders++ {
 		leaders := 0
 		for i := range nodes {
 			leads := holders&(1<<i) != 0
 			for j := range nodes {
-				leads = leads && (j == i || holders&(1<<j) == 0 || !v.before(nodes[j].ID, nodes[i].ID))
+				leads = leads && (j == i || holders&(1<<j) == 0 || !v.ranksBefore(nodes[j].ID, nodes[i].ID))
 			}
 			if leads {
 				leaders++

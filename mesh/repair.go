@@ -18,66 +18,66 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// repairsAtOnce hides the time that small blobs spend on the way.
-const repairsAtOnce = 4
+// maxConcurrentRepairs hides the time that small blobs spend on the way.
+const maxConcurrentRepairs = 4
 
-// errLater ends the repairs of one pass.
-var errLater = errors.New("the next pass goes on")
+// errRepairTimeUp ends the repairs of one pass.
+var errRepairTimeUp = errors.New("the next pass goes on")
 
-// repair is one blob of which copies are missing: here, or at some owners.
-type repair struct {
-	digest digest.Digest
-	size   int64
-	copies int      // that are known of, elsewhere or here
-	to     []string // owners to send a copy to; none: it is wanted here
-	lost   bool     // recorded as lost
-	cause  Cause    // should bytes of it cross to another zone
-	keeps  bool     // it is wanted here since the zone pins it
+// repairTask is one blob of which copies are missing: here, or at some owners.
+type repairTask struct {
+	digest  digest.Digest
+	size    int64
+	copies  int      // that are known of, elsewhere or here
+	targets []string // owners to send a copy to; none: it is wanted here
+	lost    bool     // recorded as lost
+	cause   Cause    // should bytes of it cross to another zone
+	forPin  bool     // it is wanted here since the zone pins it
 
-	unnamed bool // nothing names it yet
+	isUnreferenced bool // nothing names it yet
 }
 
-// bytes returns how many are to be moved, as far as that is known; of what
+// bytesToMove returns how many are to be moved, as far as that is known; of what
 // nobody has, none.
-func (r repair) bytes() int64 {
+func (r repairTask) bytesToMove() int64 {
 	if r.copies == 0 {
 		return 0
 	}
-	return max(r.size, 0) * int64(max(1, len(r.to)))
+	return max(r.size, 0) * int64(max(1, len(r.targets)))
 }
 
 // compare orders repairs by how near their blob is to being lost. What nobody
 // has comes last: there is nothing to save, and each costs a search.
-func (r repair) compare(o repair) int {
-	none := func(r repair) int { return min(1, r.copies) }
+func (r repairTask) compare(o repairTask) int {
+	none := func(r repairTask) int { return min(1, r.copies) }
 	return cmp.Or(-cmp.Compare(none(r), none(o)), cmp.Compare(r.copies, o.copies))
 }
 
-// repair makes the copies that were found missing, for as long as one pass may:
+// runRepairs makes the copies that were found missing, for as long as one pass may:
 // the next one sees the mesh as it is by then, and makes room where that is
 // needed. Downloads go on between the two.
-func (p *pass) repair(ctx context.Context) error {
+func (p *reconcilePass) runRepairs(ctx context.Context) error {
 	list := p.repairs.sorted()
-	p.coming = map[digest.Digest]repair{}
+	p.incoming = map[digest.Digest]repairTask{}
 	for _, r := range list {
-		if len(r.to) == 0 {
-			p.coming[r.digest] = r
+		if len(r.targets) == 0 {
+			p.incoming[r.digest] = r
 		}
 	}
-	if !p.repairs.cut {
-		p.b.failures.keep(p.coming)
+	if !p.repairs.truncated {
+		p.b.failures.retainOnly(p.incoming)
 	}
-	arrived, _ := p.arrived()
-	p.repairing, p.toMove = time.Now(), p.tally.BytesToMove-arrived
-	p.b.report.repairing(p)
-	defer p.b.report.repairing(nil)
-	within, cancel := context.WithTimeoutCause(ctx, p.b.patience.Repair, errLater)
+	arrived, _ := p.receivedRepairBytes()
+	p.repairStart, p.initialBytesToMove = time.Now(), p.health.BytesToMove-arrived
+	p.b.health.setRepairingPass(p)
+	defer p.b.health.setRepairingPass(nil)
+	within, cancel := context.WithTimeoutCause(ctx, p.b.timeouts.Repair, errRepairTimeUp)
 	defer cancel()
 	var working errgroup.Group
-	working.SetLimit(repairsAtOnce)
+	working.SetLimit(maxConcurrentRepairs)
 	defer func() {
 		_ = working.Wait() // always nil
-		if p.repairs.cut && p.tally.Repaired > 0 {
+		if p.repairs.truncated && p.health.Repaired > 0 {
 			p.b.Wake() // there is more to do, and some of it works
 		}
 	}()
@@ -85,117 +85,117 @@ func (p *pass) repair(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case p.moved():
-			return errMoved
+		case p.refreshRing():
+			return errMembershipChanged
 		case within.Err() != nil:
 			p.b.Wake()
 			return nil
 		}
 		working.Go(func() error {
-			p.mend(within, r)
+			p.repairBlob(within, r)
 			return nil
 		})
 	}
 	return nil
 }
 
-// asksFormer reports whether it matters which nodes held v before: there is another
+// shouldAskFormerOwners reports whether it matters which nodes held v before: there is another
 // zone, and a copy is to be made here.
-func (p *pass) asksFormer(v *blob) bool {
-	return v.naming == wanted && v.owner && !v.held && len(v.has) > 0 && zonesOf(p.ring.Nodes()) > 1
+func (p *reconcilePass) shouldAskFormerOwners(v *blobState) bool {
+	return v.refState == refWanted && v.isOwner && !v.held && len(v.holders) > 0 && countZones(p.ring.Nodes()) > 1
 }
 
 // formerOwners returns the next ranks, which owned v before a node joined.
-func (p *pass) formerOwners(v *blob) []ring.Node {
-	others := slices.DeleteFunc(p.ring.Rank(v.digest), func(n ring.Node) bool { return n.Down || owns(v.owners, n.ID) })
+func (p *reconcilePass) formerOwners(v *blobState) []ring.Node {
+	others := slices.DeleteFunc(p.ring.Rank(v.digest), func(n ring.Node) bool { return n.Down || containsNode(v.owners, n.ID) })
 	return others[:min(p.ring.Replicas(), len(others))]
 }
 
-// cause tells a repair from rebalancing: whether v has fewer copies than it
+// repairCause tells a repair from rebalancing: whether v has fewer copies than it
 // should have, or none in a second zone, wherever they are. A copy for a pin is
 // missing.
-func (p *pass) cause(v *blob) Cause {
+func (p *reconcilePass) repairCause(v *blobState) Cause {
 	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool {
-		return n.Leaves || !slices.Contains(v.has, n.ID) && !(v.held && n.ID == p.b.id)
+		return n.Leaves || !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
 	})
-	pinned := !v.held && !owns(v.owners[:v.share], p.b.id)
-	if pinned || len(holders) < v.share || zonesOf(holders) < min(2, zonesOf(v.owners)) {
+	pinned := !v.held && !containsNode(v.owners[:v.ringOwners], p.b.id)
+	if pinned || len(holders) < v.ringOwners || countZones(holders) < min(2, countZones(v.owners)) {
 		return CauseRepair
 	}
 	return CauseRebalance
 }
 
-// mend makes the missing copies of one blob, unless nothing names it any more.
-func (p *pass) mend(ctx context.Context, r repair) {
+// repairBlob makes the missing copies of one blob, unless nothing names it any more.
+func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 	named, err := p.b.names.Referenced([]digest.Digest{r.digest})
-	if err != nil || !named[0] && !r.unnamed {
+	if err != nil || !named[0] && !r.isUnreferenced {
 		return
 	}
-	if len(r.to) > 0 {
-		err = p.deliver(ctx, r)
+	if len(r.targets) > 0 {
+		err = p.sendMissingCopies(ctx, r)
 	} else {
-		err = p.acquire(ctx, r)
+		err = p.fetchMissingCopy(ctx, r)
 	}
-	if err != nil && context.Cause(ctx) == errLater {
+	if err != nil && context.Cause(ctx) == errRepairTimeUp {
 		p.b.Wake()
 		return
 	}
-	if len(r.to) == 0 {
-		p.b.failures.note(r.digest, r.size, err)
+	if len(r.targets) == 0 {
+		p.b.failures.recordResult(r.digest, r.size, err)
 	}
-	p.publish(func(h *Health) {
-		if !r.keeps {
-			h.ShortBytes -= r.bytes()
+	p.updateHealth(func(h *Health) {
+		if !r.forPin {
+			h.ShortBytes -= r.bytesToMove()
 		}
 		if err != nil {
 			h.Failed++
 			return
 		}
 		h.Repaired++
-		h.BytesToMove -= r.bytes()
-		if r.keeps {
+		h.BytesToMove -= r.bytesToMove()
+		if r.forPin {
 			h.Unkept--
 		}
 	})
 	if err != nil {
-		p.b.stats.count(func(s *Stats) { s.RepairFailed++ })
+		p.b.stats.update(func(s *Stats) { s.RepairFailed++ })
 		p.b.log.Debug("copies of a blob are still missing", "digest", r.digest, "error", err)
 		return
 	}
-	p.b.stats.count(func(s *Stats) { s.Repaired++ })
+	p.b.stats.update(func(s *Stats) { s.Repaired++ })
 }
 
-// deliver sends this node's copy to owners that lack one, over a link once.
-func (p *pass) deliver(ctx context.Context, r repair) error {
+// sendMissingCopies sends this node's copy to owners that lack one, over a link once.
+func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) error {
 	var to []ring.Node
-	for _, id := range r.to {
+	for _, id := range r.targets {
 		if n, known := p.b.members.Ring().Node(id); known {
 			to = append(to, n)
 		}
 	}
 	copies := p.b.newPlacement(r.digest, to, nil)
-	copies.pace, copies.cause = p.b.pace, r.cause
+	copies.limiter, copies.cause = p.b.repairLimiter, r.cause
 	for _, nodes := range copies.lanes {
-		copies.run(ctx, &lane{nodes: nodes})
+		copies.runLane(ctx, &lane{nodes: nodes})
 	}
-	if made := int(copies.made.Load()); made < len(r.to) {
-		return oci.ErrUnavailable.Because("only %d of %d missing copies were written", made, len(r.to))
+	if made := int(copies.copiesMade.Load()); made < len(r.targets) {
+		return oci.ErrUnavailable.Because("only %d of %d missing copies were written", made, len(r.targets))
 	}
 	return nil
 }
 
-// acquire makes a copy here, and takes the record back that the blob is lost.
+// fetchMissingCopy makes a copy here, and takes the record back that the blob is lost.
 // Where nobody knew of a copy and the search for one ends with a proof that
 // there is none, the blob is recorded as lost.
-func (p *pass) acquire(ctx context.Context, r repair) error {
+func (p *reconcilePass) fetchMissingCopy(ctx context.Context, r repairTask) error {
 	b := p.b
 	if !b.local.Has(r.digest) {
 		err := b.local.Full()
 		if err == nil {
-			err = b.bring(ctx, r.digest, r.cause)
+			err = b.downloadAtRepairRate(ctx, r.digest, r.cause)
 		}
 		if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
-			err = errors.Join(err, p.giveUpOn(ctx, r.digest))
+			err = errors.Join(err, p.recordLost(ctx, r.digest))
 		}
 		if err != nil {
 			return err
@@ -208,82 +208,82 @@ func (p *pass) acquire(ctx context.Context, r repair) error {
 	return nil
 }
 
-// giveUpOn records that d is lost, after every member denied having it. That
+// recordLost records that d is lost, after every member denied having it. That
 // counts only where none seems down and the members are those of the start,
 // and against nothing that was pushed since.
-func (p *pass) giveUpOn(ctx context.Context, d digest.Digest) error {
+func (p *reconcilePass) recordLost(ctx context.Context, d digest.Digest) error {
 	r := p.b.members.Ring()
 	down := slices.ContainsFunc(r.Nodes(), func(n ring.Node) bool { return n.Down })
 	if !p.synced || down || r.Fingerprint() != p.membership {
 		return nil
 	}
 	p.b.log.Error("no member holds a blob that the metadata names", "digest", d)
-	return p.b.names.Lost(ctx, d, p.since)
+	return p.b.names.Lost(ctx, d, p.logTime)
 }
 
-// bring makes a durable copy of d here, for cause, or for a client that comes to
+// downloadAtRepairRate makes a durable copy of d here, for cause, or for a client that comes to
 // wait for it meanwhile.
-func (b *Blobs) bring(ctx context.Context, d digest.Digest, cause Cause) error {
+func (b *Blobs) downloadAtRepairRate(ctx context.Context, d digest.Digest, cause Cause) error {
 	dl := b.newDownload(d, true)
-	dl.repair, dl.cause = true, cause
+	dl.isRepair, dl.cause = true, cause
 	return b.local.ObtainFrom(ctx, d, dl)
 }
 
-// prioritise lets repairs of d, and a copy of it that gives way, go as fast as they can: a
+// unthrottle lets repairs of d, and a copy of it that gives way, go as fast as they can: a
 // client waits for it.
-func (b *Blobs) prioritise(d digest.Digest) {
-	if dl := b.chains.download(d); dl != nil && !dl.urgent.Swap(true) && dl.repair {
-		dl.prioritiseSource()
+func (b *Blobs) unthrottle(d digest.Digest) {
+	if dl := b.chains.lookup(d); dl != nil && !dl.clientWaiting.Swap(true) && dl.isRepair {
+		dl.unthrottleSource()
 	}
-	if urgent, ok := b.mending.Load(d); ok {
+	if urgent, ok := b.repairSends.Load(d); ok {
 		urgent.(*atomic.Bool).Store(true)
 	}
 }
 
-// prioritiseSource has the source of the download send at full speed too: it may be another repair.
-func (dl *download) prioritiseSource() {
+// unthrottleSource has the source of the download send at full speed too: it may be another repair.
+func (dl *download) unthrottleSource() {
 	dl.position.mu.Lock()
-	source, request := dl.position.source, dl.position.request
+	source, request := dl.position.source, dl.position.requestID
 	dl.position.mu.Unlock()
 	if source == "" {
 		return // the one to come is asked in a client's name
 	}
-	dl.b.crew.run(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
-		if _, _, err := dl.b.ask(ctx, http.MethodHead, question{node: source, digest: dl.digest}); err != nil {
+	dl.b.tasks.start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
+		if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, blobRequest{node: source, digest: dl.digest}); err != nil {
 			dl.b.log.Debug("could not prioritise a download at its source", "node", source, "digest", dl.digest, "error", err, "request", request)
 		}
 	})
 }
 
-// newPace returns the limit that all repairs of a node share, in bytes a
+// newRepairLimiter returns the limit that all repairs of a node share, in bytes a
 // second. The burst is the largest piece that is read at once: so small that
 // nobody takes the wait behind it for silence.
-func newPace(perSecond int64) *rate.Limiter {
-	return rate.NewLimiter(rate.Limit(perSecond), int(max(4<<10, min(copyBuffer, perSecond/8))))
+func newRepairLimiter(perSecond int64) *rate.Limiter {
+	return rate.NewLimiter(rate.Limit(perSecond), int(max(4<<10, min(copyBufferSize, perSecond/8))))
 }
 
-// pacer reads at the pace of repairs, until a client waits for the same bytes.
-type pacer struct {
-	ctx    context.Context
-	r      io.Reader
-	pace   *rate.Limiter
-	urgent *atomic.Bool
+// throttledReader reads at the pace of repairs, until a client waits for the same bytes.
+type throttledReader struct {
+	ctx           context.Context
+	r             io.Reader
+	limiter       *rate.Limiter
+	clientWaiting *atomic.Bool
 }
 
 // Read implements io.Reader.
-func (p pacer) Read(b []byte) (int, error) {
-	if p.urgent.Load() {
+func (p throttledReader) Read(b []byte) (int, error) {
+	if p.clientWaiting.Load() {
 		return p.r.Read(b)
 	}
-	n, err := p.r.Read(b[:min(len(b), p.pace.Burst())])
-	if late := p.pace.WaitN(p.ctx, n); err == nil {
-		err = late
+	n, err := p.r.Read(b[:min(len(b), p.limiter.Burst())])
+	if waitErr := p.limiter.WaitN(p.ctx, n); err == nil {
+		err = waitErr
 	}
 	return n, err
 }
 
-// pacedBody is the body of a source at the pace of repairs.
-type pacedBody struct {
-	pacer
+// throttledBody is the body of a source at the pace of repairs.
+type throttledBody struct {
+	throttledReader
 	io.Closer
 }

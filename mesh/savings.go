@@ -19,13 +19,13 @@ func (r DeltaResult) compare(o DeltaResult) int {
 	return cmp.Or(cmp.Compare(r.From, o.From), cmp.Compare(r.To, o.To), cmp.Compare(r.Result, o.Result))
 }
 
-// results counts them where the layers arrive. The zero value is ready.
-type results struct {
+// deltaCounters counts them where the layers arrive. The zero value is ready.
+type deltaCounters struct {
 	mu     sync.Mutex
 	layers map[DeltaResult]int64 // by the result, whose Layers are 0
 }
 
-func (s *results) add(r DeltaResult) {
+func (s *deltaCounters) add(r DeltaResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.layers == nil {
@@ -37,17 +37,17 @@ func (s *results) add(r DeltaResult) {
 // Deltas returns how layers came here from other zones, in order, and how many bytes of
 // each kind did not have to cross.
 func (b *Blobs) Deltas() (list []DeltaResult, saved []Traffic) {
-	b.results.mu.Lock()
-	for r, n := range b.results.layers {
+	b.deltaResults.mu.Lock()
+	for r, n := range b.deltaResults.layers {
 		r.Layers = n
 		list = append(list, r)
 	}
-	b.results.mu.Unlock()
+	b.deltaResults.mu.Unlock()
 	slices.SortFunc(list, DeltaResult.compare)
-	return list, b.saved.list()
+	return list, b.deltaSavings.list()
 }
 
-// addResults adds up two lists.
-func addResults(a, b []DeltaResult) []DeltaResult {
-	return sumOf(a, b, DeltaResult.compare, func(sum *DeltaResult, r DeltaResult) { sum.Layers += r.Layers })
+// addDeltaResults adds up two lists.
+func addDeltaResults(a, b []DeltaResult) []DeltaResult {
+	return mergeSums(a, b, DeltaResult.compare, func(sum *DeltaResult, r DeltaResult) { sum.Layers += r.Layers })
 }

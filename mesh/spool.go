@@ -24,10 +24,10 @@ type Scratch = interface {
 type NewScratch func(ctx context.Context, r io.Reader, most int64) (Scratch, error)
 
 const (
-	// spoolPart is how much of a spool is in memory before it goes to a file.
-	spoolPart = 1 << 20
-	// spoolSmall is how much may stay there when it is complete: a node has many.
-	spoolSmall = 16 << 10
+	// spoolPartSize is how much of a spool is in memory before it goes to a file.
+	spoolPartSize = 1 << 20
+	// spoolMaxInMemory is how much may stay there when it is complete: a node has many.
+	spoolMaxInMemory = 16 << 10
 )
 
 // spool is a sequence of bytes that one goroutine writes while others read it, from the
@@ -40,7 +40,7 @@ type spool struct {
 	parts []Scratch     // of spoolPart bytes each
 	tail  []byte
 	size  int64
-	over  bool
+	ended bool
 	err   error // of a write, after which there is no other
 }
 
@@ -56,15 +56,15 @@ func (s *spool) write(ctx context.Context, p []byte) error {
 			defer s.mu.Unlock()
 			return s.err
 		}
-		n := min(len(rest), spoolPart-len(s.tail))
-		s.add(rest[:n])
+		n := min(len(rest), spoolPartSize-len(s.tail))
+		s.appendToTail(rest[:n])
 		tail := s.tail
 		s.mu.Unlock()
 		rest = rest[n:]
-		if len(tail) < spoolPart {
+		if len(tail) < spoolPartSize {
 			break
 		}
-		part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPart)
+		part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPartSize)
 		s.mu.Lock()
 		if s.err = err; err != nil {
 			defer s.mu.Unlock()
@@ -76,28 +76,28 @@ func (s *spool) write(ctx context.Context, p []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.size += int64(len(p))
-	s.wake()
+	s.wakeReaders()
 	return nil
 }
 
-// add appends p to what is in memory; s.mu is held. That takes its full size at once when it is
+// appendToTail appends p to what is in memory; s.mu is held. That takes its full size at once when it is
 // no longer small: growing in steps, it would be there twice.
-func (s *spool) add(p []byte) {
-	if n := len(s.tail) + len(p); n > cap(s.tail) && n > spoolSmall {
-		s.tail = append(make([]byte, 0, spoolPart), s.tail...)
+func (s *spool) appendToTail(p []byte) {
+	if n := len(s.tail) + len(p); n > cap(s.tail) && n > spoolMaxInMemory {
+		s.tail = append(make([]byte, 0, spoolPartSize), s.tail...)
 	}
 	s.tail = append(s.tail, p...)
 }
 
-// store has all of a complete spool in files, unless it is small. Nothing is written after it.
-func (s *spool) store(ctx context.Context) error {
+// flushToDisk has all of a complete spool in files, unless it is small. Nothing is written after it.
+func (s *spool) flushToDisk(ctx context.Context) error {
 	s.mu.Lock()
 	tail := s.tail
 	s.mu.Unlock()
-	if len(tail) <= spoolSmall {
+	if len(tail) <= spoolMaxInMemory {
 		return nil
 	}
-	part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPart)
+	part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPartSize)
 	if err != nil {
 		return err
 	}
@@ -107,16 +107,16 @@ func (s *spool) store(ctx context.Context) error {
 	return nil
 }
 
-// end tells the readers that there is no more.
-func (s *spool) end() {
+// markEnded tells the readers that there is no more.
+func (s *spool) markEnded() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.over = true
-	s.wake()
+	s.ended = true
+	s.wakeReaders()
 }
 
-// wake has all readers look again; s.mu is held.
-func (s *spool) wake() {
+// wakeReaders has all readers look again; s.mu is held.
+func (s *spool) wakeReaders() {
 	close(s.grown)
 	s.grown = make(chan struct{})
 }
@@ -128,18 +128,18 @@ func (s *spool) length() int64 {
 	return s.size
 }
 
-var errNothingYet = errors.New("there is nothing yet")
+var errNoDataYet = errors.New("there is nothing yet")
 
 // readAt reads what there is behind off. It waits for some until ctx ends or the time is
 // over, which is errNothingYet; io.EOF is the end.
-func (s *spool) readAt(ctx context.Context, p []byte, off int64, wait time.Duration) (int, error) {
-	late := time.NewTimer(wait)
-	defer late.Stop()
+func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Duration) (int, error) {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
 	for {
 		s.mu.Lock()
-		size, over, grown := s.size, s.over, s.grown
+		size, over, grown := s.size, s.ended, s.grown
 		if off < size {
-			n, err := s.take(p[:min(int64(len(p)), size-off)], off)
+			n, err := s.copyAt(p[:min(int64(len(p)), size-off)], off)
 			s.mu.Unlock()
 			return n, err
 		}
@@ -149,21 +149,23 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, wait time.Durat
 		}
 		select {
 		case <-grown:
-		case <-late.C:
-			return 0, errNothingYet
+		case <-timer.C:
+			return 0, errNoDataYet
 		case <-ctx.Done():
 			return 0, context.Cause(ctx)
 		}
 	}
 }
 
-// soFar reads what there is now.
-func (s *spool) soFar() io.Reader { return io.NewSectionReader(readNow{s}, 0, s.length()) }
+// snapshotReader reads what there is now.
+func (s *spool) snapshotReader() io.Reader {
+	return io.NewSectionReader(spoolReaderAt{s}, 0, s.length())
+}
 
-type readNow struct{ *spool }
+type spoolReaderAt struct{ *spool }
 
 // ReadAt implements io.ReaderAt, for bytes that are there.
-func (s readNow) ReadAt(p []byte, off int64) (n int, err error) {
+func (s spoolReaderAt) ReadAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) && err == nil {
 		var more int
 		more, err = s.readAt(context.Background(), p[n:], off+int64(n), 0)
@@ -172,13 +174,13 @@ func (s readNow) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// take copies bytes that are there, of one part; s.mu is held.
-func (s *spool) take(p []byte, off int64) (int, error) {
-	i, at := int(off/spoolPart), off%spoolPart
+// copyAt copies bytes that are there, of one part; s.mu is held.
+func (s *spool) copyAt(p []byte, off int64) (int, error) {
+	i, at := int(off/spoolPartSize), off%spoolPartSize
 	if i >= len(s.parts) {
 		return copy(p, s.tail[at:]), nil
 	}
-	n, err := s.parts[i].ReadAt(p[:min(int64(len(p)), spoolPart-at)], at)
+	n, err := s.parts[i].ReadAt(p[:min(int64(len(p)), spoolPartSize-at)], at)
 	if n > 0 {
 		err = nil
 	}
@@ -192,6 +194,6 @@ func (s *spool) close() {
 	for _, part := range s.parts {
 		_ = part.Close()
 	}
-	s.parts, s.tail, s.size, s.over = nil, nil, 0, true
-	s.wake()
+	s.parts, s.tail, s.size, s.ended = nil, nil, 0, true
+	s.wakeReaders()
 }

@@ -34,23 +34,23 @@ type Stats struct {
 	RepairFailed int64 // blobs of which they could not be made in a pass
 }
 
-// counters is the live Stats.
-type counters struct {
-	mu  sync.Mutex
-	now Stats
+// statsCounters is the live Stats.
+type statsCounters struct {
+	mu      sync.Mutex
+	current Stats
 }
 
-// count has f, which waits for nothing, change the figures.
-func (c *counters) count(f func(*Stats)) {
+// update has f, which waits for nothing, change the figures.
+func (c *statsCounters) update(f func(*Stats)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f(&c.now)
+	f(&c.current)
 }
 
-func (c *counters) snapshot() Stats {
+func (c *statsCounters) snapshot() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.now
+	return c.current
 }
 
 // Stats returns the figures of now.

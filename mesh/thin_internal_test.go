@@ -13,27 +13,27 @@ import (
 
 // TestPace: the best second counts, and for an hour.
 func TestPace(t *testing.T) {
-	var p pace
+	var p linkSpeed
 	begin := time.Now()
 	at := func(s float64) time.Time { return begin.Add(time.Duration(s * float64(time.Second))) }
-	p.came(100, at(0), false)
-	p.came(100, at(0.5), false)
-	if best, sure := p.seen(at(0.9)); best != 200 || sure {
+	p.recordBytes(100, at(0), false)
+	p.recordBytes(100, at(0.5), false)
+	if best, sure := p.peakRate(at(0.9)); best != 200 || sure {
 		t.Errorf("%d bytes in the first second, sure: %v", best, sure)
 	}
-	p.came(50, at(1.1), true)
-	if best, sure := p.seen(at(2)); best != 200 || !sure {
+	p.recordBytes(50, at(1.1), true)
+	if best, sure := p.peakRate(at(2)); best != 200 || !sure {
 		t.Errorf("%d bytes in the best second, sure: %v", best, sure)
 	}
-	p.came(500, at(5), false)
-	if best, _ := p.seen(at(6)); best != 500 {
+	p.recordBytes(500, at(5), false)
+	if best, _ := p.peakRate(at(6)); best != 500 {
 		t.Errorf("%d bytes in the best second", best)
 	}
-	if best, sure := p.seen(at(5000)); best != 0 || sure {
+	if best, sure := p.peakRate(at(5000)); best != 0 || sure {
 		t.Errorf("%d bytes known of more than an hour ago, sure: %v", best, sure)
 	}
-	p.came(10, at(5000), false)
-	if best, sure := p.seen(at(5000)); best != 10 || sure {
+	p.recordBytes(10, at(5000), false)
+	if best, sure := p.peakRate(at(5000)); best != 10 || sure {
 		t.Errorf("%d bytes in the best second of the hour, sure: %v", best, sure)
 	}
 }
@@ -41,23 +41,23 @@ func TestPace(t *testing.T) {
 // TestSlowerLink: a link that has become slower is known to be after some seconds in which it was
 // busy, and a pause shows nothing.
 func TestSlowerLink(t *testing.T) {
-	var p pace
+	var p linkSpeed
 	begin := time.Now()
-	p.came(9000, begin, true)
-	for i := range 3 * slowerAfter {
+	p.recordBytes(9000, begin, true)
+	for i := range 3 * slowdownSeconds {
 		at := begin.Add(time.Duration(i+1) * time.Second)
-		best, _ := p.seen(at)
-		if want := int64(9000); i <= slowerAfter && best != want {
+		best, _ := p.peakRate(at)
+		if want := int64(9000); i <= slowdownSeconds && best != want {
 			t.Errorf("%d bytes in the best second, after %d slow ones", best, i)
 		}
-		p.came(100, at, true)
-		p.came(100, at.Add(time.Second/2), true)
+		p.recordBytes(100, at, true)
+		p.recordBytes(100, at.Add(time.Second/2), true)
 	}
-	if best, sure := p.seen(begin.Add(time.Minute)); best != 200 || !sure {
+	if best, sure := p.peakRate(begin.Add(time.Minute)); best != 200 || !sure {
 		t.Errorf("%d bytes in the best second of a link that has become slower, sure: %v", best, sure)
 	}
-	p.came(9000, begin.Add(time.Minute), true)
-	if best, _ := p.seen(begin.Add(time.Minute)); best != 9000 {
+	p.recordBytes(9000, begin.Add(time.Minute), true)
+	if best, _ := p.peakRate(begin.Add(time.Minute)); best != 9000 {
 		t.Errorf("%d bytes in the best second of a link that is quick again", best)
 	}
 }
@@ -67,18 +67,18 @@ func TestSlowerLink(t *testing.T) {
 func TestSlowerMidway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		b.rates.quota("b").pace.came(100<<20, time.Now(), true)
+		b.linkLimits.forZone("b").speed.recordBytes(100<<20, time.Now(), true)
 		dl := b.newDownload(digest.FromString("a layer"), false)
 		dl.size = 100 << 20
-		slow := late{near{io.NopCloser(endless{})}, 40 * time.Millisecond}
-		line := b.across(t.Context(), slow, "far", dl.size, dl.why, func() {})
-		body := dl.receive(t.Context(), line, reply{how: deltaFast}, question{node: "far"})
+		slow := late{sameZoneBody{io.NopCloser(endless{})}, 40 * time.Millisecond}
+		line := b.limitResponseBody(t.Context(), slow, "far", dl.size, dl.currentCause, func() {})
+		body := dl.decodeRemoteBody(t.Context(), line, deltaResponse{result: deltaFastLink}, blobRequest{node: "far"})
 		began, buf := time.Now(), make([]byte, 10_000)
 		var err error
 		for err == nil && time.Since(began) < time.Minute {
 			_, err = body.Read(buf)
 		}
-		if took := time.Since(began); err != errThin || took < slowerAfter*time.Second || took > 2*slowerAfter*time.Second {
+		if took := time.Since(began); err != errSlowLink || took < slowdownSeconds*time.Second || took > 2*slowdownSeconds*time.Second {
 			t.Errorf("%v after %v", err, took)
 		}
 		if err := body.Close(); err != nil {
@@ -93,34 +93,34 @@ func TestSlowerMidway(t *testing.T) {
 func TestQuickAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		pace := &b.rates.quota("b").pace
-		pace.carries(250_000, time.Now())
-		ask := func() (*download, question, string) {
-			dl, q := b.newDownload(digest.FromString("a layer"), false), question{node: "far"}
+		pace := &b.linkLimits.forZone("b").speed
+		pace.recordCapacity(250_000, time.Now())
+		ask := func() (*download, blobRequest, string) {
+			dl, q := b.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
 			dl.size = 100 << 20
-			dl.shortcut.sought, dl.shortcut.bases = true, []base{{digest: digest.FromString("its base")}}
-			return dl, q, dl.askDelta(t.Context(), "b", &q)
+			dl.delta.basesLoaded, dl.delta.bases = true, []deltaBase{{digest: digest.FromString("its base")}}
+			return dl, q, dl.prepareDeltaRequest(t.Context(), "b", &q)
 		}
 		b.relatives, b.scratch = nobody{}, func(context.Context, io.Reader, int64) (Scratch, error) { return nil, io.EOF }
 		if _, q, how := ask(); how != "" || len(q.bases) != 1 {
 			t.Errorf("right after: %q", how)
 		}
-		time.Sleep(thinAge)
-		b.always = true
+		time.Sleep(resampleInterval)
+		b.alwaysDeltas = true
 		if _, q, how := ask(); how != "" || q.end != 0 {
 			t.Errorf("where deltas are always taken: %q, up to %d", how, q.end)
 		}
-		b.always = false
+		b.alwaysDeltas = false
 		dl, q, how := ask()
-		if how != deltaTrial || q.end != sampleLen {
+		if how != deltaProbing || q.end != speedSampleSize {
 			t.Fatalf("later: %q, up to %d", how, q.end)
 		}
-		q.end = sampleLen
-		body := dl.receive(t.Context(), near{io.NopCloser(io.LimitReader(endless{}, sampleLen))}, reply{how: how}, q)
+		q.end = speedSampleSize
+		body := dl.decodeRemoteBody(t.Context(), sameZoneBody{io.NopCloser(io.LimitReader(endless{}, speedSampleSize))}, deltaResponse{result: how}, q)
 		if _, err := io.Copy(io.Discard, body); err != nil {
 			t.Fatal(err)
 		}
-		if link, _ := b.linkFrom("b"); link != unknownLink {
+		if link, _ := b.classifyLink("b"); link != unknownLink {
 			t.Errorf("after a quick sample the link is %v", link)
 		}
 		b.Close()
@@ -150,40 +150,40 @@ func TestFlow(t *testing.T) {
 				flights++
 			}
 			return time.Duration(flights)*200*time.Millisecond + time.Duration(at)*8*time.Nanosecond
-		}, fastLink, 1 << 40},
+		}, fastLinkRate, 1 << 40},
 	} {
-		var f flow
-		for at := 0; at < sampleLen; at += 1000 {
-			f.came(1000, begin.Add(row.came(at+999)))
+		var f arrivalLog
+		for at := 0; at < speedSampleSize; at += 1000 {
+			f.record(1000, begin.Add(row.came(at+999)))
 		}
-		if rate, known := f.rate(); !known || rate < row.least || rate > row.most {
+		if rate, known := f.peakRate(); !known || rate < row.least || rate > row.most {
 			t.Errorf("%s: %d bytes a second, known: %v", row.name, rate, known)
 		}
 	}
-	var short flow
-	short.came(sampleLen/3, begin)
-	if _, known := short.rate(); known {
+	var short arrivalLog
+	short.record(speedSampleSize/3, begin)
+	if _, known := short.peakRate(); known {
 		t.Error("a few bytes say something")
 	}
 }
 
 // FuzzUnpacker: whatever comes over a link, no more of it is kept than there may be.
 func FuzzUnpacker(f *testing.F) {
-	f.Add([]byte{recRecipe, 0, 0, 1, 'x', recAlive, 0, 0, 0, recDelta, 0, 0, 2, 1, 2, recEnd, 0, 0, 0})
+	f.Add([]byte{recRecipe, 0, 0, 1, 'x', recKeepAlive, 0, 0, 0, recDelta, 0, 0, 2, 1, 2, recEnd, 0, 0, 0})
 	f.Add([]byte{recLayout, 0, 0, 9, 1})
 	f.Add([]byte{recEnd, 0, 0, 4, 'b', 'u', 's', 'y'})
 	f.Add([]byte{recKinds, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		kept := 0
-		u := newUnpacker(bytes.NewReader(nil), bytes.NewReader(b), func(r []byte) { kept += len(r) }, func() error { return nil })
-		for _, kind := range []byte{recDelta, recSeals, recLayout} {
-			_, _ = io.Copy(io.Discard, u.of(kind))
+		u := newRecordReader(bytes.NewReader(nil), bytes.NewReader(b), func(r []byte) { kept += len(r) }, func() error { return nil })
+		for _, kind := range []byte{recDelta, recChecksums, recLayout} {
+			_, _ = io.Copy(io.Discard, u.streamOf(kind))
 		}
 		if kept > len(b) {
 			t.Errorf("%d bytes kept of %d", kept, len(b))
 		}
 		for kind := range u.queues {
-			if n := u.queues[kind].Len(); n > maxAhead+maxRecord {
+			if n := u.queues[kind].Len(); n > maxBufferedPerKind+maxRecordSize {
 				t.Errorf("%d bytes of kind %d are kept", n, kind)
 			}
 		}

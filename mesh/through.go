@@ -14,17 +14,17 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// passThrough serves d from its sources to one client without a copy here: a
+// openProxied serves d from its sources to one client without a copy here: a
 // full disk refuses pushes, not pulls. A client that reads it from start to end does
 // not get the last piece of wrong bytes; others have to check for themselves.
-func (b *Blobs) passThrough(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	dl := b.newDownload(d, true)
-	dl.grows = false
+	dl.storesCopy = false
 	body, size, err := dl.Next(ctx, 0)
 	if err != nil {
 		return nil, 0, err
 	}
-	b.stats.count(func(s *Stats) { s.PassedThrough++ })
+	b.stats.update(func(s *Stats) { s.PassedThrough++ })
 	open := func(off int64, moved bool) (io.ReadCloser, error) {
 		if moved { // that was no fault of the sources
 			clear(dl.tried)
@@ -39,21 +39,21 @@ func (b *Blobs) passThrough(ctx context.Context, d digest.Digest) (io.ReadSeekCl
 		dl.Lied()
 		return oci.ErrUnavailable.Because("the content could not be verified").Wrap(oci.ErrDigestInvalid)
 	}
-	return &through{open: open, check: check, sum: d.Algorithm().Hash(), body: body, size: size, silence: b.patience.Stall}, size, nil
+	return &proxyReader{open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.timeouts.Stall}, size, nil
 }
 
-// through reads a blob that lies elsewhere. Like a file, it belongs to one
+// proxyReader reads a blob that lies elsewhere. Like a file, it belongs to one
 // reader at a time, and may be closed while that one reads: net/http leaves a
 // reader behind that it has read several ranges with.
-type through struct {
-	open    func(off int64, moved bool) (io.ReadCloser, error)
-	check   func(hash.Hash) error // of the whole
-	sum     hash.Hash             // of the bytes read so far without a gap
-	summed  int64                 // how many these are
-	at      int64                 // where body is
-	off     int64                 // where the next Read starts
-	size    int64
-	silence time.Duration
+type proxyReader struct {
+	open        func(off int64, moved bool) (io.ReadCloser, error)
+	verify      func(hash.Hash) error // of the whole
+	sum         hash.Hash             // of the bytes read so far without a gap
+	hashedBytes int64                 // how many these are
+	bodyOffset  int64                 // where body is
+	off         int64                 // where the next Read starts
+	size        int64
+	idleTimeout time.Duration
 
 	mu     sync.Mutex
 	body   io.ReadCloser // nil where there is none that goes on at at
@@ -61,40 +61,40 @@ type through struct {
 }
 
 // Read replaces a source that fails or falls silent, as a download does.
-func (t *through) Read(p []byte) (int, error) {
+func (t *proxyReader) Read(p []byte) (int, error) {
 	p = p[:max(0, min(int64(len(p)), t.size-t.off))]
 	for t.off < t.size && len(p) > 0 {
-		body, err := t.source()
+		body, err := t.currentBody()
 		if err != nil {
 			return 0, err
 		}
-		silent := time.AfterFunc(t.silence, func() { _ = body.Close() })
+		silent := time.AfterFunc(t.idleTimeout, func() { _ = body.Close() })
 		n, _ := body.Read(p)
 		silent.Stop()
 		if n > 0 {
-			if err := t.got(p[:n]); err != nil {
+			if err := t.hashAndAdvance(p[:n]); err != nil {
 				return 0, err
 			}
 			return n, nil
 		}
-		_ = t.replace(nil)
+		_ = t.replaceBody(nil)
 	}
 	if t.off < t.size {
 		return 0, nil
 	}
 	if t.size == 0 {
-		if err := t.check(t.sum); err != nil {
+		if err := t.verify(t.sum); err != nil {
 			return 0, err
 		}
 	}
 	return 0, io.EOF
 }
 
-// source returns the body that goes on where the next Read starts.
-func (t *through) source() (io.ReadCloser, error) {
-	moved := t.at != t.off
+// currentBody returns the body that goes on where the next Read starts.
+func (t *proxyReader) currentBody() (io.ReadCloser, error) {
+	moved := t.bodyOffset != t.off
 	if moved {
-		_ = t.replace(nil)
+		_ = t.replaceBody(nil)
 	}
 	t.mu.Lock()
 	body, closed := t.body, t.closed
@@ -107,15 +107,15 @@ func (t *through) source() (io.ReadCloser, error) {
 	}
 	body, err := t.open(t.off, moved)
 	if err != nil {
-		return nil, fmt.Errorf("fetch blob: %w", vocabulary(err))
+		return nil, fmt.Errorf("fetch blob: %w", asOCIError(err))
 	}
-	t.at = t.off
-	return body, t.replace(body)
+	t.bodyOffset = t.off
+	return body, t.replaceBody(body)
 }
 
-// replace has body, which may be nil, take the place of the one there is. Once t
+// replaceBody has body, which may be nil, take the place of the one there is. Once t
 // is closed there is none.
-func (t *through) replace(body io.ReadCloser) (err error) {
+func (t *proxyReader) replaceBody(body io.ReadCloser) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.body != nil {
@@ -129,24 +129,24 @@ func (t *through) replace(body io.ReadCloser) (err error) {
 	return err
 }
 
-// got moves on behind p.
-func (t *through) got(p []byte) error {
-	if t.off == t.summed {
+// hashAndAdvance moves on behind p.
+func (t *proxyReader) hashAndAdvance(p []byte) error {
+	if t.off == t.hashedBytes {
 		_, _ = t.sum.Write(p) // a hash never errs
-		t.summed += int64(len(p))
-		if t.summed == t.size {
-			if err := t.check(t.sum); err != nil {
+		t.hashedBytes += int64(len(p))
+		if t.hashedBytes == t.size {
+			if err := t.verify(t.sum); err != nil {
 				return err
 			}
 		}
 	}
-	t.at += int64(len(p))
-	t.off = t.at
+	t.bodyOffset += int64(len(p))
+	t.off = t.bodyOffset
 	return nil
 }
 
 // Seek implements io.Seeker; the next Read goes there.
-func (t *through) Seek(offset int64, whence int) (int64, error) {
+func (t *proxyReader) Seek(offset int64, whence int) (int64, error) {
 	switch whence {
 	case io.SeekCurrent:
 		offset += t.off
@@ -161,9 +161,9 @@ func (t *through) Seek(offset int64, whence int) (int64, error) {
 }
 
 // Close implements io.Closer. It frees a Read that waits for bytes.
-func (t *through) Close() error {
+func (t *proxyReader) Close() error {
 	t.mu.Lock()
 	t.closed = true
 	t.mu.Unlock()
-	return t.replace(nil)
+	return t.replaceBody(nil)
 }

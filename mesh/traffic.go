@@ -22,9 +22,9 @@ const (
 	CauseRebalance Cause = "rebalance" // there are enough, but they have other owners
 )
 
-// rank returns the right of way of c, the lowest first, or -1 for what is no
+// priority returns the right of way of c, the lowest first, or -1 for what is no
 // cause.
-func (c Cause) rank() int {
+func (c Cause) priority() int {
 	switch c {
 	case CausePull, CausePush:
 		return 0
@@ -36,9 +36,9 @@ func (c Cause) rank() int {
 	return -1
 }
 
-// forCause is the header by which a node says to one of another zone what the
+// causeHeader is the header by which a node says to one of another zone what the
 // body of a request, or of its answer, crosses for.
-const forCause = "Flotilla-Cause"
+const causeHeader = "Flotilla-Cause"
 
 // Traffic is how many bytes of blobs went from one zone to another.
 type Traffic struct {
@@ -50,18 +50,18 @@ type Traffic struct {
 
 func (t Traffic) compare(o Traffic) int {
 	return cmp.Or(cmp.Compare(t.From, o.From), cmp.Compare(t.To, o.To),
-		cmp.Compare(t.Cause.rank(), o.Cause.rank()), cmp.Compare(t.Cause, o.Cause))
+		cmp.Compare(t.Cause.priority(), o.Cause.priority()), cmp.Compare(t.Cause, o.Cause))
 }
 
-// traffic counts the bytes between this zone and others. It has an entry per
+// trafficCounters counts the bytes between this zone and others. It has an entry per
 // zone, direction and cause at most; the zero value is ready.
-type traffic struct {
+type trafficCounters struct {
 	mu    sync.Mutex
 	bytes map[Traffic]*atomic.Int64 // by the route, whose Bytes are 0
 }
 
 // counter returns the counter of a route.
-func (t *traffic) counter(from, to string, cause Cause) *atomic.Int64 {
+func (t *trafficCounters) counter(from, to string, cause Cause) *atomic.Int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	route := Traffic{From: from, To: to, Cause: cause}
@@ -91,7 +91,7 @@ func (b *Blobs) Traffic() (received, sent []Traffic) {
 }
 
 // list returns all that was counted, in order.
-func (t *traffic) list() []Traffic {
+func (t *trafficCounters) list() []Traffic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var all []Traffic
@@ -105,11 +105,11 @@ func (t *traffic) list() []Traffic {
 
 // addTraffic adds up two lists.
 func addTraffic(a, b []Traffic) []Traffic {
-	return sumOf(a, b, Traffic.compare, func(sum *Traffic, t Traffic) { sum.Bytes += t.Bytes })
+	return mergeSums(a, b, Traffic.compare, func(sum *Traffic, t Traffic) { sum.Bytes += t.Bytes })
 }
 
-// sumOf returns the entries of two lists in order, with those that are equal added up.
-func sumOf[T any](a, b []T, compare func(T, T) int, add func(sum *T, one T)) []T {
+// mergeSums returns the entries of two lists in order, with those that are equal added up.
+func mergeSums[T any](a, b []T, compare func(T, T) int, add func(sum *T, one T)) []T {
 	var sum []T
 	all := slices.Concat(a, b)
 	slices.SortStableFunc(all, compare)
@@ -123,44 +123,44 @@ func sumOf[T any](a, b []T, compare func(T, T) int, add func(sum *T, one T)) []T
 	return sum
 }
 
-// zoneOf returns the zone of node, if that is another one than this node's. What is
+// remoteZoneOf returns the zone of node, if that is another one than this node's. What is
 // outside counts as a zone.
-func (b *Blobs) zoneOf(node string) (string, bool) {
-	if node == outsideID {
-		return outsideID, true
+func (b *Blobs) remoteZoneOf(node string) (string, bool) {
+	if node == upstreamID {
+		return upstreamID, true
 	}
 	n, known := b.members.Ring().Node(node)
 	return n.Zone, known && n.Zone != b.zone
 }
 
-// abroad reports whether the mesh has other zones.
-func (b *Blobs) abroad() bool {
+// hasOtherZones reports whether the mesh has other zones.
+func (b *Blobs) hasOtherZones() bool {
 	return slices.ContainsFunc(b.members.Ring().Nodes(), func(n ring.Node) bool { return n.Zone != b.zone })
 }
 
-// announce says on a request to node what its body, or that of the answer, is
+// setCauseHeader says on a request to node what its body, or that of the answer, is
 // for; and returns the counter of what is sent there, if that is another zone.
-func (b *Blobs) announce(h http.Header, node string, cause Cause) *atomic.Int64 {
-	zone, other := b.zoneOf(node)
+func (b *Blobs) setCauseHeader(h http.Header, node string, cause Cause) *atomic.Int64 {
+	zone, other := b.remoteZoneOf(node)
 	if !other {
 		return nil
 	}
-	h.Set(forCause, string(cause))
+	h.Set(causeHeader, string(cause))
 	return b.traffic.counter(b.zone, zone, cause)
 }
 
-// announced returns the zone of the sender of r, where it is another one, and
+// remoteZoneAndCause returns the zone of the sender of r, where it is another one, and
 // what it said with announce. A node that said nothing knows nothing of rates yet, and
 // would take being held back for a failure.
-func (b *Blobs) announced(r *http.Request) (zone string, cause Cause, ok bool) {
-	zone, other := b.zoneOf(caller(r.Context()))
-	cause = Cause(r.Header.Get(forCause))
-	return zone, cause, other && cause.rank() >= 0
+func (b *Blobs) remoteZoneAndCause(r *http.Request) (zone string, cause Cause, ok bool) {
+	zone, other := b.remoteZoneOf(callerID(r.Context()))
+	cause = Cause(r.Header.Get(causeHeader))
+	return zone, cause, other && cause.priority() >= 0
 }
 
-// knows reports whether zone is one of the mesh, or what is outside.
-func (b *Blobs) knows(zone string) bool {
-	if zone == outsideID {
+// isKnownZone reports whether zone is one of the mesh, or what is outside.
+func (b *Blobs) isKnownZone(zone string) bool {
+	if zone == upstreamID {
 		return true
 	}
 	for _, n := range b.members.Ring().Nodes() {
@@ -171,25 +171,25 @@ func (b *Blobs) knows(zone string) bool {
 	return false
 }
 
-// departing is the way of a blob to the node that sent r. A node of another zone may
+// blobResponseWriter is the way of a blob to the node that sent r. A node of another zone may
 // be held back by that zone's rate, and then takes no bytes for a while.
-func (b *Blobs) departing(w http.ResponseWriter, r *http.Request) io.Writer {
-	out := deadlined{w, http.NewResponseController(w), b.patience.Stall}
-	if zone, cause, ok := b.announced(r); ok {
-		out.limit = b.patience.Persist
-		out.w = counted{w, b.traffic.counter(b.zone, zone, cause)}
+func (b *Blobs) blobResponseWriter(w http.ResponseWriter, r *http.Request) io.Writer {
+	out := deadlineWriter{w, http.NewResponseController(w), b.timeouts.Stall}
+	if zone, cause, ok := b.remoteZoneAndCause(r); ok {
+		out.timeout = b.timeouts.Persist
+		out.w = countingWriter{w, b.traffic.counter(b.zone, zone, cause)}
 	}
 	return out
 }
 
-// counted counts what is written.
-type counted struct {
+// countingWriter counts what is written.
+type countingWriter struct {
 	io.Writer
 	n *atomic.Int64
 }
 
 // Write implements io.Writer.
-func (c counted) Write(p []byte) (int, error) {
+func (c countingWriter) Write(p []byte) (int, error) {
 	n, err := c.Writer.Write(p)
 	c.n.Add(int64(n))
 	return n, err

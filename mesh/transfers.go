@@ -35,89 +35,89 @@ type Transfers struct {
 // MaxTransfers bounds a list of transfers.
 const MaxTransfers = 100
 
-// inbound is what this node receives now. The zero value is ready.
-type inbound struct {
-	far meter // of all that comes from outside the zone
+// inboundTransfers is what this node receives now. The zero value is ready.
+type inboundTransfers struct {
+	remote rateMeter // of all that comes from outside the zone
 
-	mu  sync.Mutex
-	now map[*delivery]struct{} // one for each download at most
+	mu     sync.Mutex
+	active map[*sourceStream]struct{} // one for each download at most
 }
 
-func (in *inbound) begin(y *delivery) {
+func (in *inboundTransfers) add(src *sourceStream) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.now == nil {
-		in.now = map[*delivery]struct{}{}
+	if in.active == nil {
+		in.active = map[*sourceStream]struct{}{}
 	}
-	in.now[y] = struct{}{}
+	in.active[src] = struct{}{}
 }
 
-// inflow returns Health.Inflow: none while no download runs.
-func (in *inbound) inflow() int64 {
+// remoteRate returns Health.Inflow: none while no download runs.
+func (in *inboundTransfers) remoteRate() int64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if len(in.now) == 0 {
+	if len(in.active) == 0 {
 		return 0
 	}
-	return in.far.rate(time.Now())
+	return in.remote.rate(time.Now())
 }
 
-func (in *inbound) end(y *delivery) {
+func (in *inboundTransfers) remove(src *sourceStream) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	delete(in.now, y)
+	delete(in.active, src)
 }
 
 // Transfers returns all that this node receives from others now, in the order
 // of a Transfers.
 func (b *Blobs) Transfers() []Transfer {
 	b.inbound.mu.Lock()
-	list := make([]Transfer, 0, len(b.inbound.now))
-	for y := range b.inbound.now {
+	list := make([]Transfer, 0, len(b.inbound.active))
+	for src := range b.inbound.active {
 		list = append(list, Transfer{
-			Digest: y.dl.digest, From: y.node, To: b.id, Repair: y.dl.repair,
-			Received: min(y.dl.position.at.Load(), y.size), Size: y.size, Rate: y.meter.rate(time.Now()),
+			Digest: src.dl.digest, From: src.node, To: b.id, Repair: src.dl.isRepair,
+			Received: min(src.dl.position.offset.Load(), src.size), Size: src.size, Rate: src.meter.rate(time.Now()),
 		})
 	}
 	b.inbound.mu.Unlock()
-	slices.SortFunc(list, moreToCome)
+	slices.SortFunc(list, compareByRemainingBytes)
 	return list
 }
 
-func moreToCome(a, b Transfer) int {
+func compareByRemainingBytes(a, b Transfer) int {
 	return cmp.Or(-cmp.Compare(a.Size-a.Received, b.Size-b.Received), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.To, b.To))
 }
 
-func newTransfers(list []Transfer) Transfers {
+func truncateTransfers(list []Transfer) Transfers {
 	return Transfers{List: list[:min(len(list), MaxTransfers)], Total: len(list)}
 }
 
 // TransfersTo returns the transfers to some members, up to MaxTransfers of each.
 func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer) {
 	nodes := slices.DeleteFunc(b.members.Ring().Nodes(), func(n ring.Node) bool { return !slices.Contains(ids, n.ID) })
-	for _, t := range b.askTransfers(ctx, nodes) {
+	for _, t := range b.collectTransfers(ctx, nodes) {
 		list = append(list, t.List...)
 	}
 	return list
 }
 
-// askTransfers returns the transfers to each of nodes. Those that are down, or do not say what
+// collectTransfers returns the transfers to each of nodes. Those that are down, or do not say what
 // they receive, have none.
-func (b *Blobs) askTransfers(ctx context.Context, nodes []ring.Node) []Transfers {
+func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Transfers {
 	r := b.members.Ring()
 	all := make([]Transfers, len(nodes))
-	b.askLive(nodes, func(i int, node string) {
+	b.forEachLiveNode(nodes, func(i int, node string) {
 		if node == b.id {
-			all[i] = newTransfers(b.Transfers())
+			all[i] = truncateTransfers(b.Transfers())
 			return
 		}
 		var theirs Transfers
-		if b.query(ctx, healthWait, node, "/blobs/transfers", nil, &theirs) != nil {
+		if b.callPeerJSON(ctx, statusTimeout, node, "/blobs/transfers", nil, &theirs) != nil {
 			return
 		}
 		for _, t := range theirs.List[:min(len(theirs.List), MaxTransfers)] {
 			_, known := r.Node(t.From)
-			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == outsideID) {
+			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == upstreamID) {
 				t.To = node // whatever it says
 				all[i].List = append(all[i].List, t)
 			}
@@ -130,13 +130,13 @@ func (b *Blobs) askTransfers(ctx context.Context, nodes []ring.Node) []Transfers
 // MeshTransfers returns the transfers to all members that say what they receive.
 func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
 	sum, total := []Transfer{}, 0
-	for _, t := range b.askTransfers(ctx, b.members.Ring().Nodes()) {
+	for _, t := range b.collectTransfers(ctx, b.members.Ring().Nodes()) {
 		sum, total = append(sum, t.List...), total+t.Total
 	}
-	slices.SortFunc(sum, moreToCome)
+	slices.SortFunc(sum, compareByRemainingBytes)
 	return Transfers{List: sum[:min(len(sum), MaxTransfers)], Total: total}
 }
 
 func (b *Blobs) serveTransfers(w http.ResponseWriter, _ *http.Request) error {
-	return b.answer(w, newTransfers(b.Transfers()))
+	return b.writeJSON(w, truncateTransfers(b.Transfers()))
 }

@@ -17,13 +17,13 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// progress is a home's answer to a request that another node passed on.
-type progress struct {
+// uploadSizeResponse is a home's answer to a request that another node passed on.
+type uploadSizeResponse struct {
 	Size int64 `json:"size"`
 }
 
-// started is the answer of a node that opened an upload for another.
-type started struct {
+// uploadStartResponse is the answer of a node that opened an upload for another.
+type uploadStartResponse struct {
 	ID string `json:"id"`
 }
 
@@ -37,16 +37,16 @@ func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (s
 			if n.ID == b.id || n.Leaves || n.Down || n.Zone != b.zone {
 				continue
 			}
-			if id, err := b.startAt(ctx, n.ID, repo, alg); err == nil {
+			if id, err := b.startRemoteUpload(ctx, n.ID, repo, alg); err == nil {
 				return id, nil
 			}
 			break // better here than late
 		}
 	}
-	return b.startHere(ctx, repo, alg)
+	return b.startLocalUpload(ctx, repo, alg)
 }
 
-func (b *Blobs) startHere(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
+func (b *Blobs) startLocalUpload(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
 	id, err := b.local.Start(ctx, repo, alg)
 	if err != nil {
 		return "", err
@@ -54,13 +54,13 @@ func (b *Blobs) startHere(ctx context.Context, repo string, alg digest.Algorithm
 	return id + "." + b.id, nil
 }
 
-func (b *Blobs) startAt(ctx context.Context, node, repo string, alg digest.Algorithm) (string, error) {
+func (b *Blobs) startRemoteUpload(ctx context.Context, node, repo string, alg digest.Algorithm) (string, error) {
 	query := url.Values{"repo": {repo}, "algorithm": {alg.String()}}
-	body, err := b.call(ctx, b.patience.Answer, http.MethodPost, node, "/uploads/?"+query.Encode(), nil)
+	body, err := b.callPeer(ctx, b.timeouts.Answer, http.MethodPost, node, "/uploads/?"+query.Encode(), nil)
 	if err != nil {
 		return "", err
 	}
-	var s started
+	var s uploadStartResponse
 	if err := json.Unmarshal(body, &s); err != nil || !strings.HasSuffix(s.ID, "."+node) {
 		return "", oci.ErrUnavailable.Because("node %s names no upload", node).Wrap(err)
 	}
@@ -69,98 +69,98 @@ func (b *Blobs) startAt(ctx context.Context, node, repo string, alg digest.Algor
 
 // Append adds what r holds to the upload, at its home.
 func (b *Blobs) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
-	home, err := b.homeOf(u)
+	home, err := b.findUploadHome(u)
 	if err != nil {
 		return 0, err
 	}
-	if home.here {
+	if home.isLocal {
 		return b.local.Append(ctx, home.Upload, off, r)
 	}
-	return b.forward(ctx, http.MethodPatch, home, url.Values{"off": {strconv.FormatInt(off, 10)}}, r)
+	return b.forwardUpload(ctx, http.MethodPatch, home, url.Values{"off": {strconv.FormatInt(off, 10)}}, r)
 }
 
 // Size returns how many bytes of the upload have arrived.
 func (b *Blobs) Size(ctx context.Context, u oci.Upload) (int64, error) {
-	home, err := b.homeOf(u)
+	home, err := b.findUploadHome(u)
 	if err != nil {
 		return 0, err
 	}
-	if home.here {
+	if home.isLocal {
 		return b.local.Size(ctx, home.Upload)
 	}
-	return b.forward(ctx, http.MethodGet, home, nil, nil)
+	return b.forwardUpload(ctx, http.MethodGet, home, nil, nil)
 }
 
 // Finish adds what r holds, makes the whole the blob d and places it. Where
 // too few copies can be made now, the upload is finished all the same, and the
 // same Finish again goes on with the placing.
 func (b *Blobs) Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	home, err := b.homeOf(u)
+	home, err := b.findUploadHome(u)
 	if err != nil {
 		return 0, err
 	}
-	if home.here {
-		return b.finish(ctx, home.Upload, off, r, d)
+	if home.isLocal {
+		return b.finishAndReplicate(ctx, home.Upload, off, r, d)
 	}
 	query := url.Values{"off": {strconv.FormatInt(off, 10)}, "digest": {d.String()}}
-	return b.forward(ctx, http.MethodPut, home, query, r)
+	return b.forwardUpload(ctx, http.MethodPut, home, query, r)
 }
 
-func (b *Blobs) finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	b.pushes.add(d)
+func (b *Blobs) finishAndReplicate(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
+	b.recentPushes.add(d)
 	size, err := b.local.Finish(ctx, u, off, r, d)
 	if err != nil {
 		return 0, err
 	}
-	return size, b.place(ctx, d, u.Repo)
+	return size, b.replicate(ctx, d, u.Repo)
 }
 
 // Cancel gives the upload up.
 func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
-	home, err := b.homeOf(u)
+	home, err := b.findUploadHome(u)
 	if err != nil {
 		return err
 	}
-	if home.here {
+	if home.isLocal {
 		return b.local.Cancel(ctx, home.Upload)
 	}
-	_, err = b.forward(ctx, http.MethodDelete, home, nil, nil)
+	_, err = b.forwardUpload(ctx, http.MethodDelete, home, nil, nil)
 	return err
 }
 
-// home is where an upload lives, and its name there.
-type home struct {
+// uploadHome is where an upload lives, and its name there.
+type uploadHome struct {
 	oci.Upload
-	node string
-	here bool
+	node    string
+	isLocal bool
 }
 
-// homeOf finds the home that the id names. An upload goes down with its home:
+// findUploadHome finds the home that the id names. An upload goes down with its home:
 // the client starts again elsewhere, at once.
-func (b *Blobs) homeOf(u oci.Upload) (home, error) {
+func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 	i := strings.LastIndexByte(u.ID, '.')
 	if i < 1 || strings.Trim(u.ID[:i], "0123456789abcdef-") != "" {
-		return home{}, oci.ErrUploadUnknown
+		return uploadHome{}, oci.ErrUploadUnknown
 	}
-	h := home{Upload: oci.Upload{Repo: u.Repo, ID: u.ID[:i]}, node: u.ID[i+1:]}
-	h.here = h.node == b.id
-	if h.here {
+	h := uploadHome{Upload: oci.Upload{Repo: u.Repo, ID: u.ID[:i]}, node: u.ID[i+1:]}
+	h.isLocal = h.node == b.id
+	if h.isLocal {
 		return h, nil
 	}
 	// What a client wrote becomes the host of a URL only as a member's id.
 	if _, member := b.members.Ring().Node(h.node); !member {
-		return home{}, oci.ErrUploadUnknown
+		return uploadHome{}, oci.ErrUploadUnknown
 	}
 	if b.members.Down(h.node) {
-		return home{}, oci.ErrUploadUnknown.Because("the node that held it is down")
+		return uploadHome{}, oci.ErrUploadUnknown.Because("the node that held it is down")
 	}
 	return h, nil
 }
 
-// forward passes a request on to the upload's home, body (nil for none)
+// forwardUpload passes a request on to the upload's home, body (nil for none)
 // included, and returns the size that the home answers.
-func (b *Blobs) forward(ctx context.Context, method string, h home, query url.Values, body io.Reader) (int64, error) {
-	b.stats.count(func(s *Stats) { s.UploadsForwarded++ })
+func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, query url.Values, body io.Reader) (int64, error) {
+	b.stats.update(func(s *Stats) { s.UploadsForwarded++ })
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if query == nil {
@@ -172,30 +172,30 @@ func (b *Blobs) forward(ctx context.Context, method string, h home, query url.Va
 	if err != nil {
 		return 0, oci.ErrUploadUnknown.Wrap(err)
 	}
-	size, stall, answer := int64(0), b.patience.Answer, time.Nanosecond // by the first look after stall
+	size, stall, answer := int64(0), b.timeouts.Answer, time.Nanosecond // by the first look after stall
 	if method == http.MethodPut {
 		// Answered once the home has placed the blob, which takes as long as
 		// it takes while the home is up.
 		answer = 0
 	}
 	if body != nil {
-		size, stall, answer = -1, b.patience.Stall, 0
+		size, stall, answer = -1, b.timeouts.Stall, 0
 	}
-	out := newOutgoing(body, limits{stall: stall, answer: answer, down: func() bool { return b.members.Down(h.node) }}, cancel)
-	out.tally = b.announce(req.Header, h.node, CausePush)
-	resp, err := b.do(req, out, size, true)
-	_, broken := out.end()
+	out := newOutgoingBody(body, sendTimeouts{stall: stall, answer: answer, isPeerDown: func() bool { return b.members.Down(h.node) }}, cancel)
+	out.counter = b.setCauseHeader(req.Header, h.node, CausePush)
+	resp, err := b.doWithBody(req, out, size, true)
+	_, bodyErr := out.finish()
 	if err != nil {
-		return 0, b.lost(h, err, broken)
+		return 0, b.forwardingError(h, err, bodyErr)
 	}
-	return answered(resp)
+	return readUploadSize(resp)
 }
 
-// lost says whose fault it is that a home did not answer. The home keeps what
+// forwardingError says whose fault it is that a home did not answer. The home keeps what
 // it received in any case.
-func (b *Blobs) lost(h home, err, broken error) error {
-	if broken != nil {
-		return oci.ErrUploadInvalid.Because("the body ended early").Wrap(broken)
+func (b *Blobs) forwardingError(h uploadHome, err, bodyErr error) error {
+	if bodyErr != nil {
+		return oci.ErrUploadInvalid.Because("the body ended early").Wrap(bodyErr)
 	}
 	if errors.Is(err, context.Canceled) { // the client has gone
 		return oci.ErrUploadInvalid.Wrap(err)
@@ -203,13 +203,13 @@ func (b *Blobs) lost(h home, err, broken error) error {
 	return oci.ErrUnavailable.Because("the node that holds the upload does not answer").Wrap(fmt.Errorf("node %s: %w", h.node, err))
 }
 
-func answered(resp *http.Response) (int64, error) {
+func readUploadSize(resp *http.Response) (int64, error) {
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return 0, decode(resp)
+		return 0, decodePeerError(resp)
 	}
-	var p progress
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer)).Decode(&p); err != nil {
+	var p uploadSizeResponse
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxMessageSize)).Decode(&p); err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	}
 	return p.Size, nil

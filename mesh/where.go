@@ -37,9 +37,9 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	}
 	held := make([][]digest.Digest, len(nodes))
 	answered := make([]bool, len(nodes))
-	b.askLive(nodes, func(i int, node string) {
+	b.forEachLiveNode(nodes, func(i int, node string) {
 		var err error
-		if held[i], err = b.heldBy(ctx, node, ds); err != nil {
+		if held[i], err = b.listHeldBy(ctx, node, ds); err != nil {
 			b.log.Debug("a member does not say what it holds", "node", node, "error", err, "request", oci.RequestID(ctx))
 		}
 		answered[i] = err == nil
@@ -59,11 +59,11 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	return w, nil
 }
 
-// heldBy returns those of ds that node says it holds: before an error, some.
-func (b *Blobs) heldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
+// listHeldBy returns those of ds that node says it holds: before an error, some.
+func (b *Blobs) listHeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
-	for part := range slices.Chunk(ds, maxQuestion) {
-		yes, err := b.hasEach(ctx, node, part)
+	for part := range slices.Chunk(ds, maxHoldingsDigests) {
+		yes, err := b.holdingsOfAnyMember(ctx, node, part)
 		if err != nil {
 			return held, err
 		}
@@ -76,10 +76,10 @@ func (b *Blobs) heldBy(ctx context.Context, node string, ds []digest.Digest) ([]
 	return held, nil
 }
 
-// hasEach is holdings of any member, this one included.
-func (b *Blobs) hasEach(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
+// holdingsOfAnyMember is holdings of any member, this one included.
+func (b *Blobs) holdingsOfAnyMember(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != b.id {
-		return b.holdings(ctx, node, ds, "")
+		return b.requestHoldings(ctx, node, ds, "")
 	}
 	held := make([]bool, len(ds))
 	for i, d := range ds {
