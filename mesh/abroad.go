@@ -9,23 +9,23 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Other meshes, for which this one is an upstream, ask for blobs at the public port, as any
-// client does. They name the bases of a delta with the headers that nodes use among
-// themselves.
+// A mesh that uses this one as its upstream requests blobs on the public port, like any client. It
+// offers delta bases with the same headers that members use among themselves.
 
 const (
-	// clientWriteTimeout is how long a client may take no byte of a delta.
+	// clientWriteTimeout is how long a client may accept no bytes of a delta.
 	clientWriteTimeout = time.Minute
-	// zoneFetchTimeout is how long a client waits for the blob to come here from a neighbour.
+	// zoneFetchTimeout is how long a client's delta request waits while this node fetches the blob
+	// from its zone.
 	zoneFetchTimeout = 10 * time.Second
 )
 
-// ServeDelta answers a client's GET of d, which has so many bytes, with a delta where the
-// client takes one and there is one. Else it returns false, and the blob itself is to follow.
+// ServeDelta answers a client's GET of the blob d with a delta, if the client accepts one and one
+// can be made. Otherwise it returns false, and the caller must send the blob.
 //
-// readable says whether the client could get a blob as well. A delta shows what of its base
-// is in d, and why there is none may show that the mesh has the base. So nothing else that
-// the client names is looked for.
+// readable reports whether the client may read a blob. Bases that it may not read are ignored
+// without a lookup: a delta reveals which parts of its base are in d, and even the reason for no
+// delta can reveal that the mesh has the base.
 func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool {
 	if b.scratch == nil {
 		return false
@@ -43,14 +43,15 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 		return false
 	}
 	defer b.deltas.release(m)
-	// It is of use to nobody but this client.
+	// The delta depends on this client's bases, so proxies must not cache it.
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Vary", "A-IM, If-None-Match")
 	b.sendDelta(w, r, deadlineWriter{w, http.NewResponseController(w), clientWriteTimeout}, q, m, result, size)
 	return true
 }
 
-// openDeltaForClient is openDelta for a client, who may ask any node of the zone.
+// openDeltaForClient is openDelta for a client, which may have reached any node of the zone. If only
+// another node of the zone has the blob, this node fetches it first.
 func (b *Blobs) openDeltaForClient(ctx context.Context, q blobRequest, size int64) (m *cachedDelta, result string) {
 	switch {
 	case len(q.bases) == 0:

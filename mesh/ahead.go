@@ -12,45 +12,45 @@ import (
 )
 
 const (
-	// minRangeGap is how much of a blob must be to come before a part of it is fetched
-	// by itself: less is here soon.
+	// minRangeGap is how far ahead of the download a read must be before its range is fetched
+	// separately. Bytes that are closer arrive soon anyway.
 	minRangeGap = 1 << 20
-	// rangeFetchSize is how much is fetched so at once, where the reader wants as much.
+	// rangeFetchSize is how many bytes are fetched at once for a large read.
 	rangeFetchSize = 128 << 10
-	// rangeBudgetDivisor is which share of a blob may come twice, as parts and with the whole;
-	// of small ones aheadGap may.
+	// rangeBudgetDivisor limits the bytes that are transferred twice, as ranges and with the whole
+	// blob, to this fraction of the blob. The budget is at least minRangeGap.
 	rangeBudgetDivisor = 8
-	// maxFetchedRanges bounds the parts of one download that are checked later.
+	// maxFetchedRanges limits the ranges that one download remembers for verification.
 	maxFetchedRanges = 256
 )
 
-// growingCopy is a copy that is followed while it grows.
+// growingCopy is a local copy that can be read while it is being downloaded.
 type growingCopy interface {
 	io.ReadSeekCloser
-	// Lacks returns how many bytes are to come until one can be read.
+	// Lacks returns how many bytes must still arrive before a Read can return.
 	Lacks() int64
 }
 
-// rangeReader reads a growing copy, and fetches small parts that are far from being
-// here from a node that has them: clients which take single files out of a layer
-// read its end first.
+// rangeReader reads a growing copy, but fetches small ranges far ahead of the download directly from
+// a node that has them. It serves clients that extract single files from a layer, which read its end
+// first.
 //
-// A part has no digest of its own. Mutual TLS proves that a member sent it, and
-// members keep only what they verified; once the whole blob is here and verified,
-// the part is held against it, and a node that sent other bytes is asked last for
-// the blob from then on (distrust.go). Clients that read parts verify them by the
-// digests in the layer's own table of contents.
+// A range has no digest of its own. Mutual TLS proves that a member sent it, and members store only
+// verified blobs. Once the whole blob is here and verified, each range is compared with it, and a
+// node that sent different bytes becomes a suspect (see suspectList). Clients that read ranges
+// verify them with the digests in the layer's own table of contents.
 type rangeReader struct {
 	growingCopy
 	b        *Blobs
-	ctx      context.Context // of the reader
+	ctx      context.Context // context of the client's request
 	digest   digest.Digest
 	size     int64
 	off      int64
-	buffered []byte // the bytes from off on, fetched by themselves
+	buffered []byte // separately fetched bytes, starting at off
 }
 
-// withRangeFetching returns f so that its reader need not wait for all that comes before.
+// withRangeFetching wraps f in a rangeReader if it is a large growing copy, so that a client that
+// seeks ahead need not wait for all earlier bytes.
 func (b *Blobs) withRangeFetching(ctx context.Context, d digest.Digest, f io.ReadSeekCloser, size int64) io.ReadSeekCloser {
 	if g, ok := f.(growingCopy); ok && size > minRangeGap {
 		return &rangeReader{growingCopy: g, b: b, ctx: ctx, digest: d, size: size}
@@ -75,8 +75,8 @@ func (a *rangeReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// rangeSizeFor returns how much to fetch for a Read of n bytes. One that is shorter
-// than a buffer for copying is the rest of what its reader wants.
+// rangeSizeFor returns how many bytes to fetch for a Read of n bytes. A Read smaller than io.Copy's
+// buffer is taken to be the last part of what the client wants.
 func rangeSizeFor(n int) int64 {
 	if n < 32<<10 {
 		return int64(n)
@@ -93,21 +93,22 @@ func (a *rangeReader) Seek(offset int64, whence int) (int64, error) {
 	return off, err
 }
 
-// fetchedRanges is what was fetched of a blob ahead of its download.
+// fetchedRanges records the ranges that were fetched ahead of a download.
 type fetchedRanges struct {
 	mu    sync.Mutex
 	bytes int64
 	list  []fetchedRange
 }
 
-// fetchedRange is some bytes that a node sent.
+// fetchedRange identifies a range that a node sent, with its checksum.
 type fetchedRange struct {
 	node     string
 	off, end int64
 	sum      [sha256.Size]byte
 }
 
-// reserve counts n bytes more, of a blob of this size, if they may come twice.
+// reserve takes n bytes from the range budget of a blob of the given size. It returns false if the
+// budget is used up.
 func (p *fetchedRanges) reserve(n, size int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +119,7 @@ func (p *fetchedRanges) reserve(n, size int64) bool {
 	return true
 }
 
-// add notes a part to be checked, and reports whether it is the first one.
+// add records a range for later verification, and reports whether it is the first.
 func (p *fetchedRanges) add(r fetchedRange) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -126,8 +127,8 @@ func (p *fetchedRanges) add(r fetchedRange) bool {
 	return len(p.list) == 1
 }
 
-// fetchRange returns the bytes of d from off to end, or nil where they are better
-// waited for.
+// fetchRange fetches the bytes of d from off up to end from another node. It returns nil if the
+// caller should wait for the download instead.
 func (b *Blobs) fetchRange(ctx context.Context, d digest.Digest, off, end, size int64) []byte {
 	dl := b.chains.lookup(d)
 	if dl == nil || !dl.ranges.reserve(end-off, size) {
@@ -147,8 +148,8 @@ func (b *Blobs) fetchRange(ctx context.Context, d digest.Digest, off, end, size 
 	return nil
 }
 
-// likelyHolders returns some nodes that probably have the whole blob: first the one that
-// sends it now.
+// likelyHolders returns a few nodes that probably have the whole blob, starting with the current
+// source.
 func (dl *download) likelyHolders() (nodes []string) {
 	const limit = 4
 	dl.position.mu.Lock()
@@ -166,7 +167,7 @@ func (dl *download) likelyHolders() (nodes []string) {
 	return nodes
 }
 
-// fetchRangeFrom asks one node for a part, which it has to send in time.
+// fetchRangeFrom fetches one range from q.node, which must send it within Patience.Stall.
 func (b *Blobs) fetchRangeFrom(ctx context.Context, q blobRequest, size int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, b.timeouts.Stall, errNoAnswer)
 	defer cancel()
@@ -186,11 +187,12 @@ func (b *Blobs) fetchRangeFrom(ctx context.Context, q blobRequest, size int64) (
 	return bytes, nil
 }
 
-// verifyRanges holds the parts against the blob once that is here and verified.
+// verifyRanges waits for the verified blob, compares the fetched ranges with it, and marks nodes
+// that sent wrong bytes as suspects.
 func (dl *download) verifyRanges(ctx context.Context) {
 	b := dl.b
 	if err := b.local.ObtainFrom(ctx, dl.digest, b.newDownload(dl.digest, true)); err != nil {
-		return // the download said why
+		return // the download has reported its own error
 	}
 	f, _, err := b.local.Open(ctx, dl.digest)
 	if err != nil {

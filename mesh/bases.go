@@ -19,29 +19,31 @@ import (
 )
 
 const (
-	// maxBases is how many layers a request names from which a delta may begin.
+	// maxBases limits the delta bases in one request.
 	maxBases = 16
-	// maxRelatives is how many layers are looked for in a zone that is many versions behind.
+	// maxRelatives is how many earlier versions the second, wider search considers, for a zone that
+	// is many versions behind.
 	maxRelatives = 256
-	// minSimilarityLead is by how many percent a base must be more like the blob than one that the
-	// metadata calls likelier. Only the beginnings of their texts are compared.
+	// minSimilarityLead is by how many percentage points a base must be more similar to the blob to
+	// win over one that the metadata ranks higher. Only the beginnings of the uncompressed layers
+	// are compared.
 	minSimilarityLead = 10
 )
 
-// Relatives says which blobs are probably earlier versions of others.
+// Relatives finds layers that are probably earlier versions of another layer.
 type Relatives interface {
-	// Relatives returns at most n of them for d, likeliest first. repo is where d is being
-	// pushed, "" where the metadata names it already.
+	// Relatives returns up to n probable earlier versions of d, most likely first. repo is the
+	// repository to which d is being pushed, or "" if the metadata already references d.
 	Relatives(d digest.Digest, repo string, n int) ([]digest.Digest, error)
 }
 
-// deltaBase is a blob from which a delta begins, and the node of this zone where it is.
+// deltaBase is a layer that a delta can start from, with a node of this zone that holds it.
 type deltaBase struct {
 	digest digest.Digest
 	node   string
 }
 
-// findBasesInZone returns the layers in this zone that are probably earlier versions of d.
+// findBasesInZone returns probable earlier versions of d that this zone holds.
 func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo string) []deltaBase {
 	for _, n := range []int{maxBases, maxRelatives} {
 		related, err := b.relatives.Relatives(d, repo, n)
@@ -55,9 +57,9 @@ func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo strin
 	return nil
 }
 
-// mostSimilarBase returns the base whose text is most like that of d, which is here. The metadata cannot
-// tell while d is being pushed, or where an image's layers have changed places. When ctx ends,
-// it is the best one so far.
+// mostSimilarBase returns the base whose uncompressed content is most similar to that of d, which
+// must be stored here. The metadata's ranking is unreliable while d is being pushed, or if an
+// image's layers were reordered. When ctx ends, it returns the best base so far.
 func (b *Blobs) mostSimilarBase(ctx context.Context, d digest.Digest, bases []deltaBase) deltaBase {
 	best := bases[0]
 	if len(bases) == 1 {
@@ -75,7 +77,8 @@ func (b *Blobs) mostSimilarBase(ctx context.Context, d digest.Digest, bases []de
 	return best
 }
 
-// similaritySketch returns that of a layer's text, as far as it can be read.
+// similaritySketch returns a sketch of a layer's uncompressed content, covering as much as could be
+// read.
 func (b *Blobs) similaritySketch(ctx context.Context, layer deltaBase) delta.Sketch {
 	f, err := b.openBase(ctx, layer)
 	if err != nil {
@@ -87,12 +90,12 @@ func (b *Blobs) similaritySketch(ctx context.Context, layer deltaBase) delta.Ske
 		return nil
 	}
 	defer text.Close()
-	s, _ := delta.NewSketch(text) // textOf finds out what is wrong with a base
+	s, _ := delta.NewSketch(text) // decompressAndVerifyBase reports a damaged base later
 	return s
 }
 
-// locateInZone returns those of ds that this node or a live one of its zone holds durably, in
-// their order. Where all are here, no other node is asked.
+// locateInZone returns those of ds that this node or a live node of its zone holds durably, in the
+// same order. If all are stored here, it asks no other node.
 func (b *Blobs) locateInZone(ctx context.Context, ds []digest.Digest) []deltaBase {
 	holder := make([]string, len(ds))
 	for i, d := range ds {
@@ -133,8 +136,8 @@ func (b *Blobs) locateInZone(ctx context.Context, ds []digest.Digest) []deltaBas
 	return all
 }
 
-// openBase opens a base. It comes from nobody's growing copy: so a download that needs
-// it waits for no other one.
+// openBase opens a durable copy of a base. It never follows a growing copy, so a download that needs
+// a base cannot wait for another download.
 func (b *Blobs) openBase(ctx context.Context, from deltaBase) (io.ReadCloser, error) {
 	if from.node == b.id {
 		f, _, err := b.local.Open(ctx, from.digest)
@@ -147,7 +150,7 @@ func (b *Blobs) openBase(ctx context.Context, from deltaBase) (io.ReadCloser, er
 	return idleTimeoutReader{body, b.timeouts.Stall}, nil
 }
 
-// idleTimeoutReader is a body that ends when it is silent for long.
+// idleTimeoutReader closes its body if a Read blocks for longer than timeout.
 type idleTimeoutReader struct {
 	io.ReadCloser
 	timeout time.Duration
@@ -160,15 +163,16 @@ func (l idleTimeoutReader) Read(p []byte) (int, error) {
 	return l.ReadCloser.Read(p)
 }
 
-// maxExpansionRatio is how many times as long as a layer its text, or that of its base, may be.
+// maxExpansionRatio limits the uncompressed size of a delta's target layer, and of its base, to this
+// multiple of the target's compressed size.
 const maxExpansionRatio = 20
 
-// decompressAndVerifyBase writes the text of a base to a file. It is used only if the base was what its
-// digest says: else its node hears of it.
+// decompressAndVerifyBase decompresses a base into a temporary file of at most maxSize bytes. If the
+// base does not match its digest, it reports the damage and fails.
 func (b *Blobs) decompressAndVerifyBase(ctx context.Context, from deltaBase, maxSize int64) (Scratch, error) {
 	f, err := b.openBase(ctx, from)
 	if errors.Is(err, oci.ErrBlobUnknown) {
-		return nil, noDeltaError{deltaNoBase, err} // any more
+		return nil, noDeltaError{deltaNoBase, err} // the base was deleted since it was located
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open base: %w", err)
@@ -212,19 +216,19 @@ func (b *Blobs) decompressToScratch(ctx context.Context, blob io.Reader, maxSize
 	return b.scratch(ctx, text, maxSize)
 }
 
-// reportDamagedBase has a damaged base looked at where it is, if that is here, and else asked
-// for elsewhere.
+// reportDamagedBase has the disk verify a damaged local base. For a base on another node, it marks
+// that node as a suspect.
 func (b *Blobs) reportDamagedBase(ctx context.Context, from deltaBase) {
 	if from.node != b.id {
 		b.markSuspect(from.node, from.digest, "it sent wrong bytes")
 		return
 	}
 	if disk, ok := b.local.(blobVerifier); ok {
-		b.tasks.start(ctx, func(ctx context.Context) { _ = disk.Check(ctx, from.digest) }) // the disk says what it found
+		b.tasks.start(ctx, func(ctx context.Context) { _ = disk.Check(ctx, from.digest) }) // the disk logs and quarantines a damaged blob itself
 	}
 }
 
-// blobVerifier is a Local that can read a blob again, and puts it aside where it is damaged.
+// blobVerifier is a Local that can verify a stored blob, and quarantines it if it is damaged.
 type blobVerifier interface {
 	Check(ctx context.Context, d digest.Digest) error
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Local is the bytes of this machine; disk.Store is one.
+// Local is this node's blob store. disk.Store implements it.
 type Local interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
@@ -29,39 +29,37 @@ type Local interface {
 	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error)
 	Cancel(ctx context.Context, u oci.Upload) error
 
-	// Fill joins the running download of d or starts one from src, which is
-	// called again with the offset reached whenever a body fails. The download
-	// outlives ctx and its readers.
+	// Fill joins the running download of d, or starts one from src. Whenever a body fails, src is
+	// called again with the offset reached. The download outlives ctx and its readers.
 	Fill(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) (io.ReadSeekCloser, int64, error)
-	// Obtain has d held durably when it returns nil: by the running download of
-	// d, or by one that it starts from src as Fill does.
+	// Obtain is like Fill, but waits for the download. It returns nil once d is stored durably.
 	Obtain(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) error
-	// Follow returns a growing copy that has more than ahead bytes now; for
-	// ahead below 0 one that may have none, once its size is known.
+	// Follow opens the growing copy of d if that has more than ahead bytes now. A negative ahead
+	// also accepts a copy without any bytes, once its size is known.
 	Follow(ctx context.Context, d digest.Digest, ahead int64) (io.ReadSeekCloser, int64, bool)
-	// Touch marks d used where it is held durably.
+	// Touch marks d as used if it is stored durably.
 	Touch(d digest.Digest) (size int64, held bool)
-	// Full returns an error while nothing can be written.
+	// Full returns an error while the disk accepts no writes.
 	Full() error
-	// Has reports whether d is held durably, and marks nothing.
+	// Has reports whether d is stored durably. It does not mark d as used.
 	Has(d digest.Digest) bool
-	// Walk calls fn with all that is held durably behind after, in order of the
-	// digests' text, and when it was last used, until fn returns false.
+	// Walk calls fn for each durable blob whose digest sorts after the given one, in digest order,
+	// until fn returns false. used is the time of the blob's last use.
 	Walk(ctx context.Context, after digest.Digest, fn func(d digest.Digest, size int64, used time.Time) bool) error
-	// Remove drops d unless it was used at or after cutoff, in one step with
-	// the marks that Touch and every commit make.
+	// Remove deletes d unless it was used at or after cutoff. The check and the deletion are atomic
+	// with respect to Touch and to commits, which also mark a blob as used.
 	Remove(d digest.Digest, cutoff time.Time) (removed bool, err error)
 }
 
-// downloader is a Local that asks and tells a Sender more than its bytes. Blobs
-// uses these two methods where Local has them, as disk.Store does.
+// downloader is a Local that downloads from a Sender, and so can use the Sender's methods besides
+// Next. disk.Store implements it.
 type downloader interface {
 	Local
 	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
 	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
 }
 
-// basicDownloader is a downloader that has nothing but the methods of Local.
+// basicDownloader adapts a Local that lacks FillFrom and ObtainFrom. It uses only Sender.Next.
 type basicDownloader struct{ Local }
 
 func (p basicDownloader) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
@@ -72,6 +70,7 @@ func (p basicDownloader) ObtainFrom(ctx context.Context, d digest.Digest, from S
 	return p.Obtain(ctx, d, from.Next)
 }
 
+// newDownloader returns l if it implements downloader, and otherwise wraps it in an adapter.
 func newDownloader(l Local) downloader {
 	if d, ok := l.(downloader); ok {
 		return d
@@ -79,28 +78,27 @@ func newDownloader(l Local) downloader {
 	return basicDownloader{l}
 }
 
-// Sender is where a download's bytes come from. Package disk declares the same
-// interface, so that neither package imports the other.
+// Sender supplies the bytes of a download. Package disk declares the same interface, so that neither
+// package imports the other.
 type Sender = interface {
-	// Next returns the bytes of the blob from off on, and the size of the whole
-	// blob. It gives up when ctx ends. It is called again, with the offset reached,
-	// when the body that it returned fails, ends early or falls silent; it should
-	// then turn to another sender. Its own error ends the download.
+	// Next returns the blob's bytes from offset off, and the size of the whole blob. It gives up
+	// when ctx ends. When the returned body fails, ends early or stalls, Next is called again with
+	// the offset reached, and should switch to another source. An error from Next ends the download.
 	Next(ctx context.Context, off int64) (body io.ReadCloser, size int64, err error)
-	// Held reports whether the body that Next returned last is silent for a reason
-	// other than its sender, as a rate limit is. It is called while a Read waits.
+	// Held reports whether the current body is stalled through no fault of its source, for example
+	// by a rate limit. It is called while a Read is blocked.
 	Held() bool
-	// Lied is called once, after the last body is closed, where the whole blob
-	// does not have its digest. It is not known which of several senders it was.
+	// Lied is called once, after the last body is closed, if the complete blob does not match its
+	// digest. The caller does not know which source sent the wrong bytes.
 	Lied()
-	// Resumes reports whether the first body may begin in the middle of the blob, where
-	// an earlier download ended.
+	// Resumes reports whether the first body may start in the middle of the blob, where an earlier
+	// download stopped.
 	Resumes() bool
-	// Stored is called once the blob is held durably.
+	// Stored is called once the blob is stored durably.
 	Stored(size int64)
 }
 
-// Membership is what Blobs asks of Members.
+// Membership is the part of Members that Blobs uses.
 type Membership interface {
 	Ring() *ring.Ring
 	Down(id string) bool
@@ -108,51 +106,49 @@ type Membership interface {
 	Changed() <-chan struct{}
 }
 
-// BlobsConfig is what Blobs needs from its node.
+// BlobsConfig holds the dependencies and settings of Blobs.
 type BlobsConfig struct {
 	ID      string // this node's UUID
 	Zone    string
 	Local   Local
 	Members Membership
-	// Client sends requests to https://<UUID>/..., proven both ways. Its
-	// transport must wait for "100 Continue" (ExpectContinueTimeout of some
-	// seconds), else every copy offered to a node that has it is sent in
-	// full; and it must bound dialling.
+	// Client sends requests to https://<UUID>/... over mutual TLS. Its transport must have a dial
+	// timeout, and an ExpectContinueTimeout of a few seconds. Without the latter, a copy is sent in
+	// full even to a node that already has it.
 	Client   *http.Client
-	Patience Patience // fields of 0 take their defaults
-	// ZoneRate is the bytes a second that all nodes of this zone together let
-	// in from each other zone, as far as this node decides it, see rates; 0
-	// means no limit.
+	Patience Patience // zero fields take their defaults
+	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
+	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see linkLimits.
 	ZoneRate int64
-	Outside  Outside // nil: nothing is mirrored
-	// Relatives and Scratch are for deltas: without either this node takes none, and
-	// without Scratch it gives none.
+	Outside  Outside // nil if nothing is mirrored
+	// Relatives and Scratch enable deltas. Receiving deltas requires both; sending them requires
+	// Scratch.
 	Relatives Relatives
 	Scratch   NewScratch
-	// AlwaysDeltas is for links on which each byte counts, however quick they are.
+	// AlwaysDeltas requests deltas on fast links too, for links that are billed by the byte.
 	AlwaysDeltas bool
 	Log          *slog.Logger
 
-	// What follows is for Reconcile, which without Names does nothing.
+	// The remaining fields configure Reconcile, which does nothing without Names.
 	Names      Names
-	Pins       Pins          // nil: none
-	CacheSize  int64         // bytes of copies that this node need not hold; 0 means no ceiling
-	RepairRate int64         // bytes a second for repair and rebalancing; 0 means 64 MiB
-	Grace      time.Duration // how long what nothing names stays after its last use; 0 means a day
-	Settle     time.Duration // how long after the start nothing goes; 0 means 10 minutes
+	Pins       Pins          // nil if nothing is pinned
+	CacheSize  int64         // byte limit for copies that this node does not own; 0 means no limit
+	RepairRate int64         // bytes per second for repair and rebalancing; 0 means 64 MiB
+	Grace      time.Duration // how long an unreferenced blob stays after its last use; 0 means a day
+	Settle     time.Duration // how long after startup nothing is deleted; 0 means 10 minutes
 }
 
-// Patience is how long Blobs waits for other nodes before it turns elsewhere.
+// Patience holds the timeouts after which Blobs gives up on a peer and tries another.
 type Patience struct {
-	Answer  time.Duration // 4 s for a peer's response header, dialling included
-	Gateway time.Duration // 10 s for that of a gateway, which may have to ask others
-	Stall   time.Duration // 10 s for a peer that takes, or sends, no bytes
-	Link    time.Duration // 30 s for one of another zone that sends none and does not seem down
-	Durable time.Duration // 2 min for a peer to make a whole blob durable
-	Persist time.Duration // 5 min without progress for a response that has begun
-	Repair  time.Duration // 10 min for the copies that one pass makes
-	Delta   time.Duration // 2 s, and some of what the link needs for the blob, for computing one
-	Pause   time.Duration // 250 ms before sources are tried again, doubling up to 16 times that
+	Answer  time.Duration // wait for a peer's response header, including dialling; default 4 s
+	Gateway time.Duration // wait for a gateway's response header, as it may have to ask others; default 10 s
+	Stall   time.Duration // how long a peer may send or accept no bytes; default 10 s
+	Link    time.Duration // like Stall, for a peer in another zone that gossip sees as up; default 30 s
+	Durable time.Duration // wait for a peer to store a whole blob durably; default 2 min
+	Persist time.Duration // how long a response that has started may make no progress; default 5 min
+	Repair  time.Duration // time that one reconcile pass may spend on repairs; default 10 min
+	Delta   time.Duration // time to compute a delta, on top of a share of the blob's transfer time; default 2 s
+	Pause   time.Duration // first back-off before sources are retried, doubling up to 16 times; default 250 ms
 }
 
 func (p Patience) withDefaults() Patience {
@@ -173,12 +169,12 @@ func (p Patience) withDefaults() Patience {
 	return p
 }
 
-// maxPlacements bounds the blobs that are on their way to owners in this zone at
-// once. A push beyond it waits for the network between them.
+// maxPlacements limits the blobs that this node replicates within its zone at once. Further pushes
+// wait for a free slot.
 const maxPlacements = 64
 
-// Blobs is the bytes of all machines. It satisfies the same interfaces as one
-// machine's Store, and its methods may be used concurrently.
+// Blobs is the blob store of the whole mesh. It satisfies the same interfaces as one node's
+// disk.Store, and is safe for concurrent use.
 type Blobs struct {
 	id, zone       string
 	local          downloader
@@ -190,9 +186,9 @@ type Blobs struct {
 	stats          statsCounters
 	traffic        trafficCounters
 	linkLimits     linkLimits
-	placementSlots chan struct{} // a token for each blob being placed in this zone
-	linkQueues     linkQueues    // where copies for the others wait
-	unresponsive   sync.Map      // node that gave no answer -> time of that; as many as there are members
+	placementSlots chan struct{} // semaphore: one token per blob being replicated within this zone
+	linkQueues     linkQueues    // copies waiting to be sent to other zones
+	unresponsive   sync.Map      // node ID -> time of its last unanswered request; at most one entry per member
 	suspects       suspectList
 	recentPushes   recentPushes
 	verifiedSizes  verifiedSizes
@@ -202,10 +198,10 @@ type Blobs struct {
 
 	relatives    Relatives
 	scratch      NewScratch
-	alwaysDeltas bool // deltas, on quick links too
+	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 	deltas       deltaCache
 	rebuilds     rebuildPool
-	deltaSavings trafficCounters // what deltas made unnecessary
+	deltaSavings trafficCounters // bytes that deltas kept off the links
 	deltaResults deltaCounters
 
 	buffers *sync.Pool
@@ -215,19 +211,19 @@ type Blobs struct {
 	cacheSize          int64
 	grace, settleDelay time.Duration
 	started            time.Time
-	passSlot           chan struct{} // a token for the pass that runs
-	garbageListSlot    chan struct{} // and one for its rehearsal
+	passSlot           chan struct{} // semaphore: one reconcile pass at a time
+	garbageListSlot    chan struct{} // semaphore: one call of Garbage at a time
 	passDue            chan struct{}
-	cacheGrowth        atomic.Int64              // bytes downloaded since that last made a pass due
-	lastNudge          atomic.Pointer[time.Time] // when another member last made a pass due
-	repairSends        sync.Map                  // digest of a blob being sent at the pace of repairs -> *atomic.Bool: a client waits
-	repairLimiter      *rate.Limiter             // of all repairs
+	cacheGrowth        atomic.Int64              // bytes downloaded since cache growth last triggered a pass
+	lastNudge          atomic.Pointer[time.Time] // when another member last triggered a pass
+	repairSends        sync.Map                  // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
+	repairLimiter      *rate.Limiter             // shared by all repairs of this node
 	health             healthReport
 	failures           failureLog
 	missingPins        missingPins
 }
 
-// NewBlobs returns the bytes of all machines as seen from this one.
+// NewBlobs returns this node's view of the mesh's blob store. The caller must Close it.
 func NewBlobs(cfg BlobsConfig) *Blobs {
 	b := &Blobs{
 		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, upstreams: cfg.Outside,
@@ -251,33 +247,34 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	return b
 }
 
-// Close gives up placing what is still being placed and waits for it; the
-// bytes are on this disk. Downloads end with the Store, requests with the
-// peer server.
+// Close cancels background work such as replication, and waits for it to end. Blobs that were being
+// replicated remain on this disk. Downloads end when the Store is closed, and peer requests when the
+// peer server is.
 func (b *Blobs) Close() {
 	b.tasks.close()
 	b.deltas.close()
 }
 
-// Open returns the blob d: the local file, or a copy that grows while it is
-// fetched from other nodes. ErrBlobUnknown means that every member denied
-// having it, ErrUnavailable that some could not be asked.
+// Open returns the blob d: either the local file, or a copy that grows while it is downloaded from
+// other nodes. ErrBlobUnknown means that every member denied having the blob, and ErrUnavailable
+// that some could not be asked.
 //
-// A read goes through these steps, and ends at the first that has the blob:
+// A read tries these steps, and stops at the first that has the blob:
 //
-//  1. The local disk: a whole copy (Local.Open).
-//  2. The download of d that runs here already (Local.Fill joins it).
-//  3. A new download, which the disk writes and the reader follows. It asks
-//     download.Next for a source, and again at the byte reached whenever one fails:
-//     a. the neighbour that the zone head names (take);
+//  1. A complete copy on the local disk (Local.Open).
+//  2. A download of d that is already running here (Local.Fill joins it).
+//  3. A new download, which the store writes and the reader follows. The store calls download.Next
+//     for a source, and again with the offset reached whenever one fails. The order is:
+//     a. the neighbour that the zone head assigns (openFromNeighbour);
 //     b. the node that another zone referred this one to;
-//     c. the zone head, the owners and the next ranks, one by one (round);
-//     d. all other members, several at once; then those that seem down;
-//     e. nodes that lately sent wrong bytes of d.
-//  4. With a full disk the same sources, without a copy here (passThrough).
+//     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
+//     d. all other live members, several at once, and then those that seem down;
+//     e. nodes that recently sent wrong bytes of d;
+//     f. the upstream, if this node is assigned to fetch d (openUpstream).
+//  4. If the disk is full, the same sources without a local copy (openProxied).
 //
-// What comes from another zone waits for that zone's rate (crossing). A reader that
-// is far ahead of the download gets small parts by themselves (ahead).
+// Bytes from another zone are subject to the zone's rate limit (crossZoneBody). A reader that seeks
+// far ahead of the download gets small ranges separately (rangeReader).
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {
@@ -295,8 +292,8 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 	return b.withRangeFetching(ctx, d, f, size), size, nil
 }
 
-// Put stores the blob d here and places it on its owners. After an
-// ErrUnavailable the bytes are here all the same, so that a retry is cheap.
+// Put stores the blob d on this node and replicates it to its owners. After ErrUnavailable the local
+// copy remains, so a retry is cheap.
 func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
 	b.recentPushes.add(d)
 	if err := b.local.Put(ctx, d, size, r); err != nil {
@@ -305,8 +302,8 @@ func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	return b.replicate(ctx, d, "")
 }
 
-// Renew marks d, which Put placed, used again here and on its owners, and sends
-// it to those that lack it. ErrOverdue says that it is not here any more.
+// Renew marks d, which Put stored earlier, as used on this node and on its owners, and sends it to
+// owners that lack it. It returns ErrOverdue if the local copy is gone.
 func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
 	b.recentPushes.add(d)
 	if _, held := b.local.Touch(d); !held {
@@ -315,7 +312,8 @@ func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
 	return b.replicate(ctx, d, "")
 }
 
-// asOCIError makes an error of a wait that ended into one that clients know.
+// asOCIError returns err if it is an oci.Error, and wraps any other error, such as a timeout, in
+// ErrUnavailable so that clients get a known error code.
 func asOCIError(err error) error {
 	var known *oci.Error
 	if errors.As(err, &known) {
@@ -324,7 +322,8 @@ func asOCIError(err error) error {
 	return oci.ErrUnavailable.Wrap(err)
 }
 
-// taskGroup is the goroutines that outlive the request they were started for.
+// taskGroup owns goroutines that outlive the request that started them. The zero value is ready to
+// use.
 type taskGroup struct {
 	mu      sync.Mutex
 	closed  bool
@@ -332,8 +331,8 @@ type taskGroup struct {
 	running sync.WaitGroup
 }
 
-// start calls f in a goroutine with ctx's values but its own end, which close
-// brings about. It returns false after close.
+// start runs f in a new goroutine. Its context has the values of ctx, but is cancelled only by
+// close. After close, start runs nothing and returns false.
 func (c *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -357,6 +356,7 @@ func (c *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
 	return true
 }
 
+// close cancels all tasks and waits for them to return.
 func (c *taskGroup) close() {
 	c.mu.Lock()
 	c.closed = true

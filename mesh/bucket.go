@@ -10,39 +10,37 @@ import (
 )
 
 const (
-	// minGrant and maxGrant bound what a bucket grants at once, which is a
-	// sixteenth of a second's bytes: a request with more right waits no
-	// longer than that for a grant under way, and a low rate still reaches
-	// many streams within the time after which a source counts as silent.
+	// minGrant and maxGrant bound the size of one grant, which is otherwise a sixteenth of a
+	// second's bytes. Small grants keep a high-priority request from waiting long behind another
+	// grant, and let a low rate reach many streams before they count as stalled.
 	minGrant = 4 << 10
 	maxGrant = 4 << 20
 
-	// fifoGrantInterval is every how many grants one goes to the request that waits longest,
-	// whatever for: a stream that gets nothing at all looks dead to those that
-	// follow it, and is begun again elsewhere.
+	// fifoGrantInterval prevents starvation: every nth grant goes to the oldest request, whatever
+	// its priority. A stream that got nothing would look dead to the nodes that follow it, and be
+	// restarted elsewhere.
 	fifoGrantInterval = 16
 )
 
-// grantSize returns how many bytes a bucket of this rate grants at once.
+// grantSize returns the most bytes that a bucket with the given rate grants at once.
 func grantSize(perSecond int64) int64 { return max(minGrant, min(maxGrant, perSecond/16)) }
 
-// priorityBucket is a token bucket whose tokens are bytes, with a right of way: they
-// go to the lowest rank first, and within it to the request that waits longest. It
-// holds no more than one grant.
+// priorityBucket is a token bucket of bytes. It serves the highest priority (the lowest number)
+// first, and within a priority the oldest request. Its burst is one grant.
 type priorityBucket struct {
 	mu      sync.Mutex
 	limit   *rate.Limiter
 	waiting []*bucketRequest // in order of arrival
-	grants  int              // so far
+	grants  int              // number of grants so far
 	timer   *time.Timer
 }
 
-// bucketRequest is a request that waits for bytes.
+// bucketRequest is a request that waits in a priorityBucket.
 type bucketRequest struct {
 	priority int
 	since    time.Time
-	bytes    int64         // wanted; once granted, how many were
-	granted  chan struct{} // closed then
+	bytes    int64         // bytes requested; once granted, the bytes granted
+	granted  chan struct{} // closed when the request is granted
 }
 
 func newPriorityBucket(perSecond int64) *priorityBucket {
@@ -52,7 +50,7 @@ func newPriorityBucket(perSecond int64) *priorityBucket {
 	return b
 }
 
-// setRate changes the rate for those that wait already, too.
+// setRate changes the rate, also for requests that are already waiting.
 func (b *priorityBucket) setRate(perSecond int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -63,9 +61,9 @@ func (b *priorityBucket) setRate(perSecond int64) {
 	}
 }
 
-// take waits for up to n bytes, n above 0, and returns how many are granted:
-// one grant at most. A node that waited elsewhere before says since when. An error
-// is ctx's; nothing is taken then.
+// take waits for up to n bytes, where n is positive, and returns the number granted, at most one
+// grant. since is when the caller first began to wait, which sets its position within its priority.
+// If ctx ends first, take returns its error and takes nothing.
 func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time, n int64) (int64, error) {
 	c := &bucketRequest{priority: priority, since: since, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
@@ -80,22 +78,23 @@ func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	i := slices.Index(b.waiting, c)
-	if i < 0 { // granted at the last moment
+	if i < 0 { // granted just as ctx ended
 		return c.bytes, nil
 	}
 	b.waiting = slices.Delete(b.waiting, i, i+1)
-	b.grantWaiting() // the next one may want less
+	b.grantWaiting() // the next request may be small enough to grant now
 	return 0, context.Cause(ctx)
 }
 
+// onRefill runs when the timer signals that there are enough tokens for the next request.
 func (b *priorityBucket) onRefill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.grantWaiting()
 }
 
-// grantWaiting grants as much as there is, and comes back when there is more. The caller
-// holds mu.
+// grantWaiting grants requests while there are tokens, and then sets the timer for the next one. The
+// caller holds b.mu.
 func (b *priorityBucket) grantWaiting() {
 	b.timer.Stop()
 	for now := time.Now(); len(b.waiting) > 0; {
@@ -113,7 +112,7 @@ func (b *priorityBucket) grantWaiting() {
 	}
 }
 
-// nextToGrant returns the claim that is served next.
+// nextToGrant returns the index of the waiting request to serve next.
 func (b *priorityBucket) nextToGrant() int {
 	fair := b.grants%fifoGrantInterval == fifoGrantInterval-1
 	best := 0

@@ -15,11 +15,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// maxCallResponseSize bounds the answer to a call, of which a list of candidates is the longest.
+// maxCallResponseSize limits the response to callPeer. The longest response is a list of garbage
+// candidates.
 const maxCallResponseSize = 512 * (MaxCandidates + 1)
 
-// callPeer sends a member a small request and returns its answer, which must be
-// complete in time. A member that gives none is asked last for a while.
+// callPeer sends a small request to a member and returns the response body, which must arrive
+// completely within timeout. A member that does not answer is marked as unresponsive.
 func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, method, node, path string, body []byte) ([]byte, error) {
 	late, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
 	defer cancel()
@@ -27,7 +28,7 @@ func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, method, nod
 	if err != nil {
 		return nil, err
 	}
-	req.Header["Idempotency-Key"] = nil // as in do: a connection that is gone is no answer
+	req.Header["Idempotency-Key"] = nil // lets the transport retry on a stale connection, as in doWithBody
 	resp, err := b.client.Do(req)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -49,8 +50,8 @@ func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, method, nod
 	return answer, nil
 }
 
-// callPeerJSON is call for what a member answers as JSON, which it decodes into out.
-// It sends in as JSON, or nothing where that is nil.
+// callPeerJSON is callPeer for JSON. It POSTs in, or sends a GET if in is nil, and decodes the
+// response into out.
 func (b *Blobs) callPeerJSON(ctx context.Context, timeout time.Duration, node, path string, in, out any) error {
 	method, body := http.MethodGet, []byte(nil)
 	if in != nil {
@@ -70,15 +71,15 @@ func (b *Blobs) callPeerJSON(ctx context.Context, timeout time.Duration, node, p
 	return nil
 }
 
-// writeJSON ends a handler whose answer is v as JSON.
+// writeJSON responds with v as JSON. It always returns nil, so that a handler can return its result.
 func (b *Blobs) writeJSON(w http.ResponseWriter, v any) error {
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(v) // a client that does not read it has gone
+	_ = json.NewEncoder(w).Encode(v) // a write error means that the peer has gone
 	return nil
 }
 
-// forEachLiveNode calls ask for those of nodes that do not seem down, a few at a time, and
-// returns once all have returned.
+// forEachLiveNode calls fn for each of nodes that is not down, a few at a time, and waits for all
+// calls. i is the node's index in nodes.
 func (b *Blobs) forEachLiveNode(nodes []ring.Node, fn func(i int, node string)) {
 	var asking errgroup.Group
 	asking.SetLimit(maxConcurrentRequests)
@@ -91,5 +92,5 @@ func (b *Blobs) forEachLiveNode(nodes []ring.Node, fn func(i int, node string)) 
 			return nil
 		})
 	}
-	_ = asking.Wait() // always nil
+	_ = asking.Wait() // the goroutines return no errors
 }

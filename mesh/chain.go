@@ -17,36 +17,38 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
-// maxNeighbourAttempts is how many neighbours a node takes from the head before it looks
-// for a source by itself.
+// maxNeighbourAttempts is how many neighbours from the zone head a node tries before it looks for a
+// source by itself.
 const maxNeighbourAttempts = 4
 
-// smallBlobSize is up to what size a node does not say that it has finished: one request
-// less for each. It is named to those that come just behind it all the same.
+// smallBlobSize is the size up to which a node does not report a finished download to the zone head,
+// which saves one request per blob. The head still assigns the node to those that start just after
+// it.
 const smallBlobSize = 1 << 20
 
-// chainRegistry is this node's part in the chains: the downloads that run here, by
-// which others may follow them, and the ledger of those it is the head of.
+// chainRegistry holds this node's chain state: its running downloads, which other nodes can follow,
+// and the ledger of the chains for which it is the zone head.
 type chainRegistry struct {
 	ledger *line.Ledger
 
 	mu        sync.Mutex
-	downloads map[digest.Digest]*download // that run
-	added     chan struct{}               // closed when downloads gains one
+	downloads map[digest.Digest]*download // running downloads
+	added     chan struct{}               // closed and replaced whenever a download is added
 }
 
 func newChainRegistry(self string) chainRegistry {
 	return chainRegistry{ledger: line.New(self, time.Now()), downloads: map[digest.Digest]*download{}, added: make(chan struct{})}
 }
 
-// lookup returns the download of d that runs here, or nil.
+// lookup returns the running download of d, or nil.
 func (g *chainRegistry) lookup(d digest.Digest) *download {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.downloads[d]
 }
 
-// waitForDownload returns the download of d once there is one, or nil at the end of ctx.
+// waitForDownload waits until a download of d is running, and returns it. It returns nil when ctx
+// ends.
 func (g *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *download {
 	for {
 		g.mu.Lock()
@@ -63,32 +65,33 @@ func (g *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *d
 	}
 }
 
-// chainPosition is where one download stands in the chain.
+// chainPosition is a download's position in its zone's chain.
 type chainPosition struct {
-	offset atomic.Int64 // bytes reached
+	offset atomic.Int64 // bytes of the blob received so far
 
 	mu              sync.Mutex
-	requestID       string // the name of the request that a client made
+	requestID       string // ID of the client request that started the download, for logs
 	place           int64
-	placeKnown      chan struct{} // closed once place is known, or that there is none
-	neighbour       string        // the neighbour, "" outside the chain
-	failedNeighbour string        // the one that did not serve, until the head knows
-	neighbourBehind bool          // which is alive and lacks the next byte
-	nextNeighbour   string        // the neighbour that the head wants instead
-	stream          *sourceStream // what is being read
-	source          string        // the node that sends it, or sent the last one
-	lastToldToStay  time.Time     // when the head last said that the neighbour's silence is no fault of it
+	placeKnown      chan struct{} // closed once place is assigned, or known to remain 0
+	neighbour       string        // the node in this zone that the download reads from; "" outside the chain
+	failedNeighbour string        // the neighbour that failed, until the head has been told
+	neighbourBehind bool          // failedNeighbour is alive, but does not have the next byte yet
+	nextNeighbour   string        // the neighbour that the head wants the download to switch to
+	stream          *sourceStream // the stream being read, or nil
+	source          string        // the node that sends the current stream, or sent the last one
+	lastToldToStay  time.Time     // when the head last said to keep waiting for a silent neighbour
 	lastReport      time.Time
 	isReporting     bool
-	referral        referral // of what comes from outside the zone
+	referral        referral // the search for a better source in another zone
 }
 
-// localZoneHead returns the node that names the neighbours in the chain for d in this zone.
+// localZoneHead returns the node that assigns neighbours in this zone's chain for d.
 func (b *Blobs) localZoneHead(d digest.Digest) string {
 	return cmp.Or(b.zoneHead(b.zone, d), b.id)
 }
 
-// zoneHead returns the first live one of those that fetch d for a zone, or "".
+// zoneHead returns the first live, responsive node among a zone's head candidates for d, or "" if
+// there is none.
 func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 	for _, n := range b.members.Ring().Head(d, zone) {
 		if n.ID == b.id || !n.Down && !b.isUnresponsive(n.ID) {
@@ -98,7 +101,7 @@ func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 	return ""
 }
 
-// localProgress is a step of this node itself: what it has of d now.
+// localProgress returns how much of d this node has, as a step for the ledger.
 func (b *Blobs) localProgress(d digest.Digest) line.Step {
 	s := line.Step{Node: b.id}
 	if b.local.Has(d) {
@@ -114,12 +117,12 @@ func (b *Blobs) localProgress(d digest.Digest) line.Step {
 	return s
 }
 
-// errWaitForZone has a node wait until another has brought more into the zone.
+// errWaitForZone means that the download must wait until another node has brought more of the blob
+// into the zone.
 var errWaitForZone = errors.New("another node of the zone brings it in")
 
-// openFromNeighbour asks the neighbour that the head names for the bytes from off on, and
-// the next one where it does not serve. An error means that the chain has
-// nobody ahead of this node.
+// openFromNeighbour opens the blob at the neighbour that the zone head assigns, and asks for another
+// neighbour if that fails. An error means that no node in the chain is ahead of this one.
 func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCloser, error) {
 	dl.register(ctx, off)
 	suspects := dl.b.suspects.forBlob(dl.digest)
@@ -130,11 +133,11 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		}
 		node := dl.takeNextNeighbour()
 		if node != "" {
-			clear(dl.tried) // that was no fault of theirs
+			clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		} else {
 			t, err := dl.requestNeighbour(ctx, head, off)
 			if err != nil && dl.b.isUnresponsive(head) {
-				continue // with the next in rank
+				continue // the next candidate becomes the head
 			}
 			if t.Wait {
 				return nil, errWaitForZone
@@ -163,14 +166,14 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 	return nil, errNoSource
 }
 
-// isUsableSource reports whether node, which the head of a zone named, is worth a
-// question: a head may err, or know of no change yet.
+// isUsableSource reports whether node, which a zone head suggested, is another live and responsive
+// member of zone. The head may be wrong, or have an outdated view.
 func (b *Blobs) isUsableSource(node, zone string) bool {
 	n, known := b.members.Ring().Node(node)
 	return known && n.Zone == zone && n.ID != b.id && !n.Down && !b.isUnresponsive(node)
 }
 
-// register makes the download known to the nodes that ask for it here.
+// register adds the download to the chainRegistry, so that requests from other nodes can find it.
 func (dl *download) register(ctx context.Context, off int64) {
 	dl.b.chains.mu.Lock()
 	dl.b.chains.downloads[dl.digest] = dl
@@ -186,7 +189,7 @@ func (dl *download) register(ctx context.Context, off int64) {
 	}
 }
 
-// unregister undoes join.
+// unregister removes the download from the chainRegistry.
 func (dl *download) unregister() {
 	dl.b.chains.mu.Lock()
 	defer dl.b.chains.mu.Unlock()
@@ -195,7 +198,8 @@ func (dl *download) unregister() {
 	}
 }
 
-// takeNextNeighbour returns the neighbour that the head wants instead of the last one.
+// takeNextNeighbour switches to the neighbour that the head has assigned in place of the current
+// one, and returns it. It returns "" if no switch is pending.
 func (dl *download) takeNextNeighbour() string {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
@@ -206,7 +210,7 @@ func (dl *download) takeNextNeighbour() string {
 	return node
 }
 
-// requestNeighbour asks head for a neighbour.
+// requestNeighbour asks the zone head which node to read from, and records the answer.
 func (dl *download) requestNeighbour(ctx context.Context, head string, off int64) (line.Turn, error) {
 	dl.position.mu.Lock()
 	s := line.Step{Node: dl.b.id, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour, Early: dl.position.neighbourBehind, Ask: true}
@@ -223,7 +227,8 @@ func (dl *download) requestNeighbour(ctx context.Context, head string, off int64
 	return t, nil
 }
 
-// assign takes down what the head said.
+// assign records the place and neighbour that the zone head assigned. A download keeps its first
+// place: the deadlock proof in doc.go depends on this.
 func (p *chainPosition) assign(place int64, from string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -238,16 +243,15 @@ func (p *chainPosition) assign(place int64, from string) {
 	}
 }
 
-// progress returns how far the download is and from whom it takes.
+// progress returns the download's offset and its neighbour.
 func (p *chainPosition) progress() (at int64, from string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.offset.Load(), p.neighbour
 }
 
-// isBefore reports whether the download stands before place, as soon as it
-// stands anywhere. That is soon: heads name neighbours without waiting for
-// anything.
+// isBefore waits until the download's place is known, and reports whether it comes before place. The
+// wait is short, because a head assigns places without blocking.
 func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 	select {
 	case <-p.placeKnown:
@@ -259,7 +263,7 @@ func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 	return p.place != 0 && p.place < place
 }
 
-// sendChainStep says s to head, which may be this node.
+// sendChainStep reports s to the zone head, which may be this node, and returns its instructions.
 func (b *Blobs) sendChainStep(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
 	if head == b.id {
 		return b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()), nil
@@ -271,8 +275,8 @@ func (b *Blobs) sendChainStep(ctx context.Context, head string, d digest.Digest,
 	return t, nil
 }
 
-// serveChainStep answers a node that takes this one for the head of this zone. A node
-// speaks for itself alone, whatever name it gives.
+// serveChainStep answers a progress report from a node that considers this one the zone head. The
+// report applies to the authenticated caller, whichever node it names.
 func (b *Blobs) serveChainStep(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
@@ -296,8 +300,9 @@ func (b *Blobs) serveChainStep(w http.ResponseWriter, r *http.Request) error {
 	return b.writeJSON(w, b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()))
 }
 
-// openGrowingCopy opens the copy that grows here for a node that has some bytes of it.
-// One that has none may wait for the first behind those before it in the chain.
+// openGrowingCopy opens the local copy that is still being downloaded, if it has more bytes than the
+// requester. A requester without any bytes may also wait for the first one, if this node comes
+// before it in the chain.
 func (b *Blobs) openGrowingCopy(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
 	if q.off == 0 && q.place > 0 {
 		if dl := b.chains.lookup(q.digest); dl != nil && dl.position.isBefore(ctx, q.place) {
@@ -307,13 +312,12 @@ func (b *Blobs) openGrowingCopy(ctx context.Context, q blobRequest) (io.ReadSeek
 	return b.local.Follow(ctx, q.digest, q.off)
 }
 
-// downloadAsZoneHead joins or begins the download of a blob for a node of the zone that
-// takes this one for the head, and waits for its first byte as long as that node
-// stands behind it in the chain.
+// downloadAsZoneHead joins or starts a download for a node of this zone that considers this one the
+// head. It waits for the first byte only if the requester comes after this node in the chain.
 func (b *Blobs) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
-	if q.place > 0 { // else no node waits for the asker
+	if q.place > 0 { // no node waits for a requester without a place, so no cycle can form
 		watching.Go(func() {
 			if dl := b.chains.waitForDownload(ctx, q.digest); dl != nil && !dl.position.isBefore(ctx, q.place) {
 				cancel()
@@ -328,8 +332,9 @@ func (b *Blobs) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadS
 	return f, size, err
 }
 
-// reportProgressAsync reports how far the download is, at most four times a second; the head may
-// answer with another neighbour. done is said once, however short ago the last step.
+// reportProgressAsync reports the download's offset to the zone head in the background, at most four
+// times a second. The final report (done) is always sent. If the head or a referral names a better
+// source, the current stream is closed so that the download switches.
 func (dl *download) reportProgressAsync(done bool) {
 	p := &dl.position
 	p.mu.Lock()
@@ -363,11 +368,12 @@ func (dl *download) reportProgressAsync(done bool) {
 		default:
 			return
 		}
-		_ = p.stream.sourceBody.Close() // the download asks for another source
+		_ = p.stream.sourceBody.Close() // the store then calls Next, which opens the new source
 	})
 }
 
-// reportToZoneHead says a step to the head, and what came of a trial if it wants one.
+// reportToZoneHead sends a progress report to the zone head. If the head asks for a speed
+// measurement of another node, it also reports the result of that.
 func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.Turn {
 	head := dl.b.localZoneHead(dl.digest)
 	t, err := dl.b.sendChainStep(ctx, head, dl.digest, step)
@@ -382,8 +388,8 @@ func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.T
 	return t
 }
 
-// measureSourceSpeed fetches a little of the blob from a node, for a second at most, and returns
-// how fast that came, in bytes a second: 0 where it did not.
+// measureSourceSpeed fetches a small range from node, for at most a second, and returns the speed in
+// bytes per second. It returns 0 on failure.
 func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int64) float64 {
 	if !dl.b.isUsableSource(node, dl.b.zone) || dl.currentCause() != CausePull {
 		return 0
@@ -396,6 +402,6 @@ func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int
 		return 0
 	}
 	defer func() { _ = body.Close() }()
-	got, _ := io.Copy(io.Discard, io.LimitReader(body, line.TrialBytes)) // of a node that knows no end
+	got, _ := io.Copy(io.Discard, io.LimitReader(body, line.TrialBytes)) // an older node may ignore the end of the range
 	return float64(got) / time.Since(begun).Seconds()
 }

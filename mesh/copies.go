@@ -19,26 +19,27 @@ import (
 )
 
 const (
-	// senderHeader is the header that names the node whose copy a PUT brings: it knows
-	// what 202 means. Who it is, its connection proves.
+	// senderHeader marks a PUT from a node that understands status 202. Its value is the sender's
+	// ID, but the receiver trusts only the identity of the TLS connection.
 	senderHeader = "Flotilla-Node"
-	// progressHeader is the header of 202, which answers a PUT while the blob comes from
-	// elsewhere: how many bytes of it are here.
+	// progressHeader, on a 202 response to a PUT, tells how many bytes of the blob the receiver has
+	// downloaded from another source.
 	progressHeader = "Flotilla-Reached"
-	// tinyBlobSize is up to what size a copy is here before anybody could follow it.
+	// tinyBlobSize is the size up to which a copy arrives too quickly for other nodes to follow it.
 	tinyBlobSize = 64 << 10
-	// runningDownloadWait is how long an answer to a PUT waits for a download that runs
-	// already: less than a sender waits before it sends the body unasked.
+	// runningDownloadWait is how long a PUT waits for a download of the same blob before it answers
+	// 202. It is shorter than the sender's wait for "100 Continue".
 	runningDownloadWait = time.Second
 )
 
-// errDownloadRunning says that the blob comes, though not from the node that offers it.
+// errDownloadRunning means that the blob is already arriving by another transfer than the PUT that
+// offers it.
 var errDownloadRunning = errors.New("the blob comes from elsewhere")
 
-// serveCopy takes a copy of a blob. One that is here already is marked used,
-// which keeps it from being dropped while the push that offers it goes on, and
-// its bytes are not asked for; nor are they where a download brings them. A node
-// that is to leave takes none and vouches for none: it may be gone after this.
+// serveCopy handles a PUT that offers a copy of a blob. The body is not requested if the blob is
+// already here or being downloaded. An existing copy is marked as used, which keeps it from being
+// deleted during the push. A draining node neither accepts nor confirms copies, because it may be
+// gone afterwards.
 func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
@@ -63,8 +64,8 @@ func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
 		err, status = nil, http.StatusAccepted
 	}
 	if err == nil {
-		// A drain that began meanwhile may have looked before the copy was here;
-		// a look that begins after this finds it.
+		// Check again: a drain that started meanwhile may have scanned the disk before the copy
+		// arrived. Any scan that starts after this check finds the copy.
 		err = b.refuseIfDraining()
 	}
 	if err != nil {
@@ -77,7 +78,7 @@ func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// refuseIfDraining returns an error where this node is to leave.
+// refuseIfDraining returns an error if this node is draining.
 func (b *Blobs) refuseIfDraining() error {
 	if self, _ := b.members.Ring().Node(b.id); self.Leaves {
 		return oci.ErrUnavailable.Because("this node is being drained")
@@ -85,9 +86,9 @@ func (b *Blobs) refuseIfDraining() error {
 	return nil
 }
 
-// relayCopy begins to send the copy here to the other nodes of this zone that the
-// request names, and names them in the answer. Where too many blobs are on their
-// way, the sender has to see to them.
+// relayCopy starts sending the local copy to the nodes of this zone that the request lists, and
+// lists them in the response header. If no placement slot is free, it relays nothing, and the sender
+// must send those copies itself.
 func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) {
 	named := splitIDs(r.Header.Get(relayHeader))
 	var to, next []ring.Node
@@ -116,13 +117,14 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	p.start(r.Context())
 }
 
-// answerEmptyOffer answers an offer without its bytes, of a blob that is not held: ErrBlobUnknown
-// asks for them. It waits a little for a download that runs.
+// answerEmptyOffer handles a PUT without a body for a blob that is not stored here. It returns
+// ErrBlobUnknown to request the bytes. If a download is running, or it starts one to pull a delta,
+// it waits briefly for that instead.
 func (b *Blobs) answerEmptyOffer(r *http.Request, d digest.Digest) error {
 	if err := b.local.Full(); err != nil {
 		return err
 	}
-	dl := b.newDownload(d, true) // also should another one end just now
+	dl := b.newDownload(d, true) // needed even if a download is running, which may end at any moment
 	dl.isRepair, dl.cause = parseRepairHeader(r)
 	from := Sender(dl)
 	if b.chains.lookup(d) == nil {
@@ -143,13 +145,13 @@ func (b *Blobs) answerEmptyOffer(r *http.Request, d digest.Digest) error {
 	case context.Cause(ctx) == errDownloadRunning:
 		return errDownloadRunning
 	case from != Sender(dl) && !errors.Is(err, oci.ErrDiskFull):
-		return oci.ErrBlobUnknown // the offer was good, but this node cannot fetch
+		return oci.ErrBlobUnknown // pulling a delta failed, so request the bytes
 	}
 	return err
 }
 
-// receiveCopy makes a durable copy of d out of a request's body. A blob of some size
-// is a download like any other, whose first source is the body.
+// receiveCopy stores the body of a PUT as a durable copy of d. Unless the blob is tiny, it runs as
+// an ordinary download whose first source is the body, so that other nodes can follow it.
 func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Digest) error {
 	if err := b.local.Full(); err != nil {
 		return err
@@ -163,15 +165,15 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 		if !dl.isRepair && (r.Header.Get(lowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
 			return CausePush
 		}
-		return dl.currentCause() // a client's, once one waits for a copy that gave way
+		return dl.currentCause() // CausePull, once a client waits for a low-priority copy
 	})
 	defer body.Close()
 	from, known := b.members.Ring().Node(callerID(r.Context()))
-	if !known || r.Header.Get(senderHeader) == "" || r.ContentLength <= tinyBlobSize { // of a node of an earlier version, or not worth it
+	if !known || r.Header.Get(senderHeader) == "" || r.ContentLength <= tinyBlobSize { // an older sender, or a blob too small to follow
 		return b.local.Put(r.Context(), d, r.ContentLength, body)
 	}
 	if !dl.isRepair && r.Header.Get(lowPriorityHeader) == "" {
-		b.unthrottle(d) // a push waits for the download that may run
+		b.unthrottle(d) // the push waits, so a repair download of d must not stay throttled
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
@@ -188,14 +190,14 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 	return err
 }
 
-// pushedDownload is a download that begins with the body of a request.
+// pushedDownload is a download whose first source is the body of a PUT.
 type pushedDownload struct {
 	*download
-	openRequestBody func(ctx context.Context) io.ReadCloser // returns that body; nil once it did
-	onSourceChange  func()                                  // told when another source follows: the sender need not go on
+	openRequestBody func(ctx context.Context) io.ReadCloser // set to nil after its only call
+	onSourceChange  func()                                  // called when the download switches source, so that the sender can stop
 }
 
-// Resumes says that the first body is the whole blob.
+// Resumes implements Sender. It returns false, because the PUT's body starts at offset 0.
 func (p *pushedDownload) Resumes() bool { return false }
 
 // Next implements Sender.
@@ -209,13 +211,13 @@ func (p *pushedDownload) Next(ctx context.Context, off int64) (io.ReadCloser, in
 	return p.download.Next(ctx, off)
 }
 
-// useBodyAsSource makes the body that from sends the first source of a download, and
-// gives it a place in the chain where this node is the head: others are to find
-// it there. Elsewhere it is followed for the bytes that it has.
+// useBodyAsSource makes the body of a PUT from the given node the download's first source. If this
+// node is the zone head, the download gets a place in the chain, where other nodes find it.
+// Otherwise they can follow it only for the bytes that it already has.
 func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body sourceBody) io.ReadCloser {
 	dl.register(ctx, 0)
 	var t line.Turn
-	neighbour := "" // a node outside the zone is no neighbour
+	neighbour := "" // only a node in this zone is a neighbour
 	if from.Zone == dl.b.zone {
 		neighbour = from.ID
 	}
@@ -227,17 +229,17 @@ func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body so
 	return dl.trackSource(body, from.ID)
 }
 
-// copyRequestBody is the body of a PUT from a node's disk. It gives up on a sender that
-// falls silent; a client's body is not watched so, which may take its time.
-// Close may come while Read waits, and frees it.
+// copyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender
+// stalls. Bodies that come from clients have no such timeout, because clients may be slow. Close
+// unblocks a pending Read.
 type copyRequestBody struct {
 	r           io.Reader
 	control     *http.ResponseController
 	idleTimeout time.Duration
 
 	mu        sync.Mutex
-	remaining int64 // bytes to come; below 0 is unknown
-	ended     bool  // there was an end, or an error
+	remaining int64 // bytes still expected; negative if unknown
+	ended     bool  // the body has reached its end or failed
 	closed    bool
 }
 
@@ -253,14 +255,14 @@ func (o *copyRequestBody) Read(p []byte) (int, error) {
 		o.remaining -= int64(n)
 	}
 	if (err != nil || o.remaining == 0) && !o.closed {
-		// The server watches the connection while the disk works.
+		// Clear the deadline: net/http keeps reading from the connection while the disk syncs.
 		o.ended = true
 		_ = o.control.SetReadDeadline(time.Time{})
 	}
 	return n, err
 }
 
-// extendDeadline bounds how long the next Read may wait; not every transport can.
+// extendDeadline sets the deadline for the next Read, if the transport supports deadlines.
 func (o *copyRequestBody) extendDeadline() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -1,67 +1,69 @@
 package mesh
 
-// reconcileAction is what a pass does about one blob at one node.
+// reconcileAction is what a pass does with one blob on one node.
 type reconcileAction uint8
 
 const (
-	actionKeep  reconcileAction = iota // nothing: it stays as it is
-	actionFetch                        // make a copy here
-	actionSend                         // make copies at the owners that lack one
-	actionDrop                         // give up the copy here
+	actionKeep  reconcileAction = iota // do nothing
+	actionFetch                        // download a copy to this node
+	actionSend                         // send copies to the owners that lack one
+	actionDrop                         // delete the local copy
 )
 
-// refState is how the metadata names a blob.
+// refState says how the metadata references a blob. Code compares the values, so their order
+// matters.
 type refState uint8
 
 const (
-	refNone       refState = iota // nothing names it
-	refCached                     // only mirrored repositories name it: an upstream has it too
-	refOrphaned                   // the same, but no upstream is asked for it any more: one copy must stay
-	refReferenced                 // something does, though its bytes were promised to no client
-	refWanted                     // some node must hold its bytes
+	refNone       refState = iota // not referenced
+	refCached                     // referenced only by mirrored repositories, and an upstream still has it
+	refOrphaned                   // referenced only by mirrored repositories whose upstreams are offline or removed: one copy must stay
+	refReferenced                 // referenced, but no client was promised that the mesh has its bytes
+	refWanted                     // some node must hold the blob
 )
 
-// isMirrorOnly reports whether only mirrored repositories name the blob: one copy is enough.
+// isMirrorOnly reports whether only mirrored repositories reference the blob, so that one copy is
+// enough.
 func (n refState) isMirrorOnly() bool { return n == refCached || n == refOrphaned }
 
-// blobFacts is all that decides what becomes of a blob at this node.
+// blobFacts is the complete input for the decision about one blob on this node.
 type blobFacts struct {
-	held    bool // a durable copy is here
-	isOwner bool // this node is one of those that should hold it, be it for its zone's pins
+	held    bool // this node has a durable copy
+	isOwner bool // this node should hold the blob, as an owner or as its zone's keeper
 	refState
-	lost bool // recorded as lost: no member had it
+	lost bool // the metadata records the blob as lost
 
-	sources       int  // other members that hold it
-	deniedByAll   bool // every other member lacks it, and none is down or silent
-	lackingOwners int  // live owners that lack it
-	ranksFirst    bool // of those that could act in this node's place, none ranks before it
-	needsHandover bool // this node leaves, and has the only copy of what a push may be about to name, or of what is cached
+	sources       int  // number of other members that hold the blob
+	deniedByAll   bool // every other member lacks the blob, and none is down or silent
+	lackingOwners int  // number of live owners that lack the blob
+	ranksFirst    bool // this node ranks first among those that could act
+	needsHandover bool // this node is draining, and has the only copy of a mirrored or just pushed blob
 
-	mayDelete      bool // the metadata was current when the pass began, and marks of use hold
-	pastGrace      bool // the copy here was not used since the cutoff of the pass
-	cacheOverLimit bool // the copies that need not be here take more than they may
-	confirmed      bool // every owner vouches for a durable copy, under this membership; of what is orphaned another one
+	mayDelete      bool // the metadata was current at the start of the pass, and the marks of use are reliable
+	pastGrace      bool // the local copy was not used since the pass's cutoff
+	cacheOverLimit bool // the surplus copies exceed the cache's limit
+	confirmed      bool // every owner confirmed its copy under this membership; for refOrphaned, one other owner did
 }
 
-// decideAction is repair, rebalancing, eviction and garbage collection in one table.
-// What is not listed stays: a copy goes only because nothing names its bytes,
-// because they can be had again, or because every owner vouches for its own.
+// decideAction is the single decision table for repair, rebalancing, eviction and garbage
+// collection. The default is to keep. A copy is deleted only if nothing references it, an upstream
+// still has it, or the owners have confirmed their copies.
 func decideAction(f blobFacts) reconcileAction {
 	switch {
 	case f.held && f.refState == refNone && f.pastGrace && f.mayDelete:
-		return actionDrop // garbage
+		return actionDrop // garbage collection
 	case f.held && f.refState == refCached && f.cacheOverLimit && f.mayDelete:
-		return actionDrop // eviction of what needs no second copy
+		return actionDrop // eviction of a blob that an upstream still has
 	case f.held && f.refState > refCached && (!f.isOwner || f.refState == refOrphaned) && f.cacheOverLimit && f.confirmed && f.mayDelete:
-		return actionDrop // eviction
+		return actionDrop // eviction after the owners' confirmation
 	case f.held && f.refState == refReferenced && f.lackingOwners > 0 && f.ranksFirst:
-		return actionSend // the owners do not know that they should have it
+		return actionSend // the owners do not fetch a blob that is not refWanted
 	case f.held && f.refState <= refOrphaned && f.lackingOwners > 0 && f.needsHandover:
-		return actionSend // the push may go on elsewhere, and need not keep this node here
+		return actionSend // hand over, so that a push can continue without keeping this node from leaving
 	case !f.held && f.refState == refWanted && f.isOwner && f.sources > 0:
 		return actionFetch
 	case !f.held && f.refState == refWanted && f.isOwner && f.deniedByAll && f.ranksFirst && !f.lost:
-		return actionFetch // what is not found now is lost
+		return actionFetch // a last search; if it fails, the blob is recorded as lost
 	}
 	return actionKeep
 }

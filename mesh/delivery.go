@@ -8,37 +8,40 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
-// heartbeatInterval is how often a download that gets nothing says that it goes on.
+// heartbeatInterval is how often a download that receives nothing reports to the zone head that it
+// is alive.
 const heartbeatInterval = 2 * line.StepEvery
 
-// sourceBody is a body that another node sends. Whatever wraps one says too how it comes,
-// or does not compile.
+// sourceBody is a blob body from another node or an upstream. Its extra method makes the compiler
+// check that each wrapper passes the link state on.
 type sourceBody interface {
 	io.ReadCloser
-	// linkState reports whether the body comes from another zone, and whether a rate
-	// holds it back now.
+	// linkState reports whether the body comes from another zone, and whether it is being held back,
+	// for example by a rate limit.
 	linkState() (crosses, held bool)
 }
 
-// sameZoneBody is a body from a node of this zone.
+// sameZoneBody is a body from a node in this zone. It is never throttled.
 type sameZoneBody struct{ io.ReadCloser }
 
 func (sameZoneBody) linkState() (crosses, held bool) { return false, false }
 
-// sourceStream is what one node sends of a blob.
+// sourceStream is the part of a download that comes from one source. It tracks the progress and
+// reports it to the zone head.
 type sourceStream struct {
 	sourceBody
 	dl       *download
 	node     string
-	size     int64        // of the blob
-	lastRead atomic.Int64 // when the last bytes did, in nanoseconds since the start of the node
+	size     int64        // size of the whole blob
+	lastRead atomic.Int64 // when bytes last arrived, in nanoseconds since the node started
 
-	isRemote       bool // the node is in another zone, or an upstream
+	isRemote       bool // the source is in another zone, or is an upstream
 	meter          rateMeter
 	heartbeatTimer *time.Timer
 }
 
-// trackSource wraps what node sends.
+// trackSource wraps body, which node sends, in a sourceStream and makes it the download's current
+// stream.
 func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
 	_, isRemote := dl.b.remoteZoneOf(node)
 	dl.position.mu.Lock()
@@ -51,8 +54,9 @@ func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
 	return src
 }
 
-// heartbeat is called again and again until the delivery is closed. Where nothing comes, the
-// zone head hears that the source is alive, or says whether a neighbour is waited for.
+// heartbeat runs periodically until the stream is closed. While no bytes arrive, it reports to the
+// zone head: either that a remote source is still alive, or to learn whether to keep waiting for a
+// neighbour.
 func (src *sourceStream) heartbeat() {
 	p := &src.dl.position
 	p.mu.Lock()
@@ -66,13 +70,13 @@ func (src *sourceStream) heartbeat() {
 	}
 }
 
-// idleTime returns for how long nothing has come.
+// idleTime returns how long ago the last bytes arrived.
 func (src *sourceStream) idleTime() time.Duration {
 	return time.Since(src.dl.b.started) - time.Duration(src.lastRead.Load())
 }
 
-// isIdleButAlive reports whether nothing comes from outside the zone though the source is alive: it
-// computes, or a rate holds it back.
+// isIdleButAlive reports whether a source outside the zone sends nothing although it is alive,
+// because it is computing a delta or is throttled. src may be nil.
 func (src *sourceStream) isIdleButAlive() bool {
 	if src == nil || src.idleTime() < heartbeatInterval {
 		return false
@@ -96,7 +100,8 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close comes once from the reader, also where a move has ended the body.
+// Close implements io.Closer. The reader calls it exactly once, even if a switch of source has
+// already closed the underlying body.
 func (src *sourceStream) Close() error {
 	src.dl.b.inbound.remove(src)
 	src.heartbeatTimer.Stop()
@@ -110,7 +115,7 @@ func (src *sourceStream) Close() error {
 	return src.sourceBody.Close()
 }
 
-// Held implements Sender, for the delivery that is being read.
+// Held implements Sender for the current stream.
 func (dl *download) Held() bool {
 	dl.position.mu.Lock()
 	src := dl.position.stream
@@ -118,12 +123,16 @@ func (dl *download) Held() bool {
 	return src != nil && src.isSilenceExpected()
 }
 
-// isSilenceExpected reports whether silence is no fault of the node: a rate holds back what
-// comes from it, see crossing; or a slow link does, which another source there
-// would use too, by a new connection; or it holds back what comes to a neighbour,
-// which a repair waits for, since asking elsewhere would have the blob cross a link
-// once more. What a client waits for stays with a neighbour as long as the zone head says
-// that nobody here has more.
+// isSilenceExpected reports whether the download should keep waiting for a source that sends
+// nothing. It should if the body is throttled (see crossZoneBody). Otherwise, unless the source is
+// down, it waits:
+//
+//   - for a source in another zone, up to Patience.Link: the link may be slow, and another source
+//     would share it and need a new connection;
+//   - for a neighbour while a client waits, as long as the zone head says that no node in the zone
+//     has more;
+//   - for a neighbour in the background, up to Patience.Persist: the neighbour may be throttled, and
+//     asking elsewhere would send the blob over a link again.
 func (src *sourceStream) isSilenceExpected() bool {
 	b := src.dl.b
 	crosses, held := src.linkState()

@@ -21,53 +21,56 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// Words for how a layer crossed a link, or why it crossed whole.
+// Delta results say how a layer was sent as a delta, or why it was sent whole. They appear in
+// headers and metrics.
 const (
 	deltaMade           = "made"
-	deltaReused         = "reused"          // it had been made for another node
-	deltaFastLink       = "fast"            // the link is
-	deltaProbing        = "trial"           // that is not known yet
-	deltaTooSmall       = "small"           // the layer is
-	deltaNoBase         = "no_base"         // no earlier version is in both zones
-	deltaUnknownEncoder = "unknown_encoder" // the layer could not be made again
+	deltaReused         = "reused"          // the delta was cached from an earlier request
+	deltaFastLink       = "fast"            // the link is fast enough without a delta
+	deltaProbing        = "trial"           // the link's speed is still being measured
+	deltaTooSmall       = "small"           // the layer is too small
+	deltaNoBase         = "no_base"         // the two sides share no earlier version
+	deltaUnknownEncoder = "unknown_encoder" // the layer's compression cannot be reproduced
 	deltaBusy           = "busy"
-	deltaNotWorthIt     = "not_worth_it" // the delta is not much shorter
+	deltaNotWorthIt     = "not_worth_it" // the delta is not much smaller, or the layer expands too much
 	deltaBroken         = "broken"
 	deltaDiskFull       = "disk_full"
-	deltaUnsupported    = "unsupported" // by either node
+	deltaUnsupported    = "unsupported" // one of the nodes is too old, or has deltas disabled
 )
 
 const (
-	// minDeltaBlobSize is how long a layer is for which a delta is made.
+	// minDeltaBlobSize is the size of the smallest layer that is sent as a delta.
 	minDeltaBlobSize = 256 << 10
-	// maxDeltaCacheBytes bounds the files of all deltas, and maxPairs their number and that of
-	// the pairs which are remembered to give none.
+	// maxDeltaCacheBytes limits the total size of the cached deltas. maxDeltaCacheEntries limits
+	// their number, including cached failures.
 	maxDeltaCacheBytes   = 1 << 30
 	maxDeltaCacheEntries = 1024
-	// deltaCacheTTL is how long a delta stays that nobody asks for, and how long it is
-	// remembered that there is none.
+	// deltaCacheTTL is how long an unused delta, or a failure to make one, stays in the cache.
 	deltaCacheTTL = time.Hour
-	// maxQueuedEncodes is how many deltas may wait to be made. Making one is quick beside sending
-	// a layer over a link for which deltas are asked.
+	// maxQueuedEncodes limits the deltas that wait to be encoded. A queue is acceptable because
+	// encoding is much faster than sending a layer over a slow link.
 	maxQueuedEncodes = 16
 
-	// deltaKeepAliveInterval is how often a receiver hears that a delta is being made.
+	// deltaKeepAliveInterval is how often a waiting receiver is told that its delta is still being
+	// encoded.
 	deltaKeepAliveInterval = time.Second
 )
 
-// deltaResultHeader is the header of an answer that says how the delta came about, or why there is
-// none; oci.SizeHeader has the size of the blob that it makes. The others are of RFC 3229.
+// deltaResultHeader carries the delta result in a response. oci.SizeHeader carries the size of the
+// target blob. The headers A-IM, IM, If-None-Match and Delta-Base follow RFC 3229.
 const deltaResultHeader = "Flotilla-Delta"
 
 const (
-	// deltaMinSizeHeader is the header by which a receiver says for which blobs it takes a delta.
+	// deltaMinSizeHeader carries the smallest remaining size for which the requester accepts a
+	// delta.
 	deltaMinSizeHeader = "Flotilla-Least"
-	// deltaOffsetHeader is the header by which both sides say where the body begins, see mark.
+	// deltaOffsetHeader carries a deltaOffset: in a request, where to resume; in a response, where
+	// the body starts.
 	deltaOffsetHeader = "Flotilla-Delta-Mark"
 )
 
-// deltaOffset is a place in a delta: that which this node has made, since another one may have
-// made other bytes of the same layers.
+// deltaOffset is a position in one particular encoding of a delta. The ID is needed because another
+// node may encode the same pair of layers differently.
 type deltaOffset struct {
 	id     string
 	offset int64
@@ -75,7 +78,8 @@ type deltaOffset struct {
 
 func (m deltaOffset) String() string { return fmt.Sprint(m.id, " ", m.offset) }
 
-// parseDeltaOffset reads what String wrote; the zero value where there is none.
+// parseDeltaOffset parses the result of String. It returns the zero value for empty or invalid
+// input.
 func parseDeltaOffset(s string) (m deltaOffset) {
 	id, at, _ := strings.Cut(s, " ")
 	n, err := strconv.ParseInt(at, 10, 64)
@@ -85,7 +89,7 @@ func parseDeltaOffset(s string) (m deltaOffset) {
 	return deltaOffset{id, n}
 }
 
-// setDeltaHeaders says on a request which deltas will do.
+// setDeltaHeaders adds the headers that offer q.bases to a request. Without bases it adds none.
 func (q blobRequest) setDeltaHeaders(h http.Header) {
 	if len(q.bases) == 0 {
 		return
@@ -100,8 +104,8 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 	}
 }
 
-// parseDeltaRequest reads what askDelta wrote. Other manners than this one are of nodes that
-// know more.
+// parseDeltaRequest parses the headers of setDeltaHeaders. A request for an unknown delta encoding,
+// as from a newer node, counts as having no bases.
 func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, err error) {
 	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaEncoding {
 		return nil, 0, nil
@@ -122,8 +126,8 @@ func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, e
 	return bases, minSize, nil
 }
 
-// parseDeltaResponse reads the headers of an answer with a delta to one of the bases asked for, or
-// with the blob itself.
+// parseDeltaResponse parses the delta headers of a response. It fails if the response is a delta in
+// another encoding, or from a base that was not offered.
 func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (deltaResponse, error) {
 	result := h.Get(deltaResultHeader)
 	if result == "" {
@@ -141,12 +145,12 @@ func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (del
 	return resp, nil
 }
 
-// deltaCache are those that this node makes or has made for other zones, one for each pair of
-// blobs. Each is made once, however many nodes ask, and they follow it while it grows.
+// deltaCache holds the deltas that this node is encoding or has encoded, one per pair of blob and
+// base. Each is encoded once, however many nodes request it, and they read it while it grows.
 type deltaCache struct {
-	selectSlot chan struct{} // a token for each whose base is being chosen
-	encodeSlot chan struct{} // a token for each that is being made
-	indexes    sync.Pool     // of *delta.Index, which take much memory
+	selectSlot chan struct{} // semaphore: one base selection at a time
+	encodeSlot chan struct{} // semaphore: one encoding at a time
+	indexes    sync.Pool     // reuses *delta.Index values, which are large
 
 	mu      sync.Mutex
 	entries map[deltaKey]*cachedDelta
@@ -155,15 +159,15 @@ type deltaCache struct {
 
 type deltaKey struct{ blob, base digest.Digest }
 
-// cachedDelta is a delta, or the knowledge that there is none.
+// cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
 type cachedDelta struct {
 	deltaKey
 	id            string
 	spool         *spool
-	recipeChecked chan struct{} // closed once it is known whether the blob can be made again
+	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
 
-	// deltas.mu guards the rest.
-	failure  string // there is none, or no more of it
+	// deltaCache.mu guards the fields below.
+	failure  string // the delta result that says why encoding failed, or ""
 	done     bool
 	users    int
 	lastUsed time.Time
@@ -176,14 +180,14 @@ func newDeltaCache() deltaCache {
 	}
 }
 
-// openDelta returns the delta to a blob from the first of the bases for which there is one,
-// else from the closest. It may still be made; the caller releases it. Where there is none, how
-// says why.
+// openDelta returns a delta for q, which the caller must release, and the delta result. It prefers a
+// cached delta from any of q.bases, and otherwise starts one from the most similar base. The delta
+// may still be growing. If it is nil, the result gives the reason.
 func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *cachedDelta, result string) {
 	if size-q.off < max(minDeltaBlobSize, q.minDeltaSize) {
 		return nil, deltaTooSmall
 	}
-	if !b.local.Has(q.digest) { // it comes here itself
+	if !b.local.Has(q.digest) { // this node is still downloading the blob
 		return nil, deltaBusy
 	}
 	m, result = b.deltas.acquire(q.digest, q.bases)
@@ -193,7 +197,8 @@ func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *ca
 	if m == nil {
 		return nil, result
 	}
-	// That a blob cannot be made again is known soon.
+	// Wait briefly for the recipe check, so that an unknown encoder is reported before the response
+	// starts.
 	select {
 	case <-m.recipeChecked:
 	case <-time.After(probeTimeout):
@@ -206,9 +211,9 @@ func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *ca
 	return m, result
 }
 
-// selectBaseAndStartDelta begins the delta from the closest of the bases. Requests choose in turn, which
-// bounds their memory, and those for one blob then share the choice. A request that has waited
-// too long takes the likeliest base.
+// selectBaseAndStartDelta starts a delta from the base that is most similar to the blob. Requests
+// select one at a time, which bounds memory and lets requests for the same blob share the result. A
+// request that waits too long takes the first available base.
 func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size int64) (*cachedDelta, string) {
 	selectCtx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/3)
 	defer cancel()
@@ -228,8 +233,8 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 	return b.startDelta(ctx, q.digest, size, b.mostSimilarBase(selectCtx, q.digest, bases))
 }
 
-// acquire returns a delta that exists, for the caller to release, or why there is none; or
-// neither where that is not known.
+// acquire looks for a cached delta of blob from any of bases. It returns a delta, which the caller
+// must release, or the reason for a cached failure, or neither on a cache miss.
 func (s *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,14 +248,14 @@ func (s *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cached
 			m.users++
 			m.lastUsed = time.Now()
 			return m, deltaReused
-		case refused == "" && m.failure != deltaNotWorthIt: // another base may be worth it
+		case refused == "" && m.failure != deltaNotWorthIt: // deltaNotWorthIt applies only to this base
 			refused = m.failure
 		}
 	}
 	return nil, refused
 }
 
-// removeExpired forgets what is old; s.mu is held.
+// removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds s.mu.
 func (s *deltaCache) removeExpired(now time.Time) {
 	for _, m := range s.entries {
 		if m.done && m.users == 0 && now.Sub(m.lastUsed) >= deltaCacheTTL {
@@ -259,21 +264,22 @@ func (s *deltaCache) removeExpired(now time.Time) {
 	}
 }
 
-// remove forgets what nobody uses; s.mu is held.
+// remove deletes an unused entry and its files. The caller holds s.mu.
 func (s *deltaCache) remove(m *cachedDelta) {
 	delete(s.entries, m.deltaKey)
 	m.spool.close()
 }
 
-// freeIfUseless gives the space of m back once that is of no use to anybody; s.mu is held.
+// freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
+// caller holds s.mu.
 func (s *deltaCache) freeIfUseless(m *cachedDelta) {
 	if m.done && m.users == 0 && (m.failure != "" || s.entries[m.deltaKey] != m) {
 		m.spool.close()
 	}
 }
 
-// makeRoom drops deltas, those first that were not used for longest, until so many bytes
-// more fit. It reports false where those in use take all the space.
+// makeRoom evicts the least recently used deltas until n more bytes fit. It returns false if the
+// deltas in use leave too little room.
 func (s *deltaCache) makeRoom(n int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -296,7 +302,7 @@ func (s *deltaCache) makeRoom(n int64) bool {
 	}
 }
 
-// release gives back what find returned.
+// release ends the use of a delta from acquire or startDelta.
 func (s *deltaCache) release(m *cachedDelta) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -311,7 +317,7 @@ func (s *deltaCache) failureOf(m *cachedDelta) string {
 	return m.failure
 }
 
-// close drops all, once nothing is being made any more.
+// close deletes all deltas. The encoding goroutines must have ended.
 func (s *deltaCache) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -321,7 +327,8 @@ func (s *deltaCache) close() {
 	}
 }
 
-// startDelta has a delta made, which the caller releases.
+// startDelta starts encoding the delta from a base to d in the background, unless it is cached. The
+// caller must release the delta. If it is nil, the result gives the reason.
 func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, from deltaBase) (*cachedDelta, string) {
 	s := &b.deltas
 	if !s.makeRoom(0) {
@@ -330,7 +337,7 @@ func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, fro
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := deltaKey{d, from.digest}
-	if m := s.entries[p]; m != nil { // another asked meanwhile
+	if m := s.entries[p]; m != nil { // a concurrent request has added it
 		if m.failure != "" {
 			return nil, m.failure
 		}
@@ -360,7 +367,7 @@ func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, fro
 	return m, deltaMade
 }
 
-// noDeltaError is an error that says in one word why there is no delta.
+// noDeltaError is an error that carries the delta result to report.
 type noDeltaError struct {
 	reason string
 	err    error
@@ -369,8 +376,8 @@ type noDeltaError struct {
 func (d noDeltaError) Error() string { return fmt.Sprintf("%s: %v", d.reason, d.err) }
 func (d noDeltaError) Unwrap() error { return d.err }
 
-// produceDelta is the goroutine that makes m. It goes on where nobody follows any more: the
-// next to ask may be the one whose link broke.
+// produceDelta encodes m and records the outcome. It continues when all readers have gone, because a
+// reader whose link broke will probably return.
 func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, from deltaBase) {
 	began := time.Now()
 	err := b.writeDeltaRecords(ctx, m, size, from)
@@ -387,11 +394,11 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 		b.log.Debug("no delta", "digest", m.blob, "base", m.base, "why", failure, "error", err)
 		p := recordWriter{w: spoolWriter{ctx, m.spool}}
 		if m.spool.length() > 0 {
-			_ = p.writeRecord(recEnd, []byte(failure)) // else the end tells enough
+			_ = p.writeRecord(recEnd, []byte(failure)) // if this write fails, the receiver sees a truncated stream
 		}
 	} else {
 		b.log.Debug("made a delta", "digest", m.blob, "base", m.base, "bytes", m.spool.length(), "size", size, "took", time.Since(began))
-		if err := m.spool.flushToDisk(ctx); err != nil { // who follows it has all, but it cannot stay
+		if err := m.spool.flushToDisk(ctx); err != nil { // current readers can finish, but the delta cannot stay in the cache
 			b.log.Debug("a delta is not kept", "digest", m.blob, "base", m.base, "error", err)
 			failure = deltaDiskFull
 		}
@@ -399,7 +406,8 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 	b.deltas.markDone(m, failure)
 }
 
-// markDone notes how m ended. What may be otherwise soon is not remembered.
+// markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
+// are removed, so that the next request retries.
 func (s *deltaCache) markDone(m *cachedDelta, failure string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -416,7 +424,8 @@ func (s *deltaCache) markDone(m *cachedDelta, failure string) {
 	s.freeIfUseless(m)
 }
 
-// writeDeltaRecords writes m's records.
+// writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the
+// base, and writes the delta to m's spool.
 func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from deltaBase) (err error) {
 	blob, _, err := b.local.Open(ctx, m.blob)
 	if err != nil {
@@ -454,8 +463,8 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	return b.encodeDelta(out, blob, size, recipe, baseFile)
 }
 
-// encodeDelta writes how a blob differs from a text that is mapped. Where the disk cannot read
-// a page of that, this ends with an error and not the process.
+// encodeDelta writes the delta from the uncompressed base in baseFile to blob. It maps the file into
+// memory, and turns a fault from an unreadable page into an error instead of a crash.
 func (b *Blobs) encodeDelta(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, baseFile Scratch) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -473,12 +482,12 @@ func (b *Blobs) encodeDelta(to io.Writer, blob io.Reader, size int64, recipe rec
 	index := b.deltas.indexes.Get().(*delta.Index)
 	index.Reset(mapped)
 	err = encodeRecords(to, blob, size, recipe, index)
-	index.Reset(nil) // what is mapped goes
+	index.Reset(nil) // the pooled index must not refer to the mapping after it is closed
 	b.deltas.indexes.Put(index)
 	return err
 }
 
-// seekingReaderAt reads a blob at any place, for one goroutine.
+// seekingReaderAt adapts an io.ReadSeeker to io.ReaderAt. It is not safe for concurrent use.
 type seekingReaderAt struct{ io.ReadSeeker }
 
 // ReadAt implements io.ReaderAt.
@@ -493,7 +502,7 @@ func (a seekingReaderAt) ReadAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// spoolWriter writes records to a spool.
+// spoolWriter adapts a spool to io.Writer. Writes fail once ctx has ended.
 type spoolWriter struct {
 	ctx context.Context
 	to  *spool
@@ -509,8 +518,8 @@ func (w spoolWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// sendDelta answers a question with a delta, as far as it is made and then as it grows. The
-// body goes to out. It returns how many bytes of the delta went.
+// sendDelta responds to q with the delta m, and follows it while it grows. It writes the headers to
+// w and the body to out, and returns the number of delta bytes sent.
 func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q blobRequest, m *cachedDelta, result string, size int64) int64 {
 	from := deltaOffset{id: m.id}
 	if q.resumeAt.id == m.id && q.resumeAt.offset <= m.spool.length() {
@@ -532,7 +541,7 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 		switch {
 		case err == io.EOF:
 			return sent - from.offset
-		case errors.Is(err, errNoDataYet): // what there is ends with a whole record
+		case errors.Is(err, errNoDataYet): // the spool ends at a record boundary, so a keep-alive can be inserted
 			err = (&recordWriter{w: out}).writeRecord(recKeepAlive, nil)
 		case err == nil:
 			n, err = out.Write(buf[:n])

@@ -14,55 +14,56 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// The body of an answer that is a delta is a sequence of records: a byte that says the
-// kind, the length in 3 bytes, and so many bytes. Records of one kind form a stream of
-// their own.
+// A delta response body is a sequence of records. Each has one byte for its kind, three bytes for
+// its length, and the payload. The payloads of each kind form a separate stream.
 const (
-	recRecipe    = iota + 1 // the first one: who made the blob, see recode.ParseRecipe
-	recChecksums            // of the next pieces of the blob
-	recLayout               // see recode.Recipe.Split
-	recDelta                // see delta.Index.NewWriter
-	recKeepAlive            // nothing: the sender computes
-	recEnd                  // the last one: nothing, or in one word why the rest is to come as it is
+	recRecipe    = iota + 1 // first record: the encoder that compressed the blob, see recode.ParseRecipe
+	recChecksums            // checksums of the next pieces of the blob
+	recLayout               // compression layout, see recode.Recipe.Split
+	recDelta                // delta of the uncompressed stream, see delta.Index.NewWriter
+	recKeepAlive            // empty: the sender is still encoding
+	recEnd                  // last record: empty on success, else the delta result that says why it was aborted
 	recKinds
 )
 
 const (
-	// deltaEncoding is the name of all this in the headers of RFC 3229. What changes the
-	// records, or what they hold, changes the name.
+	// deltaEncoding is this format's name in the headers of RFC 3229. Any change to the records or
+	// their content needs a new name.
 	deltaEncoding = "flotilla-delta-1"
 
 	maxRecordSize = 64 << 10
-	// maxBufferedPerKind bounds what the receiver keeps of one kind while it looks for another. A
-	// sender writes what belongs together next to each other.
+	// maxBufferedPerKind limits the bytes of one record kind that the receiver buffers while it
+	// looks for another kind. A sender writes related records close together.
 	maxBufferedPerKind = 1 << 20
 
 	checksumLen  = 16
 	minPieceSize = 1 << 20
-	// maxPieces is how many pieces a blob has at most.
+	// maxPieces limits the number of pieces in a blob.
 	maxPieces = 1024
 
-	// After worthText of text, and a quarter of the blob, a delta has to be shorter than
-	// worthShare percent of the blob so far.
+	// After savingsCheckAfter uncompressed bytes and a quarter of the blob, encoding is aborted if
+	// the delta exceeds maxDeltaPercent of the blob bytes so far.
 	savingsCheckAfter = 8 << 20
 	maxDeltaPercent   = 70
 )
 
-// pieceSize is how long the pieces of a blob of this size are. Each has a seal, which is
-// the beginning of its SHA-256.
+// pieceSize returns the size of the pieces into which a blob of the given size is divided. Each
+// piece has a checksum: the first checksumLen bytes of its SHA-256.
 func pieceSize(size int64) int {
 	return int(max(minPieceSize, (size+maxPieces-1)/maxPieces))
 }
 
-// recordWriter writes records. What belongs to a frame of the delta is written before it.
+// recordWriter writes the records of a delta. It buffers checksums and layout, and writes them
+// before the frame that needs them.
 type recordWriter struct {
-	w         io.Writer // takes one whole record at a time
+	w         io.Writer // gets exactly one record per Write
 	layout    []byte
 	checksums []byte
 	buf       []byte
 	written   int64
 }
 
+// writeRecord writes b as one record of the given kind, or as several if it exceeds maxRecordSize.
 func (p *recordWriter) writeRecord(kind byte, b []byte) error {
 	for first := true; first || len(b) > 0; first = false {
 		n := min(len(b), maxRecordSize)
@@ -77,7 +78,7 @@ func (p *recordWriter) writeRecord(kind byte, b []byte) error {
 	return nil
 }
 
-// flushPending writes what waits for the next frame.
+// flushPending writes the buffered checksums and layout.
 func (p *recordWriter) flushPending() error {
 	var errs [2]error
 	if len(p.checksums) > 0 {
@@ -90,11 +91,12 @@ func (p *recordWriter) flushPending() error {
 	return errors.Join(errs[:]...)
 }
 
-// frameWriter takes the delta of the text, a frame at a time.
+// frameWriter writes each frame from the delta encoder as a record. It aborts a delta that saves too
+// little.
 type frameWriter struct {
 	*recordWriter
 	blob           *pieceHasher
-	uncompressed   int64 // that has gone
+	uncompressed   int64 // uncompressed bytes that the frames so far cover
 	savingsChecked bool
 }
 
@@ -113,7 +115,7 @@ func (f *frameWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// layoutWriter takes the layout of the blob.
+// layoutWriter buffers the blob's compression layout in a recordWriter.
 type layoutWriter struct{ *recordWriter }
 
 func (l layoutWriter) Write(p []byte) (int, error) {
@@ -124,14 +126,14 @@ func (l layoutWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// pieceHasher takes the blob itself and has a seal made of each piece.
+// pieceHasher hashes the compressed blob, and adds each piece's checksum to a recordWriter.
 type pieceHasher struct {
 	*recordWriter
 	sum        hash.Hash
 	pieceSize  int
-	pieceBytes int   // of the piece that is not complete
-	hashed     int64 // so far
-	blobSize   int64 // of the blob
+	pieceBytes int   // bytes hashed of the current piece
+	hashed     int64 // bytes hashed of the whole blob
+	blobSize   int64
 }
 
 func newPieceHasher(p *recordWriter, size int64) *pieceHasher {
@@ -141,7 +143,7 @@ func newPieceHasher(p *recordWriter, size int64) *pieceHasher {
 func (s *pieceHasher) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0; {
 		k := min(len(rest), s.pieceSize-s.pieceBytes)
-		s.sum.Write(rest[:k]) // a hash never errs
+		s.sum.Write(rest[:k]) // hash.Hash never returns an error
 		s.pieceBytes, s.hashed, rest = s.pieceBytes+k, s.hashed+int64(k), rest[k:]
 		if s.pieceBytes == s.pieceSize {
 			s.finishPiece()
@@ -150,6 +152,7 @@ func (s *pieceHasher) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// finishPiece emits the checksum of the current piece, unless that is empty.
 func (s *pieceHasher) finishPiece() {
 	if s.pieceBytes > 0 {
 		s.checksums = append(s.checksums, s.sum.Sum(nil)[:checksumLen]...)
@@ -173,7 +176,8 @@ func (l *expansionLimit) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// encodeRecords writes all records of the delta from the base that x knows to a blob.
+// encodeRecords writes all records that follow the recipe, for the delta from the base in baseIndex
+// to blob.
 func encodeRecords(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, baseIndex *delta.Index) error {
 	p := &recordWriter{w: to}
 	hasher := newPieceHasher(p, size)
@@ -187,26 +191,27 @@ func encodeRecords(to io.Writer, blob io.Reader, size int64, recipe recode.Recip
 	return errors.Join(uncompressed.Close(), p.flushPending(), p.writeRecord(recEnd, nil))
 }
 
-// errMalformedDelta says that records are not what a sender writes.
+// errMalformedDelta means that a delta's records violate the format.
 var errMalformedDelta = errors.New("the delta cannot be read")
 
-// recordReader reads records: first those that came before the link broke, if it did.
+// recordReader splits the records of a delta into one stream per kind. After an interrupted
+// transfer, it first replays the records that were saved.
 type recordReader struct {
-	replay      *bufio.Reader // nil once they are read
+	replay      *bufio.Reader // records saved from an earlier attempt; nil once consumed
 	in          *bufio.Reader
 	buf         [4 + maxRecordSize]byte
-	onRecord    func(record []byte) // told of those that are new
+	onRecord    func(record []byte) // called for each new record, except keep-alives
 	queues      [recKinds]bytes.Buffer
-	onKeepAlive func() error // told of each record that says nothing
+	onKeepAlive func() error // called for each keep-alive record
 	ended       bool
-	failure     string // after ended: why it is not complete, or ""
+	failure     string // once ended: why the sender aborted the delta, or ""
 }
 
 func newRecordReader(replay, r io.Reader, onRecord func([]byte), onKeepAlive func() error) *recordReader {
 	return &recordReader{replay: bufio.NewReader(replay), in: bufio.NewReaderSize(r, maxRecordSize), onRecord: onRecord, onKeepAlive: onKeepAlive}
 }
 
-// readRecord reads one record.
+// readRecord reads one record, and appends its payload to the queue of its kind.
 func (u *recordReader) readRecord() error {
 	in := u.in
 	if u.replay != nil {
@@ -241,7 +246,8 @@ func (u *recordReader) readRecord() error {
 	return nil
 }
 
-// unexpectedIfEOF is for places where more must follow.
+// unexpectedIfEOF turns io.EOF into io.ErrUnexpectedEOF, for reads after which more data must
+// follow.
 func unexpectedIfEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
@@ -249,14 +255,14 @@ func unexpectedIfEOF(err error) error {
 	return err
 }
 
-// deltaAbortedError says that the sender ended a delta before its end.
+// deltaAbortedError means that the sender aborted a delta.
 type deltaAbortedError struct{ reason string }
 
 func (e deltaAbortedError) Error() string {
 	return fmt.Sprintf("the sender ended the delta: %.40q", e.reason)
 }
 
-// readRecipe returns the first record.
+// readRecipe returns the payload of the first record, which names the blob's encoder.
 func (u *recordReader) readRecipe() (string, error) {
 	for u.queues[recRecipe].Len() == 0 {
 		if u.ended {
@@ -269,7 +275,7 @@ func (u *recordReader) readRecipe() (string, error) {
 	return u.queues[recRecipe].String(), nil
 }
 
-// streamOf returns the stream of one kind.
+// streamOf returns a reader for the payloads of one record kind.
 func (u *recordReader) streamOf(kind byte) io.Reader { return recordStream{u, kind} }
 
 type recordStream struct {

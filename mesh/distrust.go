@@ -9,17 +9,16 @@ import (
 )
 
 const (
-	// suspectTTL is how long a node that sent wrong bytes of a blob is asked
-	// for that blob last. Its copy may be mended in the meantime, and where it
-	// is not, one more download fails before the node is asked last again.
+	// suspectTTL is how long a node that sent wrong bytes of a blob is tried last for that blob. Its
+	// copy may be repaired in that time. If not, one more download fails and renews the suspicion.
 	suspectTTL = 10 * time.Minute
-	// maxSuspects bounds the memory; beyond it the oldest doubt goes.
+	// maxSuspects limits the entries of a suspectList. When it is full, the oldest entry is dropped.
 	maxSuspects = 1024
 )
 
-// suspectList is which nodes sent wrong bytes of what: one damaged copy must not hide the
-// good ones for long. It is a matter of order only; a doubted node is still
-// asked when no other serves. The zero value is ready.
+// suspectList records which nodes sent wrong bytes of which blobs, so that one damaged copy does not
+// hide the good ones. It affects only the order of sources: a suspect is still asked if no other
+// node serves the blob. The zero value is ready to use.
 type suspectList struct {
 	mu    sync.Mutex
 	since map[suspectKey]time.Time
@@ -30,7 +29,7 @@ type suspectKey struct {
 	digest digest.Digest
 }
 
-// add reports whether the doubt is new.
+// add records or renews a suspicion, and reports whether it is new.
 func (t *suspectList) add(k suspectKey, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -51,7 +50,7 @@ func (t *suspectList) add(k suspectKey, now time.Time) bool {
 	return !known || now.Sub(at) >= suspectTTL
 }
 
-// forBlob returns the nodes that are doubted about d, and since when.
+// forBlob returns the suspects for d, with the time at which each was last marked.
 func (t *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -70,15 +69,16 @@ func (t *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 	return nodes
 }
 
-// markSuspect has node asked last for d from now on, and says so once.
+// markSuspect makes node the last source to try for d. It logs a warning if the suspicion is new.
 func (b *Blobs) markSuspect(node string, d digest.Digest, reason string) {
 	if b.suspects.add(suspectKey{node, d}, time.Now()) {
 		b.log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", reason)
 	}
 }
 
-// Lied doubts every node that had a part in the blob: one of them was wrong. The
-// next download takes all of it from one node and knows more.
+// Lied implements Sender. It marks every node that contributed to the blob as a suspect, because at
+// least one was wrong. The next download takes the whole blob from one node, which narrows down the
+// cause.
 func (dl *download) Lied() {
 	why := "it sent wrong bytes"
 	if n := len(dl.contributors); n > 1 {

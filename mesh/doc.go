@@ -1,159 +1,164 @@
-// Package mesh makes the disks of all nodes look like one: it knows which node holds
-// what, and how a blob gets to where it is needed.
+// Package mesh combines the disks of all nodes into one blob store. It finds blobs, transfers them
+// between nodes and zones, replicates and repairs them, and deletes copies that are not needed.
 //
-//	blobs.go         Blobs and what it needs; Open, Put, Renew
-//	members.go       the names of package gossip, for callers of this package
+// Start with [Blobs.Open] for a pull, [Blobs.Put] for a push, and [Blobs.Reconcile] for
+// background work.
 //
-//	fetch.go         download: finding one source after the other
-//	chain.go         taking a blob from a neighbour, and saying how far it is
-//	delivery.go      what one node sends, and when its silence is no fault
-//	referral.go      a better source in another zone
-//	ahead.go         small parts fetched ahead of a growing copy
-//	through.go       serving a client without a copy here, where the disk is full
-//	sizes.go         copies whose size differs from the metadata's
-//	distrust.go      nodes that sent wrong bytes are asked last
-//	outside.go       an upstream as the last source of a blob
+//	blobs.go               Blobs, its configuration and dependencies; Open, Put, Renew
+//	gossip_aliases.go      aliases for the names of package gossip
+//	task_group.go          background goroutines that Close stops
+//	size_check.go          verifies copies whose size differs from the metadata's
+//	uploads.go             chunked uploads, forwarded to the node that holds them
 //
-//	deltas.go        what another zone has an earlier version of is sent as the difference
-//	deltawire.go     how that is written
-//	spool.go         and kept while it grows
-//	shortcut.go      when a download takes a difference
-//	rebuild.go       and makes the blob of it
-//	bases.go         finding earlier versions in a zone
-//	thin.go          on which links it pays
-//	fetched.go       fetching so what a push offers
-//	abroad.go        and sending it to another mesh
-//	savings.go       what it saved
+//	download.go            tries one source after another; proves a miss
+//	download_chain.go      reads from a neighbour; reports progress to the zone head
+//	download_source.go     the stream from one source; when to tolerate its silence
+//	download_referral.go   switches to a less busy source in another zone
+//	download_ranges.go     fetches small ranges ahead of a growing copy
+//	download_proxy.go      serves a client without a local copy when the disk is full
+//	download_suspects.go   tries nodes last that have sent wrong bytes
+//	download_upstream.go   an upstream as the last source; Import
 //
-//	place.go         copies of a push, made on the owners
-//	links.go         the queue of copies for each other zone
-//	copies.go        taking a copy that another node sends
-//	pushes.go        what a push may be about to name
-//	uploads.go       an upload lives at one node; others pass chunks on
+//	delta_request.go       decides whether a download requests a delta
+//	delta_bases.go         finds, selects and decompresses bases in the zone
+//	delta_headers.go       HTTP headers and results of a delta transfer
+//	delta_wire.go          the record format of a delta's body
+//	delta_send.go          encodes a delta and sends it
+//	delta_cache.go         deltas that are being encoded or were encoded recently
+//	delta_spool.go         temporary files for a delta that is still growing
+//	delta_receive.go       rebuilds the blob from a delta
+//	delta_push.go          pulls a delta instead of accepting a pushed copy
+//	delta_public.go        serves deltas to other meshes on the public port
+//	delta_stats.go         counts the outcomes
 //
-//	peer.go          requests of other members
-//	question.go      asking a member for a blob
-//	call.go, wire.go small requests, errors and bodies between members
+//	replicate_send.go      sends the copies of a pushed blob to its owners
+//	replicate_receive.go   receives such a copy, and relays it within the zone
+//	recent_pushes.go       blobs that a push may be about to reference
 //
-//	traffic.go       what crosses between zones is counted
-//	rates.go         and limited, for a whole zone
-//	bucket.go        the token bucket of that limit
-//	giveway.go       what no client waits for gives way
+//	peer_server.go         routes of the peer API; serves blobs and forwarded uploads
+//	peer_request.go        requests a blob from a member
+//	peer_holdings.go       asks a member which blobs it holds, or to confirm its copies
+//	peer_call.go           small requests to members
+//	peer_body.go           request and response bodies with timeouts; error responses
 //
-//	reconcile.go     Reconcile: one pass over all blobs
-//	walk.go          the blobs of a pass, in order
-//	holdings.go      asking the others what they hold
-//	decide.go        the table of what is done about a blob
-//	repair.go        missing copies are fetched or sent
-//	evict.go         copies that need not be here are removed
-//	garbage.go       what the next pass would remove
-//	keep.go          blobs that the zone pins
-//	unkept.go        those that this node still lacks
-//	due.go           when the next pass is due
+//	link_traffic.go        counts the bytes between zones, by cause
+//	link_limit.go          a zone-wide rate limit for each incoming link
+//	link_bucket.go         the token bucket with priorities behind that limit
+//	link_priority.go       puts client traffic before background traffic
+//	link_queue.go          limits the copies sent over a link at once
+//	link_speed.go          measures a link, to decide whether deltas save time
 //
-//	health.go        what the last pass saw
-//	failures.go      why copies could not be made here
-//	where.go         which nodes hold a blob
-//	transfers.go     what is on its way now
-//	meter.go         and how fast
-//	stats.go         counters
+//	reconcile.go           Reconcile: one pass over all blobs
+//	reconcile_scan.go      iterates over local and required blobs in digest order
+//	reconcile_decide.go    the decision table: keep, fetch, send or drop
+//	reconcile_repair.go    fetches or sends missing copies
+//	reconcile_evict.go     evicts surplus copies
+//	reconcile_garbage.go   lists or purges unreferenced copies
+//	reconcile_trigger.go   events that make a pass due
+//	pinned.go              blobs that this node keeps for its zone's pins
+//	pinned_missing.go      pinned blobs that this node still lacks
 //
-// Only this package knows how blobs move between nodes. It does not know files
-// (Local is the disk), Raft (Names and Pins say what is wanted) or certificates (the
-// HTTP client that it is given proves which node answers).
+//	status_health.go       the findings of the last pass, for a node and for the mesh
+//	status_failures.go     why downloads to this node failed
+//	status_locations.go    which nodes hold a blob
+//	status_transfers.go    running transfers
+//	rate_meter.go          measures the speed of a transfer
+//	stats.go               counters for metrics
+//
+// Only this package knows how blobs move between nodes. It knows nothing of files ([Local] is the
+// disk), Raft ([Names] and [Pins] say which blobs are required) or certificates (the HTTP client
+// that it is given authenticates the peer).
 //
 // # Roles of a node
 //
-// Every node runs the same program. The roles follow from the list of members, and
-// move to another node when one fails.
+// Every node runs the same program. Roles follow from the list of members, and move to another node
+// when one fails.
 //
-//	role            chosen by                                   what it does
+//	role            chosen by                                   task
 //	leader          election among the voters (Raft)            orders all changes of the metadata, and picks the voters
-//	voter           the leader: one, three or five members,     elects the leader; a change counts once most voters have it
-//	                as a rule in the zone with most nodes
-//	non-voter       every other member                          has all metadata too, and answers reads from it
+//	voter           the leader: one, three or five members,     elects the leader; a change commits once most voters have it
+//	                usually in the zone with the most nodes
+//	non-voter       every other member                          also has all metadata, and answers reads from it
 //	owner           hash of digest and node, by weight, in two  keeps a durable copy of the blob
-//	                zones where there are two (ring.Owners)
-//	zone head       first live owner in the zone, else its      names each node's neighbour in the chain, and brings the
+//	                zones if there are two (ring.Owners)
+//	zone head       first live owner in the zone, else its      assigns each node's neighbour in the chain, and fetches the
 //	                first live node by hash (ring.Head)         blob into the zone
-//	gateway         the zone head, as metrics and package ring call it where it is asked to fetch
+//	gateway         the same node as the zone head              the head's name in metrics and package ring, when asked to fetch
 //	keeper          first in the order of zone heads that is    keeps a copy of a blob that its zone pins
 //	                not drained or out (ring.Keeper)
 //	limiter         hash of the two zones, among live nodes     grants the bytes that may come from another zone
-//	home            the node where an upload began              holds its bytes until it is finished
+//	home            the node where an upload started            holds the upload's bytes until it is finished
 //
 // # Pushes and repairs
 //
-// What is pushed lands on the local disk first and is then placed on its owners. One
-// copy goes over the link to each other zone, and the node that takes it passes it on
-// there. A copy can be followed while it grows, like any download.
+// A pushed blob is written to the local disk first, and then replicated to its owners. One copy
+// crosses the link to each other zone, and its receiver relays it there. Like any download, a copy
+// can be followed (read by other nodes) while it grows.
 //
-// Reconcile is the one pass behind repair, rebalancing, eviction and garbage
-// collection. Owners fetch what they lack. Copies that need not be here go only when
-// every owner vouches for its own.
+// Reconcile is the single pass behind repair, rebalancing, eviction and garbage collection. Owners
+// fetch the blobs that they lack. A surplus copy is deleted only after every owner has confirmed its
+// own copy.
 //
 // # The chain
 //
-// Nodes of a zone that want the same blob at once form a chain, in which each takes
-// it from one neighbour and gives it to one, following the copy that still grows.
-// Package line decides who takes from whom. The zone head for the blob asks it; the
-// others tell the head how far they are: when they need a source, four times a second
-// from then on, and at the end of all but small blobs. A head of an earlier version,
-// which knows of no chains, is passed by: the node turns to the sources at once.
+// Nodes of a zone that want the same blob at the same time form a chain. Each reads the growing copy
+// of one neighbour, and serves one other node. The zone head for the blob assigns the neighbours,
+// using package line. The other nodes report their progress to the head: when they need a source,
+// then four times a second, and when they finish, unless the blob is small. If the head runs an
+// older version without chains, a node goes to the blob's sources directly.
 //
-// A neighbour that dies, denies or is silent is left at the byte reached, for the
-// one that it took from; one that has no answer yet says that it is alive meanwhile. But
-// while the node that brings the blob in waits for a source that is alive, as one that
-// computes a difference, the head tells the others to wait with it. A
-// download that comes from another zone asks the head there now and then whether
-// another node serves it better.
+// If a neighbour dies, denies having the blob or stalls, the download continues at the same offset
+// from that neighbour's own source. A neighbour that cannot answer yet sends keep-alives. While the
+// node that fetches the blob into the zone waits for a live source, such as one that is encoding a
+// delta, the head tells the other nodes to keep waiting too. A download from another zone
+// periodically asks that zone's head for a better source.
 //
-// Repairs are in the chain with all others, so that what several owners of a zone
-// lack comes in once too. Each keeps to the pace of repairs until a client waits
-// for the blob behind it; then it asks its own source for full speed, which may be
-// another repair.
+// Repairs join the same chain, so a blob that several owners in a zone lack crosses the link only
+// once. A repair is throttled to the repair rate until a client waits for the blob, on that node or
+// further down the chain. It then asks its own source, which may be another repair, for full speed.
 //
-// # Differences
+// # Deltas
 //
-// A new version of a layer crosses a thin link as the difference of the texts. Only the
-// download that crosses knows: it names blobs of its zone that are earlier versions, and
-// the sender answers with a delta to one of them, or with the blob. What the
-// receiver makes of it are the blob's own bytes, which the store takes, checks and
-// lets others follow like any body.
+// A new version of a layer crosses a slow link as a delta between the uncompressed layers. Only the
+// download that crosses the link is involved. It offers earlier versions that its zone holds as
+// bases, and the sender responds with a delta from one of them, or with the blob. The receiver
+// rebuilds the blob's exact bytes, which the store writes, verifies and lets other nodes follow like
+// any other body.
 //
-//	sender     the blob = text + layout;  text - base = delta     (recode.Split, delta.NewWriter)
-//	receiver   base + delta = text;  text + layout = the blob     (delta.NewReader, recode.NewWriter)
+//	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
+//	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)
 //
-// Each piece of the blob has a seal, and nobody gets one that was not made as it should be. Where
-// anything fails, the link brings the rest of the blob as it is. Seals are the sender's own
-// words: that it does not lie, the digest says, as always.
+// Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
+// any failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
+// so they do not protect against a dishonest one; the blob's digest does, as always.
 //
-// Both read the base from a durable copy in their own zone, and give up where
-// that is silent. So a download waits for no other one there.
+// Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
+// reading a base never makes one download wait for another.
 //
-// # Nobody waits in a circle
+// # Why downloads cannot deadlock
 //
-// Only five kinds of node may start a download of a blob: one whose client asks for
-// it, the head of that node's zone, a node that repairs its own copy, one that is
-// being sent a copy, and the mirror's fetcher, whose upstream waits for no node of this
-// mesh. All others serve what they have. A copy is sent by a node that
-// holds it durably, which waits for nobody's bytes. Let A wait for bytes of B's
-// growing copy. B allows that only if, at the moment it is asked,
+// Only five kinds of node may start a download of a blob: a node whose client requests it, the head
+// of that node's zone, a node that repairs its own copy, a node that is being sent a copy, and the
+// mirror's fetcher, whose upstream waits for no node of this mesh. All other nodes serve only what
+// they have. A copy is sent by a node that holds it durably, and so waits for no other node.
 //
-//   - B has strictly more bytes than A; or
-//   - A has none, and B's place in the chain is before A's. A download has one
-//     place from its first step to its end, whichever node is the head later, and
-//     places are numbers: their order is the same for all. A download may
-//     be without a place, as that of a copy which is sent is as long as the
-//     sender serves; it waits by the first rule alone, and is waited for by it.
+// Let A wait for bytes of B's growing copy. B allows this only if, at the moment of A's request,
 //
-// B never falls behind A afterwards, for what A has came through B. Suppose
-// nodes wait in a circle. Going round it nobody has fewer bytes than the one
-// before, so all have the same number. Take the wait that began last. Had it
-// begun by the first rule, its B had more than its A, which the circle denies.
-// So its A had nothing, and nobody in the circle has anything; then none of its
-// waits began by the first rule, and round the circle each place is before the
-// last one: which no order allows. This does not rest on what any ledger says.
-// The node that is asked holds to it alone, so two heads that do not know of
-// each other, or a head that errs, cost a refusal and never a circle.
+//  1. B has strictly more bytes than A; or
+//  2. A has no bytes, and B's place in the chain is before A's.
+//
+// A download keeps one place from its first step to its end, even if the head changes. Places are
+// numbers, so all nodes agree on their order. A download may have no place, as when it receives a
+// sent copy and the sender is still serving. Such a download waits, and is waited for, by rule 1
+// only.
+//
+// B never falls behind A afterwards, because A gets its bytes through B. Now suppose that some nodes
+// wait in a cycle. Going around the cycle, no node has fewer bytes than the one before it, so all
+// have the same number. Consider the wait that began last. Had it begun by rule 1, its B would have
+// had more bytes than its A, which contradicts the equality. So it began by rule 2: its A has no
+// bytes, and therefore no node in the cycle has any. Then none of the waits began by rule 1, and
+// around the cycle each place comes before the previous one, which is impossible in a total order.
+//
+// The proof does not depend on any head's ledger, because B checks the rules itself. Two heads that
+// do not know of each other, or a head that is wrong, can cause a refused request but never a cycle.
 package mesh

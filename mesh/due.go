@@ -10,34 +10,35 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// minWakeInterval is how often other members may make a pass due here.
+// minWakeInterval is the minimum time between passes that one kind of event triggers, such as nudges
+// from other members.
 const minWakeInterval = 5 * time.Minute
 
-// Due is ready when a pass is wanted soon. It says so once for however many
-// reasons; how soon, and how often, is the receiver's choice.
+// Due returns a channel that is ready when a reconcile pass should run soon. Several triggers are
+// merged into one signal. The receiver decides how soon and how often to run passes.
 func (b *Blobs) Due() <-chan struct{} { return b.passDue }
 
-// Wake makes a pass due.
+// Wake signals on Due that a reconcile pass should run.
 func (b *Blobs) Wake() {
 	select {
 	case b.passDue <- struct{}{}:
-	default: // one is due already
+	default: // a signal is already pending
 	}
 }
 
-// evictionDelay is how long after the cache has grown a pass is due. A pass looks at every blob,
-// so one does for many downloads.
+// evictionDelay is the time from cache growth to the pass that it triggers. A pass scans every blob,
+// so the delay lets one pass cover many downloads.
 const evictionDelay = 30 * time.Second
 
-// Stored is called by the disk when the download is held durably. Each time a tenth of the
-// cache's size has come, a pass is due soon, but not before it may evict (BlobsConfig.Settle).
+// Stored implements Sender. Whenever downloads have added a tenth of the cache's size, it schedules
+// a pass, but not before eviction is allowed (BlobsConfig.Settle).
 func (dl *download) Stored(size int64) {
 	b := dl.b
 	if b.cacheSize == 0 || dl.isRepair || dl.isPush {
 		return
 	}
 	if grown, step := b.cacheGrowth.Add(size), b.cacheSize/10; grown <= step || grown-size > step {
-		return // too little, or an earlier download sees to it
+		return // below the threshold, or an earlier download has scheduled the pass
 	}
 	b.tasks.start(context.Background(), func(ctx context.Context) {
 		select {
@@ -49,10 +50,10 @@ func (dl *download) Stored(size int64) {
 	})
 }
 
-// watchMembership makes a pass due when the membership changes, and when a member is
-// back: it may lack what was placed elsewhere meanwhile, or hold what was
-// missed. That someone went down is no reason; it may be back in a minute. Of
-// this zone it counts, too, who may keep what it pins.
+// watchMembership triggers a pass when the membership changes, or when a member comes back: it may
+// lack blobs that were pushed meanwhile, or hold blobs that were missing. It also triggers one when
+// the set of possible keepers in this zone changes. A member that goes down triggers nothing,
+// because it may be back in a minute.
 func (b *Blobs) watchMembership(ctx context.Context) {
 	membership, up, stay := "", map[string]bool{}, map[string]bool{}
 	for {
@@ -79,8 +80,8 @@ func (b *Blobs) watchMembership(ctx context.Context) {
 	}
 }
 
-// nudgeLackingOwners tells the members that lack what they own: each makes its own copies,
-// and may have been away when they were placed.
+// nudgeLackingOwners asks the owners that lack blobs to run a pass. Each owner fetches its own
+// copies, and may have been down when they were pushed.
 func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 	var telling errgroup.Group
 	telling.SetLimit(maxConcurrentRequests)
@@ -93,7 +94,8 @@ func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 	return telling.Wait()
 }
 
-// Nudge makes a pass due at a member that lacks blobs, unless it was nudged a short time ago.
+// Nudge triggers a reconcile pass on a member that lacks blobs, unless that member was nudged
+// recently.
 func (b *Blobs) Nudge(ctx context.Context, node string) {
 	if node == b.id {
 		b.wakeRateLimited(&b.lastNudge)
@@ -102,14 +104,15 @@ func (b *Blobs) Nudge(ctx context.Context, node string) {
 	}
 }
 
+// serveWake handles the request of Nudge.
 func (b *Blobs) serveWake(w http.ResponseWriter, _ *http.Request) error {
 	b.wakeRateLimited(&b.lastNudge)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-// wakeRateLimited makes a pass due if the last one for the same reason was nudgeEvery ago, and
-// reports whether it did.
+// wakeRateLimited triggers a pass unless lastWake is less than minWakeInterval ago, and reports
+// whether it did. Each kind of trigger has its own lastWake.
 func (b *Blobs) wakeRateLimited(lastWake *atomic.Pointer[time.Time]) bool {
 	now, last := time.Now(), lastWake.Load()
 	if last != nil && now.Sub(*last) < minWakeInterval || !lastWake.CompareAndSwap(last, &now) {

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// excessCacheBytes returns how many bytes of copies that need not be here are too many: all
-// above their ceiling, and a tenth of them where the disk is full.
+// excessCacheBytes returns how many bytes of surplus copies to evict: all above the cache's limit,
+// and at least a tenth of the cache if the disk is full.
 func (p *reconcilePass) excessCacheBytes() int64 {
 	var excess int64
 	if p.b.cacheSize > 0 {
@@ -21,9 +21,9 @@ func (p *reconcilePass) excessCacheBytes() int64 {
 	return excess
 }
 
-// evictSurplus drops copies that need not be here, the least recently used first,
-// while they take too much space. Each goes only once every owner vouched for
-// its own, but for those that can be had again from outside.
+// evictSurplus deletes surplus copies, least recently used first, until the cache is within its
+// limit. A copy is deleted only after every owner has confirmed its own, unless an upstream still
+// has the blob.
 func (p *reconcilePass) evictSurplus(ctx context.Context) error {
 	if !p.mayDelete {
 		return nil
@@ -49,8 +49,8 @@ func (p *reconcilePass) evictSurplus(ctx context.Context) error {
 	return nil
 }
 
-// evictBatch drops the copies that every owner vouches for, or that are cached, and
-// returns how many bytes they took. Where one cannot, the others are not asked.
+// evictBatch deletes those copies in batch that the owners confirm or an upstream still has, and
+// returns the bytes freed. If one owner of a blob is unreachable, the others are not asked about it.
 func (p *reconcilePass) evictBatch(ctx context.Context, batch []blobState) (freed int64, err error) {
 	if p.refreshRing() {
 		return 0, errMembershipChanged
@@ -84,8 +84,7 @@ func (p *reconcilePass) evictBatch(ctx context.Context, batch []blobState) (free
 			held: v.held, isOwner: v.isOwner, refState: v.refState, mayDelete: p.mayDelete,
 			cacheOverLimit: true, confirmed: len(v.holders) > 0 && (len(v.holders) == len(v.owners) || v.refState == refOrphaned),
 		}
-		// Any use since it was seen, a confirmation given to another
-		// included, keeps it.
+		// Any use since the scan keeps the copy, including a confirmation given to another node.
 		if decideAction(f) == actionDrop && p.removeCopy(v, v.lastUsed.Add(time.Nanosecond)) {
 			freed += v.size
 			p.health.Evicted++

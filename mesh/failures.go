@@ -15,30 +15,31 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Failure is why a node could not make its copy of a blob when it last tried.
+// Failure describes a node's last failed attempt to download a blob that it should hold.
 type Failure struct {
 	Digest digest.Digest `json:"digest"`
 	Why    string        `json:"why"`
 	At     time.Time     `json:"at"`
 
-	spaceNeeded int64 // bytes of disk space, where these were lacking and are known
+	spaceNeeded int64 // bytes of disk space required, if the disk was full and the size is known
 }
 
 const (
-	maxFailures  = 32  // that a node remembers, the latest
-	maxReasonLen = 300 // bytes of a reason
+	maxFailures  = 32  // how many of the latest failures a node remembers
+	maxReasonLen = 300 // length limit of a reason, in bytes
 )
 
-// failureLog is what a node failed to copy to itself and still lacks. The zero value is
-// ready.
+// failureLog records the blobs that this node failed to download and still lacks. The zero value is
+// ready to use.
 type failureLog struct {
 	mu       sync.Mutex
 	byDigest map[digest.Digest]Failure
 
-	lastRetry atomic.Pointer[time.Time] // see RetryWithRoom
+	lastRetry atomic.Pointer[time.Time] // when RetryWithRoom last triggered a pass
 }
 
-// recordResult takes down how an attempt to copy d ended. Its size is 0 where that is not known.
+// recordResult records a failed download of d, or clears the failure if err is nil. size is 0 if
+// unknown.
 func (f *failureLog) recordResult(d digest.Digest, size int64, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -60,20 +61,20 @@ func (f *failureLog) recordResult(d digest.Digest, size int64, err error) {
 	}
 }
 
-// retainOnly forgets all failures but those of the blobs that repairs are about to copy.
+// retainOnly forgets all failures except those of the given repairs.
 func (f *failureLog) retainOnly(incoming map[digest.Digest]repairTask) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.byDigest, func(d digest.Digest, _ Failure) bool { return incoming[d].digest == "" })
 }
 
-// sorted returns the failures, the latest first. The caller holds f.mu.
+// sorted returns the failures, latest first. The caller holds f.mu.
 func (f *failureLog) sorted() []Failure {
 	return slices.SortedFunc(maps.Values(f.byDigest), func(a, b Failure) int { return b.At.Compare(a.At) })
 }
 
-// Failures returns why this node could not copy blobs that it still lacks, the latest
-// first. A failure is over once another download of the blob makes progress.
+// Failures returns why this node could not download blobs that it still lacks, latest first. It
+// omits a failure while a new download of the blob is making progress.
 func (b *Blobs) Failures() []Failure {
 	b.failures.mu.Lock()
 	list := b.failures.sorted()
@@ -84,9 +85,9 @@ func (b *Blobs) Failures() []Failure {
 	})
 }
 
-// RetryWithRoom makes a pass due, and forgets the failures, once the disk has room for the
-// blobs that did not fit. It does so seldom: a quota may refuse them again, after their bytes
-// have crossed a link.
+// RetryWithRoom triggers a pass, and clears the disk-full failures, once fits reports room for all
+// blobs that did not fit. It is rate-limited, because a quota may refuse the blobs again after their
+// bytes have crossed a link.
 func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) {
 	needed := int64(0)
 	for _, f := range b.Failures() {
@@ -95,18 +96,18 @@ func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) {
 	if needed == 0 || !fits(needed) {
 		return
 	}
-	b.failures.mu.Lock() // before the pass can note new ones
+	b.failures.mu.Lock() // lock first, so that the new pass's failures are not cleared too
 	defer b.failures.mu.Unlock()
 	if b.wakeRateLimited(&b.failures.lastRetry) {
 		maps.DeleteFunc(b.failures.byDigest, func(_ digest.Digest, f Failure) bool { return f.spaceNeeded > 0 })
 	}
 }
 
-// failureReason is an error for people at other nodes: one line of bounded length. Of errors
-// that clients may see it is the message, whose causes can be long.
+// failureReason formats err as one short line for status output. For an oci.Error it uses only the
+// message, because the causes can be long.
 func failureReason(err error) string {
 	if errors.Is(err, oci.ErrDiskFull) {
-		return "not enough free disk space above the reserve for metadata" // smaller blobs may still fit
+		return "not enough free disk space above the reserve for metadata" // not "disk full": smaller blobs may still fit
 	}
 	text := err.Error()
 	if known := (*oci.Error)(nil); errors.As(err, &known) {
@@ -115,7 +116,8 @@ func failureReason(err error) string {
 	return OneLine(text)
 }
 
-// OneLine makes text of another node fit for a line on a terminal.
+// OneLine makes text from another node safe for one line of a terminal: it replaces unprintable
+// characters and truncates the text.
 func OneLine(text string) string {
 	text = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

@@ -17,42 +17,43 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// maxConcurrentRequests is how many of the nodes that probably lack a blob are asked
-// at a time.
+// maxConcurrentRequests limits how many members are queried at once, for example about a blob that
+// they probably lack.
 const maxConcurrentRequests = 8
 
-// download finds the sources of one blob, one after the other, while it is written
-// to this disk. It belongs to the one goroutine that does that.
-// It is a Sender.
+// download is the Sender that finds sources for one blob, one after another, while the store writes
+// the blob to disk. The goroutine that writes the blob owns it; only clientWaiting, position and
+// ranges are shared with other goroutines.
 type download struct {
 	b             *Blobs
 	digest        digest.Digest
-	usesZoneHead  bool  // the head of the zone for a neighbour; else this node was asked as the head
-	isRepair      bool  // no client waited when it began
-	cause         Cause // of a repair
+	usesZoneHead  bool  // ask the zone head for a neighbour; false if this node was itself asked as the head
+	isRepair      bool  // no client was waiting when the download started
+	cause         Cause // the kind of repair, if isRepair
 	isPush        bool  // a push offered the blob
-	isLowPriority bool  // to what clients wait for: that push does not wait
+	isLowPriority bool  // the push does not wait for this copy, so client traffic goes first
 
-	clientWaiting atomic.Bool // one waits now
+	clientWaiting atomic.Bool // a client has started to wait for the blob
 
-	isImport      bool  // it comes from outside, see Import
-	resumesImport bool  // after other nodes, which may have a part of it
-	upstreamErr   error // why it did not, last
+	isImport      bool  // this node fetches the blob from an upstream, see Import
+	resumesImport bool  // another node began the import, so members may have a partial copy
+	upstreamErr   error // the last error from the upstream
 
-	size         int64           // of the blob, -1 until a source said
-	tried        map[string]bool // in this round
-	denied       map[string]bool // nodes that said that they lack it
-	contributors map[string]bool // nodes that sent bytes, or the first to say the size
-	sizeMismatch bool            // a node has the blob in another size
+	size         int64           // size of the blob; -1 until a source has reported it
+	tried        map[string]bool // nodes already asked in the current round
+	denied       map[string]bool // nodes that answered that they lack the blob
+	contributors map[string]bool // nodes that sent bytes, and the first node to report the size
+	sizeMismatch bool            // a source reported a different size
 	maxOffset    int64
-	deadline     time.Time // for more than reached
+	deadline     time.Time // the download fails unless it gets past maxOffset by then
 
-	storesCopy bool          // into a copy that others may follow
-	position   chainPosition // in the chain of the zone
+	storesCopy bool          // the bytes go to a local copy that others can follow; false when proxying
+	position   chainPosition // position in the zone's chain
 	delta      deltaState
-	ranges     fetchedRanges // that came ahead of it
+	ranges     fetchedRanges // ranges that were fetched ahead of the download
 }
 
+// newDownload returns a download of d that has not started. The store starts it by calling Next.
 func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	return &download{
 		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true, position: chainPosition{placeKnown: make(chan struct{})},
@@ -60,12 +61,11 @@ func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	}
 }
 
-// Resumes says that a download may begin in the middle of the blob, where an earlier one
-// ended: what came over a link, from outside or from another zone, does not cross it again.
+// Resumes implements Sender. A download resumes a partial file if its bytes may have come from an
+// upstream or another zone, so that they do not cross the link again.
 func (dl *download) Resumes() bool { return dl.isImport || dl.b.hasOtherZones() }
 
-// Next returns the bytes from off on of the next node that has more than that, and
-// the size of the whole blob. They come at the pace of repairs, for one.
+// Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	body, size, err := dl.openSourceWithRetry(ctx, off)
 	if err != nil {
@@ -76,7 +76,7 @@ func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, 
 	return dl.throttleIfRepair(ctx, body), size, nil
 }
 
-// throttleIfRepair holds the body of a repair to the pace of repairs.
+// throttleIfRepair limits body to the repair rate if the download is a repair.
 func (dl *download) throttleIfRepair(ctx context.Context, body io.ReadCloser) io.ReadCloser {
 	if !dl.isRepair {
 		return body
@@ -84,7 +84,8 @@ func (dl *download) throttleIfRepair(ctx context.Context, body io.ReadCloser) io
 	return throttledBody{throttledReader{ctx, body, dl.b.repairLimiter, &dl.clientWaiting}, body}
 }
 
-// currentCause is what its bytes are for now, should they come from another zone.
+// currentCause returns the cause under which the download's cross-zone bytes are counted and
+// prioritised. It changes to CausePull when a client starts to wait for a background transfer.
 func (dl *download) currentCause() Cause {
 	if dl.isPush && (!dl.isLowPriority || !dl.clientWaiting.Load()) {
 		return CausePush
@@ -95,10 +96,10 @@ func (dl *download) currentCause() Cause {
 	return CausePull
 }
 
-// openSourceWithRetry does the work of Next. As long as no source has answered, one
-// round decides: the blob is proved absent, or unavailable. Once a response
-// has begun, rounds follow each other until one has an answer, or there was no
-// progress for a long time, or the only answers contradict its size.
+// openSourceWithRetry opens a source for the bytes from off. Before any source has answered, a
+// single round decides whether the blob is unknown or unavailable. After that, rounds are repeated
+// with back-off until a source answers, Patience.Persist passes without progress, or the only
+// answers contradict the blob's size.
 func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if dl.size < 0 {
 		body, err := dl.openSourceOnce(ctx, off)
@@ -123,7 +124,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		if dl.sizeMismatch {
-			// After those that contradict, so that they are asked before.
+			// The contributors are marked after the nodes that contradicted them, so the next
+			// download tries those nodes first.
 			for id := range dl.contributors {
 				dl.b.markSuspect(id, dl.digest, "the others have the blob in another size")
 			}
@@ -143,9 +145,10 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 
 var errNoSource = errors.New("no node serves it")
 
-// openFromMembers asks everyone not tried in this round, likely holders first and one by
-// one, the others together, then those that seem down: gossip may be wrong. Last
-// come those that sent wrong bytes, those of long ago first.
+// openFromMembers tries each member that was not yet tried in this round, in this order: the
+// neighbour in the chain; a node that another zone referred to; likely holders, one by one; the
+// other live members, several at once; members that seem down, because gossip may be wrong; and
+// members suspected of sending wrong bytes, oldest suspicion first.
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if dl.storesCopy {
 		body, err := dl.openFromNeighbour(ctx, off)
@@ -155,7 +158,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 	}
 	suspects := dl.b.suspects.forBlob(dl.digest)
 	if to := dl.takeReferral(); to != "" && suspects[to].IsZero() {
-		clear(dl.tried) // that was no fault of theirs
+		clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		if body, err := dl.openFromNode(ctx, blobRequest{node: to, off: off}); err == nil {
 			return body, nil
 		}
@@ -200,8 +203,8 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 	return nil, errNoSource
 }
 
-// missError says what a round without an answer proves: absence, if every member
-// denied having the blob.
+// missError returns the error for a round in which no source served the blob. It is ErrBlobUnknown
+// only if every member denied having the blob, and ErrUnavailable otherwise.
 func (dl *download) missError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
@@ -225,7 +228,8 @@ func (dl *download) missError(ctx context.Context) error {
 	return oci.ErrBlobUnknown
 }
 
-// openFromNode asks one node for the bytes from an offset on.
+// openFromNode requests the blob from q.node, starting at q.off. A node in another zone may answer
+// with a delta; the returned body always yields the blob's own bytes.
 func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
 	id := q.node
 	dl.tried[id] = true
@@ -233,8 +237,8 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	q.isRepair = dl.isRepair && q.cause != CausePull
 	zone, isRemote := dl.b.remoteZoneOf(id)
 	if first := dl.delta.partial.resumableFrom(); isRemote && first != "" && first != id {
-		// Only its sender can continue a delta. That may have failed because this zone's link
-		// was down, so it is asked again once another node shows that the link works.
+		// Only the node that began a delta can resume it. That node may have failed because this
+		// zone's link was down, so it is retried once another node shows that the link works.
 		if _, ok := dl.findHolder(ctx, []string{id}, q.off); !ok {
 			return nil, errNoSource
 		}
@@ -262,7 +266,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 			dl.size = size
 			dl.contributors[id] = true
 		}
-		// The head is to know that this download goes on, however slowly.
+		// While the body is throttled, the zone head must still hear that the download is alive.
 		idle := func() { dl.reportProgressAsync(false) }
 		stream := dl.b.limitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, dl.currentCause, idle)
 		if isRemote {
@@ -275,7 +279,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 			dl.setReferralsEnabled(resp.base == "")
 		}
 		if q.isRepair && dl.clientWaiting.Load() {
-			dl.unthrottleSource() // a client came meanwhile
+			dl.unthrottleSource() // a client started to wait during the request
 		}
 		return src, nil
 	}
@@ -283,7 +287,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	return nil, err
 }
 
-// recordSourceError remembers that a node did not serve.
+// recordSourceError marks a node as tried, and as having denied the blob if err is ErrBlobUnknown.
 func (dl *download) recordSourceError(ctx context.Context, id string, err error) {
 	dl.tried[id] = true
 	if errors.Is(err, oci.ErrBlobUnknown) {
@@ -293,8 +297,8 @@ func (dl *download) recordSourceError(ctx context.Context, id string, err error)
 	dl.b.log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 }
 
-// openFromAny asks nodes which of them has the blob, and then the first that does
-// for its bytes.
+// openFromAny probes the nodes in ids, and opens the blob at the first that has it. If that fails,
+// it probes the remaining nodes.
 func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (io.ReadCloser, error) {
 	for len(ids) > 0 {
 		id, ok := dl.findHolder(ctx, ids, off)
@@ -315,8 +319,8 @@ func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (i
 	return nil, errNoSource
 }
 
-// findHolder asks ids at once, a few at a time, and returns the first that has more
-// than off bytes. Those whose answer was not needed any more stay untried.
+// findHolder sends concurrent HEAD requests to ids, and returns the first node that has more than
+// off bytes. Nodes whose answer came too late are not marked as tried.
 func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -343,6 +347,6 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 			return nil
 		})
 	}
-	_ = asking.Wait() // always nil
+	_ = asking.Wait() // the goroutines return no errors
 	return winner, ok
 }

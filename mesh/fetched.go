@@ -7,14 +7,14 @@ import (
 	"strconv"
 )
 
-// deltaOfferHeader is the header of a PUT by which a node says that it can send a delta instead.
-// It has the name of the repository where the blob is being pushed, in quotes: nothing may
-// name the blob yet.
+// deltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value
+// is the quoted repository of the push: the receiver needs it to find bases, because no manifest may
+// reference the blob yet.
 const deltaOfferHeader = "Flotilla-Delta-Offer"
 
-// acceptsDeltaOffer reports whether the blob that r offers, without its bytes, is to be fetched
-// from the sender, since a delta to what this zone has may do. A link that was idle for long
-// is of unknown speed: the download then tries it first.
+// acceptsDeltaOffer reports whether to pull the blob that the empty PUT r offers from its sender,
+// because this zone has a base for a delta. If the link has been idle for long, its speed is
+// unknown, and the download measures it first.
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 	zone, cause, other := dl.b.remoteZoneAndCause(r)
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
@@ -27,8 +27,8 @@ func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 	return len(bases) > 0
 }
 
-// noDeltaReason returns why the body of r, which follows an offer that was not taken, brings the
-// blob as it is; "" where it crosses no link.
+// noDeltaReason returns why the PUT r carries the whole blob instead of a delta. It returns "" if
+// the sender is in this zone.
 func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
 	zone, _, other := dl.b.remoteZoneAndCause(r)
 	if !other {
@@ -37,16 +37,16 @@ func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
 	dl.delta.repo = repo
 	switch bases, _, why := dl.deltaBases(ctx, zone, 0); {
-	case err != nil && (len(bases) > 0 || why == deltaNoBase): // without the repository none may be found
+	case err != nil && (len(bases) > 0 || why == deltaNoBase): // the sender offered no delta, and without its repository bases may be missed
 		return deltaUnsupported
 	case len(bases) > 0:
-		return deltaBroken // this node could not fetch from the sender
+		return deltaBroken // there is a base, but this node could not pull from the sender
 	default:
 		return why
 	}
 }
 
-// pullFromOfferer is a download that begins with the node which offered the blob.
+// pullFromOfferer is a download whose first source is the node that offered the blob.
 type pullFromOfferer struct {
 	*download
 	offerer string
@@ -57,7 +57,7 @@ func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, i
 	if f.size < 0 {
 		f.joinChainAsOrigin(ctx, off)
 	}
-	if !f.tried[f.offerer] { // at first, and after a trial of the link
+	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
 		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
 			return f.throttleIfRepair(ctx, body), f.size, nil
 		}

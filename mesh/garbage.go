@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Candidate is a copy that the next pass drops as garbage.
+// Candidate is a copy that the next pass would delete as garbage.
 type Candidate struct {
 	Digest digest.Digest `json:"digest"`
 	Size   int64         `json:"size"`
@@ -20,13 +20,12 @@ type Candidate struct {
 	Why    string        `json:"why"`
 }
 
-// MaxCandidates bounds a list of garbage, but for one that shows that there are
-// more.
+// MaxCandidates limits a list of garbage. A list may have one more entry, to show that it is
+// incomplete.
 const MaxCandidates = 1000
 
-// Garbage lists up to n copies that a pass now would drop here since nothing
-// names their bytes. Copies that would be evicted are no garbage: their blobs
-// stay.
+// Garbage lists up to n local copies that a pass would delete now because nothing references them.
+// It does not list copies that would be evicted, because their blobs remain in the mesh.
 func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	select {
 	case b.garbageListSlot <- struct{}{}:
@@ -41,7 +40,7 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	if !p.synced {
 		return nil, oci.ErrUnavailable.Because("cannot confirm the latest metadata with the leader")
 	}
-	p.mayDelete = true // or will be
+	p.mayDelete = true // list what a pass will delete once the settle delay is over
 	list := []Candidate{}
 	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
@@ -63,18 +62,18 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	return list, nil
 }
 
-// purgeMargin allows for the times of files, which come from a coarse clock.
+// purgeMargin allows for file times, which come from a coarse clock.
 const purgeMargin = time.Second
 
-// Purge drops the copies here that nothing names, without waiting for the grace, and returns
-// their bytes. fence takes the place of the grace: once it returns, what was placed before it
-// is either named in this replica, or has to be placed again, which marks it used.
+// Purge deletes the unreferenced local copies without waiting for the grace period, and returns the
+// bytes freed. fence replaces the grace period: once it returns, each blob placed before it is
+// either referenced in this replica, or must be placed again, which marks it as used.
 func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (freed int64, err error) {
 	began := time.Now().Add(-purgeMargin)
 	if err := fence(ctx); err != nil {
 		return 0, err
 	}
-	defer b.Wake() // for the figures of Health
+	defer b.Wake() // a new pass updates Health
 	p := &reconcilePass{b: b}
 	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
@@ -93,13 +92,14 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 	return freed, nil
 }
 
-// adjustForClockSetBack returns t, or less by as much as the clock was set back since.
+// adjustForClockSetBack returns t, moved back by as much as the wall clock has been set back since
+// t. t must have a monotonic reading.
 func adjustForClockSetBack(t time.Time) time.Time {
 	now := time.Now()
 	return t.Add(min(now.Round(0).Sub(t)-now.Sub(t), 0))
 }
 
-// GarbageOf is Garbage at a member.
+// GarbageOf returns the result of Garbage on the given member.
 func (b *Blobs) GarbageOf(ctx context.Context, node string, n int) (list []Candidate, err error) {
 	if node == b.id {
 		return b.Garbage(ctx, n)

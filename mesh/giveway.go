@@ -6,40 +6,43 @@ import (
 	"time"
 )
 
-// lowPriorityHeader is the header of a PUT whose copy no push waits for. Its bytes give way
-// to those that clients of the receiver's zone wait for.
+// lowPriorityHeader marks a PUT whose copy no push waits for. Its bytes give way to those that
+// clients in the receiver's zone wait for.
 const lowPriorityHeader = "Flotilla-Gives-Way"
 
 const (
-	// clientBytesPerLowPriorityByte is how many bytes come for clients to each byte that gives way.
+	// clientBytesPerLowPriorityByte is the ratio at which client traffic and low-priority traffic
+	// share a link.
 	clientBytesPerLowPriorityByte = 8
-	// maxLowPriorityCredit bounds what may come at once, after clients were served quickly.
+	// maxLowPriorityCredit limits the low-priority burst that can follow fast client traffic.
 	maxLowPriorityCredit = 64 << 10
-	// linkIdleDelay is how long a zone sends nothing for clients until its link counts
-	// as free: longer than a round trip by satellite.
+	// linkIdleDelay is how long a link must carry no client traffic to count as idle. It is longer
+	// than a round trip by satellite.
 	linkIdleDelay = 2 * time.Second
-	// lowPriorityPollInterval is how often a body that gives way looks whether it may go on.
+	// lowPriorityPollInterval is how often a waiting low-priority body checks for credit.
 	lowPriorityPollInterval = 50 * time.Millisecond
-	// clientReportInterval is how often a node tells the limiter what came for its clients, and
-	// for how long it relies on there being no clients at other nodes.
+	// clientReportInterval is how often a node reports its client traffic to the limiter, and how
+	// long it caches the answer that other nodes have none.
 	clientReportInterval = 250 * time.Millisecond
 )
 
-// linkPriority is the link from one other zone. It needs no rate: what gives way gets a
-// share of what comes for clients, however much the link carries. The limiter's
-// knows of the clients of all nodes of the zone, since these share the link, that of
-// another node of its own. The zero value is ready.
+// linkPriority puts client traffic first on the link from one other zone. It needs no configured
+// rate: low-priority traffic earns credit in proportion to client traffic, whatever the link's
+// speed.
+//
+// All nodes of a zone share the link, so the limiter's instance counts the client traffic of all of
+// them. On other nodes it counts only their own. The zero value is ready to use.
 type linkPriority struct {
 	mu              sync.Mutex
-	lastClientBytes time.Time // when bytes last came for a client
-	credit          int64     // bytes that may come without giving way
+	lastClientBytes time.Time // when bytes last arrived for a client
+	credit          int64     // low-priority bytes that may be received despite client traffic
 
-	unreported    int64     // bytes for clients that the limiter has not heard of
-	lastReport    time.Time // when it last heard of some
-	zoneIdleUntil time.Time // until then the limiter knows of no clients
+	unreported    int64     // client bytes not yet reported to the limiter
+	lastReport    time.Time // when client bytes were last reported
+	zoneIdleUntil time.Time // the limiter's answer that the zone has no client traffic is valid until then
 }
 
-// recordClientBytes notes n bytes for clients.
+// recordClientBytes records n bytes received for clients, which earn low-priority credit.
 func (w *linkPriority) recordClientBytes(n int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -47,15 +50,15 @@ func (w *linkPriority) recordClientBytes(n int64) {
 	w.credit = min(w.credit+n/clientBytesPerLowPriorityByte, maxLowPriorityCredit)
 }
 
-// hasClientTraffic reports whether clients wait for bytes.
+// hasClientTraffic reports whether bytes arrived for a client within linkIdleDelay.
 func (w *linkPriority) hasClientTraffic() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Since(w.lastClientBytes) < linkIdleDelay
 }
 
-// takeBytesToReport returns how many bytes for clients, n among them, the limiter is to hear of
-// now, if any.
+// takeBytesToReport adds n to the unreported client bytes. If a report to the limiter is due, it
+// returns them and resets the count; otherwise it returns 0.
 func (w *linkPriority) takeBytesToReport(n int64) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,7 +70,7 @@ func (w *linkPriority) takeBytesToReport(n int64) int64 {
 	return n
 }
 
-// recordLimiterStatus notes whether the limiter knows of clients.
+// recordLimiterStatus caches the limiter's answer to whether the zone has client traffic.
 func (w *linkPriority) recordLimiterStatus(busy bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -77,14 +80,14 @@ func (w *linkPriority) recordLimiterStatus(busy bool) {
 	}
 }
 
-// isZoneKnownIdle reports whether the limiter need not be asked about clients.
+// isZoneKnownIdle reports whether the limiter has recently said that the zone has no client traffic.
 func (w *linkPriority) isZoneKnownIdle() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Now().Before(w.zoneIdleUntil)
 }
 
-// takeCredit returns how many of n bytes that give way may come now.
+// takeCredit returns how many of n low-priority bytes may be received now, without waiting.
 func (w *linkPriority) takeCredit(n int64) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -96,8 +99,8 @@ func (w *linkPriority) takeCredit(n int64) int64 {
 	return n
 }
 
-// waitForCredit waits until some of n bytes may come, and returns how many. held is
-// called now and then.
+// waitForCredit waits until up to n low-priority bytes may be received, and returns how many. It
+// calls onWait periodically.
 func (w *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()) (int64, error) {
 	for {
 		if got := w.takeCredit(n); got > 0 {
@@ -112,8 +115,8 @@ func (w *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()
 	}
 }
 
-// reportClientBytes notes that n bytes came from another zone for clients of this node, and has
-// the limiter hear of it.
+// reportClientBytes records n bytes received from another zone for this node's clients, and
+// periodically reports the total to the limiter in the background.
 func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
 	q := b.linkLimits.forZone(from)
 	q.priority.recordClientBytes(int64(n))
@@ -123,14 +126,15 @@ func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
 	}
 	if limiter, _ := b.rateLimiterNode(from); limiter != b.id && !b.shouldSkipLimiter(q, limiter) {
 		b.tasks.start(ctx, func(ctx context.Context) {
-			// One of an earlier version allows the byte, which does no harm.
+			// An older limiter takes this for a request of one byte, which is harmless.
 			_, _ = b.askLimiterAndRecord(ctx, q, limiter, allowanceRequest{From: from, Cause: CausePull, Bytes: 1, Came: unreported})
 		})
 	}
 }
 
-// grantLowPriority returns how many bytes a node may take now that asks the limiter whether
-// other nodes of the zone have clients. It waits as long as grant does.
+// grantLowPriority runs on the limiter. It returns how many of n low-priority bytes another node may
+// receive, given the client traffic of the whole zone. Like grantFromBucket, it returns 0 after a
+// short wait.
 func (b *Blobs) grantLowPriority(ctx context.Context, q *inboundLink, n int64) int64 {
 	ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()

@@ -12,59 +12,60 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Health is what the last pass of one node saw, and what it has done since.
-// Each wanted blob is counted at one node, so that sums hold for the mesh.
+// Health holds the findings of one node's last reconcile pass, and the work done since. Each wanted
+// blob is counted by exactly one node, so the sum over all nodes describes the mesh.
 type Health struct {
-	At         time.Time `json:"at"`         // when all was seen; the zero time: never yet
-	Membership string    `json:"membership"` // fingerprint of the ring it was seen under
+	At         time.Time `json:"at"`         // when the scan finished; zero before the first one
+	Membership string    `json:"membership"` // fingerprint of the ring during the scan
 
 	Blobs int64 `json:"blobs"` // wanted blobs that this node counts
-	Short int64 `json:"short"` // of these, how many have fewer copies at live owners than they should
-	// ShortOnes are the short ones, unless there are more than maxShort.
+	Short int64 `json:"short"` // counted blobs that lack a copy on a live owner
+	// ShortOnes lists the blobs counted in Short. It is empty if there are more than
+	// maxRecheckedShort.
 	ShortOnes []digest.Digest `json:"shortOnes,omitempty"`
 
-	OneZone int64 `json:"oneZone"` // have several such copies, all in one zone, and owners in two
-	Lost    int64 `json:"lost"`    // are recorded as lost
+	OneZone int64 `json:"oneZone"` // counted blobs whose copies are all in one zone, although the owners span two
+	Lost    int64 `json:"lost"`    // counted blobs that are recorded as lost
 
-	HeldBlobs  int64 `json:"heldBlobs"` // copies here
+	HeldBlobs  int64 `json:"heldBlobs"` // copies on this node
 	HeldBytes  int64 `json:"heldBytes"`
-	CacheBlobs int64 `json:"cacheBlobs"` // of these, copies that need not be here
+	CacheBlobs int64 `json:"cacheBlobs"` // copies on this node that it is not required to keep
 	CacheBytes int64 `json:"cacheBytes"`
-	Unkept     int64 `json:"unkept"` // wanted blobs that this node lacks and is to hold since its zone pins them
-	// UnkeptAt are the ids of the nodes that lack such blobs; only a sum has them.
+	Unkept     int64 `json:"unkept"` // pinned blobs that this node must keep for its zone, but lacks
+	// UnkeptAt lists the IDs of the nodes whose Unkept is not 0. It is set only in a sum.
 	UnkeptAt []string `json:"-"`
 
-	Synced   bool  `json:"synced"`   // the metadata was proven current before the look
-	Owns     bool  `json:"owns"`     // whether this node owns blobs; else OnlyHere is counted
-	Leaves   bool  `json:"leaves"`   // this node was being drained throughout
-	OnlyHere int64 `json:"onlyHere"` // blobs held here that would be missed if this node left, see missed
+	Synced   bool  `json:"synced"`   // the metadata was confirmed current before the scan
+	Owns     bool  `json:"owns"`     // this node owns blobs; only if it does not is OnlyHere counted
+	Leaves   bool  `json:"leaves"`   // this node was draining during the whole pass
+	OnlyHere int64 `json:"onlyHere"` // blobs that must be handed over before this node can leave
 
-	BytesToMove int64         `json:"bytesToMove"` // for the copies that this node is to make
-	TimeToGo    time.Duration `json:"timeToGo"`    // for these, in nanoseconds
-	Pace        int64         `json:"pace"`        // bytes a second: as copies were made in the pass, or else may be
-	// ShortBytes is BytesToMove without the copies for pins and those that failed, and
-	// ShortTime how long these bytes take.
+	BytesToMove int64         `json:"bytesToMove"` // bytes of the copies that this node still has to make
+	TimeToGo    time.Duration `json:"timeToGo"`    // estimated time for BytesToMove, in nanoseconds
+	Pace        int64         `json:"pace"`        // bytes per second: measured in the pass, or else the repair rate
+	// ShortBytes is BytesToMove without copies for pins and without failed copies. ShortTime is the
+	// estimated time for these bytes.
 	ShortBytes int64         `json:"shortBytes,omitempty"`
 	ShortTime  time.Duration `json:"shortTime,omitempty"`
 
-	Dropped  int64 `json:"dropped"`  // garbage
-	Evicted  int64 `json:"evicted"`  // copies that took too much space
-	Repaired int64 `json:"repaired"` // blobs of which no copy is missing any more
-	Failed   int64 `json:"failed"`   // blobs of which they could not be made
+	Dropped  int64 `json:"dropped"`  // copies deleted as garbage
+	Evicted  int64 `json:"evicted"`  // copies deleted to free cache space
+	Repaired int64 `json:"repaired"` // blobs whose missing copies were made
+	Failed   int64 `json:"failed"`   // blobs whose missing copies could not be made
 
-	// ZoneRate is the node's own setting of what its zone takes from each other
-	// one, in bytes a second; 0 is no limit. A sum has none.
+	// ZoneRate is this node's setting of BlobsConfig.ZoneRate, in bytes per second; 0 means no
+	// limit. It is 0 in a sum.
 	ZoneRate int64 `json:"zoneRate,omitempty"`
-	// Inflow is how many bytes of blobs arrive a second from outside the zone now.
+	// Inflow is the current rate of blob bytes from outside the zone, per second.
 	Inflow int64 `json:"inflow,omitempty"`
-	// Received is what came here from other zones since the start, in order.
+	// Received is the traffic from other zones since this node started, sorted by route.
 	Received []Traffic `json:"received,omitempty"`
-	// Saved is what did not have to, since deltas did, and Deltas how many layers came so.
+	// Saved is the traffic that deltas avoided. Deltas counts the received layers by outcome.
 	Saved  []Traffic     `json:"saved,omitempty"`
 	Deltas []DeltaResult `json:"deltas,omitempty"`
 }
 
-// add adds the figures of another node.
+// add merges another node's figures into h.
 func (h *Health) add(o Health) {
 	if h.At.IsZero() || o.At.Before(h.At) {
 		h.At = o.At
@@ -95,7 +96,7 @@ func (h *Health) add(o Health) {
 	}
 }
 
-// addToHealth adds v to the figures of the pass.
+// addToHealth counts v in the pass's health figures.
 func (p *reconcilePass) addToHealth(v *blobState) {
 	h := &p.health
 	if v.held {
@@ -121,19 +122,20 @@ func (p *reconcilePass) addToHealth(v *blobState) {
 	}
 }
 
-// pushLinkWindow is how long a push may take from a blob's being placed to its being
-// named. Both are steps of one request.
+// pushLinkWindow is how long a push may take from replicating a blob to referencing it in the
+// metadata. Both are steps of one request.
 const pushLinkWindow = 5 * time.Minute
 
-// mayBeLinkedSoon reports whether a push may be about to name v.
+// mayBeLinkedSoon reports whether v is unreferenced, but so recently used that a push may be about
+// to reference it.
 func (p *reconcilePass) mayBeLinkedSoon(v *blobState) bool {
 	return v.held && v.refState == refNone && time.Since(v.lastUsed) < pushLinkWindow
 }
 
-// needsHandover reports whether copies of v would be missing if this node left, which
-// the ring has own none: not every owner said that it has one, or this node is
-// the one to keep it for its zone. Of what a push is about to name nobody makes
-// copies, so one other must do, as it does for what is cached.
+// needsHandover reports whether copies of v would be missing if this node, which owns no blobs,
+// left. That is so if an owner has not reported a copy, or if this node is the blob's keeper. For a
+// mirrored blob, and for one that a push is about to reference, one other copy is enough, because no
+// repair adds more.
 func (p *reconcilePass) needsHandover(v *blobState) bool {
 	if p.ownsBlobs || !v.held {
 		return false
@@ -151,7 +153,8 @@ func (p *reconcilePass) needsHandover(v *blobState) bool {
 	return copies == 0 || copies < len(v.owners)
 }
 
-// countReplication counts v for the whole mesh.
+// countReplication counts v in the mesh-wide figures: as lost, short of copies, or stored in only
+// one zone.
 func (p *reconcilePass) countReplication(v *blobState) {
 	h := &p.health
 	h.Blobs++
@@ -175,15 +178,15 @@ func (p *reconcilePass) countReplication(v *blobState) {
 	}
 }
 
-// recordLackingOwners notes that the owners of v that lack it are to hear of that.
+// recordLackingOwners queues a nudge for each owner that lacks v.
 func (p *reconcilePass) recordLackingOwners(v *blobState) {
 	for _, id := range v.ownersWithoutCopy() {
 		p.lackingOwners[id] = true
 	}
 }
 
-// countCopies returns how many of some owners hold v, as far as they said so, and in
-// how many zones these lie.
+// countCopies returns how many of the given owners are known to hold v, and in how many zones they
+// are.
 func (p *reconcilePass) countCopies(v *blobState, owners []ring.Node) (copies, zones int) {
 	holders := slices.DeleteFunc(slices.Clone(owners), func(n ring.Node) bool {
 		return !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
@@ -201,14 +204,14 @@ func countZones(nodes []ring.Node) int {
 	return n
 }
 
-// healthReport is the figures that others see; the zero value has none.
+// healthReport holds the figures that Health returns. The zero value has none.
 type healthReport struct {
 	mu            sync.Mutex
 	last          Health
-	repairingPass *reconcilePass // that makes copies now, or nil
+	repairingPass *reconcilePass // the pass that is running repairs, or nil
 }
 
-// updateHealth changes the figures of the pass and shows them.
+// updateHealth applies change to the pass's figures, and publishes them.
 func (p *reconcilePass) updateHealth(change func(h *Health)) {
 	r := &p.b.health
 	r.mu.Lock()
@@ -217,9 +220,8 @@ func (p *reconcilePass) updateHealth(change func(h *Health)) {
 	r.last = p.currentHealth()
 }
 
-// currentHealth returns the figures of the pass as they are now: bytes that have arrived of a
-// blob are not missing any more, and the others take as long as those did. The caller
-// holds report.mu.
+// currentHealth returns the pass's figures, adjusted for running repairs: bytes already received no
+// longer count as missing, and their rate gives the time estimates. The caller holds b.health.mu.
 func (p *reconcilePass) currentHealth() Health {
 	h := p.health
 	all, pinned := p.receivedRepairBytes()
@@ -234,8 +236,8 @@ func (p *reconcilePass) currentHealth() Health {
 	return h
 }
 
-// receivedRepairBytes returns how much is here of the blobs that the repairs copy to this node, and of
-// those that they copy for pins.
+// receivedRepairBytes returns the bytes received so far by running repairs to this node, in total
+// and for pins only.
 func (p *reconcilePass) receivedRepairBytes() (all, pinned int64) {
 	if len(p.incoming) == 0 {
 		return 0, 0
@@ -252,20 +254,20 @@ func (p *reconcilePass) receivedRepairBytes() (all, pinned int64) {
 	return all, pinned
 }
 
-// setRepairingPass notes that p makes copies, or nil that none does.
+// setRepairingPass records the pass that is running repairs; nil means that none is.
 func (r *healthReport) setRepairingPass(p *reconcilePass) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.repairingPass = p
 }
 
-// Health returns what this node's last pass saw, and what came here until now and
-// may come.
+// Health returns the findings of this node's last pass, with current figures for repairs, pins and
+// traffic.
 func (b *Blobs) Health() Health {
 	unkept, all := b.recountMissingPins()
 	b.health.mu.Lock()
 	defer b.health.mu.Unlock()
-	if p := b.health.repairingPass; p != nil { // the time since the last copy counts too
+	if p := b.health.repairingPass; p != nil { // the estimates must include the time since the last finished copy
 		b.health.last = p.currentHealth()
 	}
 	h := b.health.last
@@ -278,7 +280,7 @@ func (b *Blobs) Health() Health {
 	return h
 }
 
-// HealthOf returns what a member's last pass saw.
+// HealthOf returns the result of Health on the given member.
 func (b *Blobs) HealthOf(ctx context.Context, node string) (h Health, err error) {
 	if node == b.id {
 		return b.Health(), nil
@@ -287,13 +289,12 @@ func (b *Blobs) HealthOf(ctx context.Context, node string) (h Health, err error)
 	return h, err
 }
 
-// statusTimeout is how long the members are given to tell their health, or what
-// they receive.
+// statusTimeout is how long a member may take to report its health or its transfers.
 const statusTimeout = 2 * time.Second
 
-// MeshHealth adds up what the members' last passes saw. Its time is that of the
-// oldest, its membership "" where they saw different ones. Members that have no
-// figures, or do not tell them, are silent: the sum lacks theirs.
+// MeshHealth returns the sum of all members' Health. At is that of the oldest pass, and Membership
+// is "" if the passes saw different memberships. silent lists the members that are missing from the
+// sum, because they have no figures or did not answer.
 func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
 	asking, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -321,12 +322,12 @@ func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
 	return sum, silent
 }
 
-// maxRecheckedShort bounds the blobs with too few copies that are looked at again for each sum.
+// maxRecheckedShort limits the under-replicated blobs that each call of MeshHealth checks again.
 const maxRecheckedShort = 32
 
-// recheckShortBlobs takes blobs out of h.Short that have all their copies by now, or that nothing
-// names any more: the passes that counted them may be minutes old. Where there are
-// many it leaves the figure, and h.ShortOnes empty.
+// recheckShortBlobs removes blobs from h.Short that are now fully replicated or unreferenced,
+// because the passes that counted them may be minutes old. If there are too many to check, it keeps
+// the count and clears h.ShortOnes.
 func (b *Blobs) recheckShortBlobs(ctx context.Context, h *Health) {
 	if h.Short != int64(len(h.ShortOnes)) || h.Short > maxRecheckedShort {
 		h.ShortOnes = nil

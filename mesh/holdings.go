@@ -14,20 +14,20 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// maxHoldingsDigests is how many blobs one node asks another about at once, and so
-// bounds the work that one question makes: as many looks at the disk.
+// maxHoldingsDigests limits the digests in one holdings request, and so the disk lookups that it
+// causes.
 const maxHoldingsDigests = 1000
 
-// maxHoldingsRequestSize is the longest question there is.
+// maxHoldingsRequestSize is the size of a full request of SHA-512 digests.
 const maxHoldingsRequestSize = maxHoldingsDigests * 65
 
-// membershipParam is the parameter that turns a question into a request for
-// confirmations: the fingerprint of the membership by which the asker decides.
+// membershipParam is the query parameter that turns a holdings request into a request for
+// confirmations. Its value is the fingerprint of the requester's membership.
 const membershipParam = "under"
 
-// requestHoldings asks a member which of ds it holds durably. With the fingerprint of
-// a membership it asks for more, see confirmer: what is confirmed stays while the
-// asker gives up its own copy.
+// requestHoldings asks a member which of ds it holds durably. With a membership fingerprint it asks
+// for confirmations instead: a confirmed copy stays while the requester deletes its own, see
+// newCopyConfirmer.
 func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Digest, membership string) ([]bool, error) {
 	body, err := packDigests(ds)
 	if err != nil {
@@ -35,7 +35,8 @@ func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Di
 	}
 	path, wait := "/blobs/holdings", b.timeouts.Answer
 	if membership != "" {
-		// The first mark in a folder after a start syncs the folder.
+		// Confirming is slower: the first mark of use in a directory after startup syncs that
+		// directory.
 		path, wait = path+"?"+membershipParam+"="+url.QueryEscape(membership), b.timeouts.Stall
 	}
 	answer, err := b.callPeer(ctx, wait, http.MethodPost, node, path, body)
@@ -52,7 +53,7 @@ func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Di
 	return held, nil
 }
 
-// serveHoldings answers with a bit for each digest of the question.
+// serveHoldings answers a holdings request with one bit per digest.
 func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxHoldingsRequestSize))
 	if err != nil {
@@ -78,16 +79,14 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 		}
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
-	_, _ = w.Write(answer) // a client that does not read it has gone
+	_, _ = w.Write(answer) // a write error means that the peer has gone
 	return nil
 }
 
-// newCopyConfirmer vouches for this node's copies of ds to a member that wants to give
-// up its own. Only an owner may, or the keeper where the zone pins the blob,
-// under the membership by which the asker decides: else two nodes that both need
-// not hold a blob could each rely on the other. What is confirmed is marked used,
-// so that a decision to drop it here, made before and not yet carried out, comes
-// to nothing.
+// newCopyConfirmer returns a function that confirms this node's copies of ds to a member that wants
+// to delete its own. Only an owner, or the keeper of a pinned blob, confirms, and only under the
+// requester's membership. Otherwise two non-owners could each rely on the other's copy. A confirmed
+// copy is marked as used, which cancels any pending decision to delete it here.
 func (b *Blobs) newCopyConfirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
 	r := b.members.Ring()
 	if r.Fingerprint() != membership {
@@ -106,10 +105,11 @@ func (b *Blobs) newCopyConfirmer(membership string, ds []digest.Digest) (func(di
 	}, nil
 }
 
-// algorithmByCode are the digest algorithms by the byte that stands for them in a
-// question. A digest there is that byte and the bare sum.
+// algorithmByCode maps the code byte in a holdings request to its digest algorithm. Each digest is
+// encoded as this byte followed by the raw hash.
 var algorithmByCode = [...]digest.Algorithm{1: digest.SHA256, 2: digest.SHA512}
 
+// packDigests encodes ds as the body of a holdings request.
 func packDigests(ds []digest.Digest) ([]byte, error) {
 	out := make([]byte, 0, len(ds)*33)
 	for _, d := range ds {
@@ -126,6 +126,7 @@ func packDigests(ds []digest.Digest) ([]byte, error) {
 	return out, nil
 }
 
+// unpackDigests decodes the body of a holdings request.
 func unpackDigests(b []byte) ([]digest.Digest, error) {
 	var ds []digest.Digest
 	for len(b) > 0 {

@@ -12,24 +12,23 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// A zone may pin blobs: it is to hold them, whichever nodes own them. One node of the
-// zone, the keeper (ring.Keeper), is then one more owner of each as far as its
-// zone is concerned: it fetches its copy and does not give it up, and the others
-// of the zone give up theirs, or leave, only once it vouches for its own. Nodes
-// of other zones need not care: no copy of theirs is the zone's.
+// A zone can pin blobs, so that it holds them whichever nodes own them. Within that zone, one node,
+// the keeper (ring.Keeper), then acts as an additional owner: it fetches a copy and never evicts it.
+// The zone's other nodes delete their copies, or leave, only after the keeper confirms its own.
+// Nodes in other zones ignore the pin.
 //
-// What is pinned is for the others to say, by the metadata, which all agree on
-// but for how far each has heard. So two nodes may take a pin for different
-// things for a moment. That loses nothing: what keeps a blob from being lost is
-// the ring's owners, which vouch all the same.
+// The pins come from the metadata, which reaches the nodes at different times, so two nodes may
+// briefly disagree about a pin. That cannot lose a blob: durability rests on the ring's owners,
+// whose confirmation is always required.
 
-// Pins says what this node's zone is to hold, whichever nodes own it.
+// Pins tells which blobs this node's zone must hold, whichever nodes own them.
 type Pins interface {
-	// Pinned reports it of each of ds; nil says of none.
+	// Pinned reports for each of ds whether it is pinned. A nil result means that none is.
 	Pinned(ds []digest.Digest) ([]bool, error)
 }
 
-// lookupPins is Pinned with an answer for each of ds.
+// lookupPins reports for each of ds whether this zone pins it. Unlike Pins.Pinned, it always returns
+// one value per digest.
 func (b *Blobs) lookupPins(ds []digest.Digest) ([]bool, error) {
 	var pinned []bool
 	if b.pins != nil {
@@ -44,7 +43,8 @@ func (b *Blobs) lookupPins(ds []digest.Digest) ([]bool, error) {
 	return pinned, nil
 }
 
-// keptOnlyForPins returns those of ds that this node keeps for its zone and does not own.
+// keptOnlyForPins returns those of ds for which this node is the zone's keeper, but not an owner in
+// the ring.
 func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
 	pinned, err := b.lookupPins(ds)
 	if err != nil {
@@ -62,22 +62,22 @@ func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Di
 	return kept, nil
 }
 
-// Fetch makes a copy of d here as fast as for a client, though none waits: this node's
-// zone was asked to have it. Like any copy that a pull leaves, it may go to make room.
+// Fetch downloads d to this node at the priority of a pull, for a prefetch that no client waits for.
+// Like any copy that a pull leaves, it can be evicted.
 func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
 	err := b.local.Full()
 	if err == nil {
-		b.unthrottle(d) // a repair may be bringing it
+		b.unthrottle(d) // a repair may already be downloading d
 		err = b.local.ObtainFrom(ctx, d, b.newDownload(d, true))
 	}
 	b.failures.recordResult(d, 0, err)
 	return err
 }
 
-// Keep fetches those of ds that this node keeps for its zone and lacks, at the
-// pace of repairs. It is for what was named just now: what it fails to get, and
-// says so, the next pass of Reconcile tries again, as it does for the rest. What
-// the ring has this node own is on its way by then.
+// Keep downloads, at the repair rate, those of ds for which this node is the zone's keeper and has
+// no copy. It is meant for blobs that were just referenced. It returns the errors of failed
+// downloads, which the next reconcile pass retries. It skips blobs that this node owns in the ring,
+// because their push is already replicating them.
 func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
 	kept, err := b.keptOnlyForPins(b.members.Ring(), ds)
 	if err != nil {
@@ -87,7 +87,7 @@ func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
 	for d := range kept {
 		b.missingPins.add(d)
 	}
-	defer b.recountMissingPins() // makes room for the next ones
+	defer b.recountMissingPins() // drops the fetched blobs from missingPins, whose size is limited
 	var fetching errgroup.Group
 	fetching.SetLimit(maxConcurrentRepairs)
 	failed := make(chan error, len(kept))
@@ -101,13 +101,13 @@ func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
 			if err != nil {
 				b.stats.update(func(s *Stats) { s.RepairFailed++ })
 				failed <- fmt.Errorf("%s: %w", d, err)
-				return nil // the others go on
+				return nil // let the other downloads continue
 			}
 			b.stats.update(func(s *Stats) { s.Repaired++ })
 			return nil
 		})
 	}
-	_ = fetching.Wait() // always nil
+	_ = fetching.Wait() // the goroutines return no errors
 	close(failed)
 	var all error
 	for err := range failed {

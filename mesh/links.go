@@ -9,26 +9,26 @@ import (
 )
 
 const (
-	// minLinkConcurrency is how many copies are on their way from this node to one other
-	// zone at least, before others wait: few fill a thin link, and many starve each
-	// other there. There may be up to maxCopies where each is quickly done, since
-	// small blobs then wait for the way and not for the link.
+	// minLinkConcurrency and maxLinkConcurrency bound how many copies this node sends to one other
+	// zone at once. A few copies fill a slow link, and many would starve each other. The limit rises
+	// while copies finish quickly, because small blobs are then bound by latency and not by
+	// bandwidth.
 	minLinkConcurrency = 4
 	maxLinkConcurrency = maxPlacements
-	// fastCopyDuration is how soon a copy is made where the link has room for more.
+	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
 	fastCopyDuration = time.Second
-	// maxLinkQueueLen bounds the copies that wait for the link to one other zone. What
-	// finds no place is left to the next pass of Reconcile.
+	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
+	// reconcile pass.
 	maxLinkQueueLen = 1024
-	// fifoTurnInterval is every how many turns one goes to the copy that waits longest,
-	// though a push may wait for another one.
+	// fifoTurnInterval prevents starvation: every nth slot goes to the oldest waiting copy, even if
+	// a push waits for another.
 	fifoTurnInterval = 4
 )
 
-// errLinkBusy ends the wait for a link.
+// errLinkBusy means that a link's queue is full, or that a push has waited too long in it.
 var errLinkBusy = errors.New("too many copies wait for the link to another zone")
 
-// linkQueues is the ways from this node to the other zones.
+// linkQueues holds the queue of outgoing copies for each other zone.
 type linkQueues struct {
 	log *slog.Logger
 
@@ -36,24 +36,24 @@ type linkQueues struct {
 	byZone map[string]*linkQueue
 }
 
-// linkQueue bounds the copies that are on their way to one other zone.
+// linkQueue limits the copies that this node sends to one other zone at once.
 type linkQueue struct {
 	mu          sync.Mutex
-	concurrency int           // how many there may be now
-	inFlight    int           // how many there are
-	turns       int           // so far
+	concurrency int           // current limit for inFlight
+	inFlight    int           // copies being sent
+	turns       int           // slots granted so far
 	waiting     []*queuedCopy // in order of arrival
-	warnedFull  bool          // that the queue is full, since it was last empty
+	warnedFull  bool          // the warning about a full queue was logged since the queue was last empty
 }
 
-// queuedCopy is a copy that waits for its link.
+// queuedCopy is a copy that waits for a slot on its link.
 type queuedCopy struct {
-	isAwaited func() bool // a push waits for it
-	isRepair  bool        // which are few at once, and always find a place
+	isAwaited func() bool // reports whether a push waits for the copy
+	isRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
 	granted   chan struct{}
 }
 
-// forZone returns that to a zone of the mesh.
+// forZone returns the queue for a zone, and creates it on first use.
 func (l *linkQueues) forZone(zone string) *linkQueue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,8 +66,8 @@ func (l *linkQueues) forZone(zone string) *linkQueue {
 	return l.byZone[zone]
 }
 
-// acquire waits until a copy may be sent to another zone; leave is to follow. The
-// copies that pushes wait for come first, and wait for patience at most.
+// acquire waits for a slot to send a copy to zone. The caller must call release on the returned
+// queue. Copies that a push waits for go first, and fail with errLinkBusy after timeout.
 func (l *linkQueues) acquire(ctx context.Context, zone string, t *queuedCopy, timeout time.Duration) (*linkQueue, error) {
 	k := l.forZone(zone)
 	t.granted = make(chan struct{})
@@ -91,7 +91,7 @@ func (l *linkQueues) acquire(ctx context.Context, zone string, t *queuedCopy, ti
 	}
 }
 
-// warnQueueFull says once that copies are left to repairs.
+// warnQueueFull logs that copies are being left to repairs, once until the queue has emptied.
 func (l *linkQueues) warnQueueFull(k *linkQueue, zone string) {
 	k.mu.Lock()
 	told := k.warnedFull
@@ -103,7 +103,7 @@ func (l *linkQueues) warnQueueFull(k *linkQueue, zone string) {
 	}
 }
 
-// enqueue reports whether there was a place for t.
+// enqueue adds t to the queue, or returns false if the queue is full.
 func (k *linkQueue) enqueue(t *queuedCopy) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -115,7 +115,8 @@ func (k *linkQueue) enqueue(t *queuedCopy) bool {
 	return true
 }
 
-// cancelWait takes t out of the queue and returns why; its turn may have come just now.
+// cancelWait removes t from the queue, or releases its slot if that was granted just now. It returns
+// cause.
 func (k *linkQueue) cancelWait(t *queuedCopy, cause error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -130,8 +131,8 @@ func (k *linkQueue) cancelWait(t *queuedCopy, cause error) error {
 	return cause
 }
 
-// release ends the turn of a copy. Where it was made, how long that took says
-// whether the link bears more of them at once.
+// release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
+// concurrency.
 func (k *linkQueue) release(created bool, took time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -146,7 +147,7 @@ func (k *linkQueue) release(created bool, took time.Duration) {
 	k.admitWaiting()
 }
 
-// admitWaiting lets in whom there is room for. The caller holds mu.
+// admitWaiting grants free slots to waiting copies. The caller holds k.mu.
 func (k *linkQueue) admitWaiting() {
 	for k.inFlight < k.concurrency && len(k.waiting) > 0 {
 		i := k.nextToAdmit()
@@ -158,7 +159,7 @@ func (k *linkQueue) admitWaiting() {
 	k.warnedFull = k.warnedFull && len(k.waiting) > 0
 }
 
-// nextToAdmit returns whose turn it is.
+// nextToAdmit returns the index of the waiting copy that gets the next slot.
 func (k *linkQueue) nextToAdmit() int {
 	if k.turns%fifoTurnInterval == fifoTurnInterval-1 {
 		return 0

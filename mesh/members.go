@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 )
 
-// The names of package gossip, for callers that know one package for the mesh.
+// Aliases of package gossip's types, so that callers need to import only package mesh.
 type (
 	Config       = gossip.Config
 	Members      = gossip.Members
@@ -17,7 +17,7 @@ type (
 	Timing       = gossip.Timing
 )
 
-// Why a start or a join failed, see package gossip.
+// Errors from starting or joining; package gossip describes them.
 var (
 	ErrAdvertise   = gossip.ErrAdvertise
 	ErrNoSuchHost  = gossip.ErrNoSuchHost
@@ -30,14 +30,14 @@ var (
 
 var _ Membership = (*Members)(nil)
 
-// Start is gossip.Start.
+// Start calls gossip.Start.
 func Start(ctx context.Context, cfg Config) (*Members, error) { return gossip.Start(ctx, cfg) }
 
-// LAN is gossip.LAN.
+// LAN returns gossip.LAN.
 func LAN() Timing { return gossip.LAN() }
 
-// WAN is gossip.WAN.
+// WAN returns gossip.WAN.
 func WAN() Timing { return gossip.WAN() }
 
-// Fast is gossip.Fast.
+// Fast returns gossip.Fast.
 func Fast() Timing { return gossip.Fast() }

@@ -5,20 +5,21 @@ import (
 	"time"
 )
 
-// meterSeconds is how far back a meter looks: long enough for the bursts of a limited link,
-// and short enough to follow when a download gets the share of one that has ended.
+// meterSeconds is the window of a rateMeter. It is long enough to smooth the bursts of a
+// rate-limited link, and short enough to show when a download gains the bandwidth of one that has
+// ended.
 const meterSeconds = 8
 
-// rateMeter measures how many bytes a second arrive now. The zero value is ready.
+// rateMeter measures bytes per second over a sliding window. The zero value is ready to use.
 type rateMeter struct {
 	mu     sync.Mutex
-	began  time.Time // of the first bytes after a pause
-	second int       // since then, of the last ones
+	began  time.Time // when the first bytes after a pause arrived
+	second int       // the current second, counted from began
 	bytes  [meterSeconds]int64
 }
 
-// advance moves on to the second of now, and reports whether any bytes are recent. The caller
-// holds m.mu.
+// advance slides the window to now, and reports whether it still has any bytes. The caller holds
+// m.mu.
 func (m *rateMeter) advance(now time.Time) bool {
 	if now.Sub(m.began) >= time.Duration(m.second+meterSeconds)*time.Second {
 		clear(m.bytes[:])
@@ -40,7 +41,8 @@ func (m *rateMeter) add(n int, now time.Time) {
 	m.bytes[m.second%meterSeconds] += int64(n)
 }
 
-// rate returns bytes a second; 0 in the first second, which says little.
+// rate returns the current bytes per second. It returns 0 during the first second, which is too
+// short to measure.
 func (m *rateMeter) rate(now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -14,42 +14,45 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
-// Blobs of mirrored repositories come from registries outside. For each such blob
-// one node fetches it from there, whom package node/mirror chooses, and to the
-// others its copy is one that grows like any other. What is outside waits for
-// nobody here, so that a download from there can be in no circle.
+// Blobs of mirrored repositories come from upstreams. For each blob, package node/mirror chooses one
+// node to fetch it; the other nodes follow that node's growing copy like any other. An upstream
+// never waits for a node of this mesh, so a download from it cannot be part of a deadlock.
 
-// Outside is the registries that this mesh mirrors.
+// Outside gives access to the upstreams that this mesh mirrors.
 type Outside interface {
-	// Mirrored reports of each of ds, which something names, whether only
-	// mirrored repositories do, and whether it can be had again, since the upstream
-	// of one of these is asked.
+	// Mirrored reports two things for each of ds, which must be referenced: whether only mirrored
+	// repositories reference it, and whether it can be fetched again because one of their upstreams
+	// is still in use.
 	Mirrored(ds []digest.Digest) (only, again []bool, err error)
-	// IsLoose reports of a blob that nothing names whether it came from outside, and
-	// can be had again.
+	// IsLoose reports whether an unreferenced blob came from an upstream, and so can be fetched
+	// again.
 	IsLoose(d digest.Digest) bool
-	// GivesDeltas reports whether the registry that Fetch would ask for d is a mesh too.
+	// GivesDeltas reports whether the upstream that Fetch would use for d is also a mesh, and so can
+	// send deltas.
 	GivesDeltas(ctx context.Context, d digest.Digest) bool
-	// Fetch returns the bytes of d from off on and the size of the whole, where
-	// this node is the one to fetch d now; else an error at once. The headers in ask
-	// say which deltas will do instead, if any. Only where those of the answer have IM,
-	// the body is one. A download that has begun asks again after an error, unless that
-	// has a method Final().
+	// Fetch returns the bytes of d from offset off, and the size of the whole blob. It fails at once
+	// unless this node is currently assigned to fetch d.
+	//
+	// ask holds the request headers that offer delta bases, if any. Fetch must not reveal to an
+	// upstream any base outside that upstream's own repositories. The body is a delta only if the
+	// response headers, told, include IM.
+	//
+	// A download that has started retries after an error, unless the error has a method Final().
 	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
 }
 
-// probeTimeout is how long a node that is to fetch a blob from outside waits for the
-// others to say that they have it.
+// probeTimeout limits optional waits on the path of a download, such as asking other members whether
+// they hold a blob before fetching it from an upstream.
 const probeTimeout = time.Second
 
-// upstreamID stands for the registry in what is told of a download, and for the zone that
-// it is in.
+// upstreamID stands for an upstream wherever a node ID or a zone name is expected, as in transfers
+// and traffic counters.
 const upstreamID = "outside"
 
-// Import makes a copy of d here from outside, unless another live member has one.
-// It calls grows as soon as others can follow a copy that is being made, and returns
-// nil once a whole one is held durably, here or there. resume says that others may have a
-// part of d already: then theirs comes first.
+// Import downloads d from its upstream to this node, unless another live member has a copy. It calls
+// grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
+// durable, here or on that member. resume means that members may already have a partial copy, which
+// is then used first.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
 	if b.local.Has(d) || !resume && b.isHeldByOtherMember(ctx, d) {
 		return nil
@@ -65,7 +68,7 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 	}
 	b.unthrottle(d)
 	free := context.AfterFunc(ctx, func() { _ = f.Close() })
-	_, err = f.Read(make([]byte, 1)) // others follow a copy that has some bytes
+	_, err = f.Read(make([]byte, 1)) // other nodes can follow the copy only once it has a byte
 	if free() {
 		_ = f.Close()
 	}
@@ -76,7 +79,7 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 	return b.local.ObtainFrom(ctx, d, dl)
 }
 
-// Adopt has the owners of d hold a copy, and this node, as after a push of d here.
+// Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
 	if err := b.downloadAtRepairRate(ctx, d, CauseRepair); err != nil {
 		return fmt.Errorf("copy blob: %w", asOCIError(err))
@@ -84,7 +87,7 @@ func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
 	return b.replicate(ctx, d, "")
 }
 
-// isHeldByOtherMember reports whether another member says at once that it holds d.
+// isHeldByOtherMember reports whether another member confirms within probeTimeout that it holds d.
 func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -98,15 +101,14 @@ func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 			case found <- struct{}{}:
 			default:
 			}
-			cancel() // the others need not answer
+			cancel() // one holder is enough
 		}
 	})
 	return len(found) > 0
 }
 
-// openSourceOnce is one round over the sources. The registry outside is the last of them,
-// and for a blob that this node imports the only one but for what others have of
-// it since before.
+// openSourceOnce makes one round over all sources, with the upstream last. An import skips the
+// members, except for partial copies that an earlier import left.
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
 	find := dl.openFromMembers
 	if dl.isImport {
@@ -119,8 +121,8 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 	return dl.openUpstream(ctx, off)
 }
 
-// openPartialCopy asks the live members for a copy that has more than off bytes, if there
-// may be one.
+// openPartialCopy opens a live member's copy that has more than off bytes. It tries only if this
+// download resumes another node's import.
 func (dl *download) openPartialCopy(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if !dl.resumesImport {
 		return nil, errNoSource
@@ -147,8 +149,9 @@ func (dl *download) openPartialCopy(ctx context.Context, off int64) (io.ReadClos
 	return partialCopyBody{body, stop}, nil
 }
 
-// partialCopyBody is the body of a copy that others have in part. Where it stops they wait for
-// this node, which asks outside for the rest then.
+// partialCopyBody reads another node's partial copy, and gives up after probeTimeout without bytes.
+// At the end of its copy that node waits for this one, which must then fetch the rest from the
+// upstream.
 type partialCopyBody struct {
 	io.ReadCloser
 	stop context.CancelFunc
@@ -167,18 +170,19 @@ func (b partialCopyBody) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// openUpstream asks the registry outside for the bytes from off on. Another mesh may send a delta.
+// openUpstream requests the bytes from offset off from the upstream. An upstream that is a mesh may
+// send a delta.
 func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser, error) {
 	q, reqHeader := blobRequest{node: upstreamID, off: off}, http.Header{}
 	var resp deltaResponse
 	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
-	q.end = 0 // a registry may not serve ranges: no sample, but a trial of the link
+	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
 	if len(q.bases) > 0 && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
 		q.bases = nil
 	}
 	q.setDeltaHeaders(reqHeader)
 	body, size, respHeader, err := dl.b.upstreams.Fetch(ctx, dl.digest, off, reqHeader)
-	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // which its answer has shown
+	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // known only now, from the upstream's response
 		resp.result = result
 	}
 	if err == nil && len(q.bases) > 0 {
@@ -188,7 +192,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 			dl.b.log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
 			dl.delta.disabledReason = deltaBroken
 			dl.recordDeltaResult(upstreamID, deltaBroken)
-			return dl.openUpstream(ctx, off) // names no bases now
+			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
 		}
 	}
 	if err == nil && dl.size >= 0 && size != dl.size {
@@ -207,25 +211,26 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	src := dl.trackSource(dl.decodeRemoteBody(ctx, dl.limitUpstreamBody(ctx, body, size-off), resp, q), upstreamID)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
-	dl.position.source = "" // no node to be asked for anything
+	dl.position.source = "" // an upstream cannot be asked for ranges or to unthrottle
 	return src, nil
 }
 
-// upstreamBody is a body from outside, which the zone's rate holds back like one from another
-// zone. Its silence is not borne as that of a node would be.
+// upstreamBody is a body from an upstream. The zone's rate limit applies to it, but it does not get
+// the longer stall timeout of a node in another zone.
 type upstreamBody struct{ *crossZoneBody }
 
 func (o upstreamBody) linkState() (crosses, held bool) { return false, o.isThrottled.Load() }
 
-// limitUpstreamBody returns body, of which so many bytes are left, as it comes into this zone.
+// limitUpstreamBody applies the zone's rate limit to an upstream's body, which has remaining bytes
+// left.
 func (dl *download) limitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64) sourceBody {
 	ctx, cancel := context.WithCancel(ctx)
 	return upstreamBody{&crossZoneBody{body: body, b: dl.b, ctx: ctx, cancel: cancel, from: upstreamID, cause: dl.currentCause, remaining: remaining, onThrottled: func() {}}}
 }
 
-// joinChainAsOrigin makes the download known to those who ask for it here, and gives it a place
-// where this node is the head of its zone. Elsewhere it is followed for the bytes
-// that it has.
+// joinChainAsOrigin registers a download that has its own source and needs no neighbour. If this
+// node is the zone head, the download also gets a place in the chain. Otherwise other nodes can
+// follow it only for the bytes that it already has.
 func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
 	dl.register(ctx, off)
 	place := dl.position.place
@@ -236,12 +241,12 @@ func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
 	dl.position.assign(place, "")
 }
 
-// classifyReferences returns how the metadata names each of ds, which it does not want; named
-// says whether it names them at all.
+// classifyReferences returns the refState of each of ds, none of which is refWanted. named tells for
+// each whether the metadata references it at all.
 func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
 	all := make([]refState, len(ds))
 	var lookup []digest.Digest
-	var indexes []int // where they are in ds
+	var indexes []int // index in ds of each element of lookup
 	for i, d := range ds {
 		switch {
 		case named[i]:

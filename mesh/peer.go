@@ -15,12 +15,12 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// PeerHandler serves /blobs/ and /uploads/ to other members, whom the caller
-// has proved to be members.
+// PeerHandler serves /blobs/ and /uploads/ to other members. The caller must authenticate each
+// request, see WithCaller.
 func (b *Blobs) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	for pattern, serve := range map[string]func(http.ResponseWriter, *http.Request) error{
-		"GET /blobs/{digest}":        b.serveBlob, // and HEAD
+		"GET /blobs/{digest}":        b.serveBlob, // also matches HEAD
 		"PUT /blobs/{digest}":        b.serveCopy,
 		"POST /blobs/holdings":       b.serveHoldings,
 		"POST /blobs/{digest}/line":  b.serveChainStep,
@@ -45,24 +45,24 @@ func (b *Blobs) PeerHandler() http.Handler {
 	return mux
 }
 
-// callerKey is the key of the context's value that WithCaller adds.
+// callerKey is the context key under which WithCaller stores the node ID.
 type callerKey struct{}
 
-// WithCaller returns a context for a request to PeerHandler that says which
-// node, by its UUID, is proved to have sent it. Without that it is of no member.
+// WithCaller returns a context that tells PeerHandler the UUID of the authenticated node that sent
+// the request. A request without it counts as coming from a non-member.
 func WithCaller(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, callerKey{}, id)
 }
 
-// callerID returns the node that WithCaller named, or "".
+// callerID returns the node ID that WithCaller stored, or "".
 func callerID(ctx context.Context) string {
 	id, _ := ctx.Value(callerKey{}).(string)
 	return id
 }
 
-// serveBlob sends a blob, from an offset on: a whole one, or one that grows
-// and has more than the offset by now. It begins a download only for a node of
-// this zone that takes it for the zone's gateway.
+// serveBlob sends a blob, a range of it or a delta to a peer. It serves a complete copy, or a
+// growing one that already has more bytes than the requested offset. It starts a download only for a
+// node of this zone that considers this one the gateway.
 func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseBlobRequest(r)
 	if err != nil {
@@ -77,7 +77,7 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	// Closing frees a Read that waits for the copy to grow.
+	// Closing f unblocks a Read that waits for the copy to grow.
 	free := context.AfterFunc(r.Context(), func() { _ = f.Close() })
 	defer func() {
 		if free() {
@@ -111,19 +111,18 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if r.Method == http.MethodHead {
 		return nil
 	}
-	_ = http.NewResponseController(w).Flush() // the asker knows the size before the first byte is here
+	_ = http.NewResponseController(w).Flush() // the requester learns the size even if no byte is here yet
 	sent, err := b.copyBuffered(b.blobResponseWriter(w, r), f, length)
 	b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 	if err != nil {
 		b.log.Debug("a peer did not get all of a blob", "digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
-	return nil // the header is out: a short body tells the rest
+	return nil // the header is already sent, so the short body signals the error
 }
 
-// startKeepAlive answers a node that may have to wait for its answer with "102
-// Processing" now and then, until quiet is called: a process that is stopped
-// sends none, and is not waited for. A node of an earlier version bears no more
-// than five of these, and waits no longer than for four.
+// startKeepAlive sends "102 Processing" periodically until stop is called, if the request may block.
+// This lets the requester tell a busy node from a frozen process. An older requester tolerates at
+// most five such responses, but times out after four.
 func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
 	if !q.mayBlock() {
 		return func() {}
@@ -148,7 +147,8 @@ func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func(
 	}
 }
 
-// openForPeer opens the blob for a peer's question.
+// openForPeer opens the blob that a peer requests: a durable copy, else a growing one, else a new
+// download if the request allows that.
 func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
 	f, size, err := b.local.Open(ctx, q.digest)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
@@ -165,12 +165,12 @@ func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekClos
 		return f, size, nil
 	}
 	b.log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
-	// What this node could not find out, the asker will: it needs to know
-	// whether the blob is here, and it is not.
+	// The requester goes on to search the other nodes itself. From this node it needs only a clear
+	// answer to whether the blob is here.
 	return b.local.Open(ctx, q.digest)
 }
 
-// copyBuffered copies n bytes of f to w through a large buffer.
+// copyBuffered copies exactly n bytes from f to w through a large pooled buffer.
 func (b *Blobs) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
 	buf := b.buffers.Get().(*[copyBufferSize]byte)
 	defer b.buffers.Put(buf)
@@ -181,9 +181,9 @@ func (b *Blobs) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
 	return sent, err
 }
 
-// deadlineWriter gives up on a receiver that takes no bytes. What does not fill a
-// buffer is all that there is now: it goes out at once, else the receiver of a
-// copy that grows slowly would take this node for a dead one.
+// deadlineWriter writes a response, and fails if the receiver accepts no bytes within timeout. A
+// write smaller than the copy buffer means that no more bytes are available yet, so it is flushed.
+// Otherwise the receiver of a slowly growing copy would consider this node dead.
 type deadlineWriter struct {
 	w       io.Writer
 	control *http.ResponseController
@@ -191,16 +191,16 @@ type deadlineWriter struct {
 }
 
 func (d deadlineWriter) Write(p []byte) (int, error) {
-	_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // not every transport can
+	_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // fails only if the transport has no deadlines
 	n, err := d.w.Write(p)
 	if err == nil && n < copyBufferSize {
-		_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // w may have set its own
+		_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // the wrapped writer may have changed the deadline
 		err = d.control.Flush()
 	}
 	return n, err
 }
 
-// uploadHandler makes a handler of one thing that is done to an upload here.
+// uploadHandler turns an operation on a local upload into a handler for forwarded requests.
 func (b *Blobs) uploadHandler(do func(r *http.Request, u oci.Upload) (int64, error)) func(http.ResponseWriter, *http.Request) error {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		r.Body = b.limitRequestBody(w, r, r.Body, func() Cause { return CausePush })
@@ -212,7 +212,7 @@ func (b *Blobs) uploadHandler(do func(r *http.Request, u oci.Upload) (int64, err
 	}
 }
 
-// serveUploadStart opens an upload for a member that is being drained.
+// serveUploadStart opens an upload on behalf of a draining member.
 func (b *Blobs) serveUploadStart(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
 	id, err := b.startLocalUpload(r.Context(), query.Get("repo"), digest.Algorithm(query.Get("algorithm")))

@@ -21,49 +21,47 @@ import (
 )
 
 const (
-	// relayHeader is the header of a PUT that names further nodes of the receiver's
-	// zone, which it is to send its copy to; and of the answer, which names those
-	// that it sees to.
+	// relayHeader on a PUT lists other nodes in the receiver's zone to which the receiver should
+	// relay the copy. In the response it lists the nodes that the receiver takes responsibility for.
 	relayHeader = "Flotilla-Pass-On"
-	// maxRelayTargets bounds the nodes that one PUT may name.
+	// maxRelayTargets limits the nodes in one relayHeader.
 	maxRelayTargets = 64
-	// slowReceiverDelay is how long the first node of another zone may take no bytes
-	// until the others there are not kept waiting for it: longer than a handshake
-	// and its answer that the blob is under way there.
+	// slowReceiverDelay is how long the first node in another zone may accept no bytes before the
+	// other nodes there get their copies directly. It is longer than a handshake plus the answer
+	// that a download is already running.
 	slowReceiverDelay = 3 * runningDownloadWait
 )
 
-// placement is one blob on its way from this disk, where it is durable, to the
-// nodes that should hold it. Each lane of it is a goroutine.
+// placement is the replication of one blob from this disk, where it is durable, to the nodes that
+// should hold it. Each lane runs in its own goroutine.
 type placement struct {
 	b                *Blobs
 	digest           digest.Digest
-	cause            Cause         // should bytes cross to another zone
-	repo             string        // where it is being pushed, if that is known
-	limiter          *rate.Limiter // nil: as fast as it goes
-	wanted           int           // copies at other nodes
-	lanes            [][]ring.Node // the nodes that should have them
-	results          chan struct{} // one for each copy made from here; closed at the end
-	activeLanes      atomic.Int64  // lanes
-	activeLocalLanes atomic.Int64  // of these, those that begin in this zone: they hold a token of Blobs.placing
-	copiesMade       atomic.Int64  // copies, those that others see to included
-	pushWaiting      atomic.Bool   // a push waits for copies
-	needsRemoteCopy  atomic.Bool   // this zone alone has too few of them for it
-	linkQueueFull    atomic.Bool   // a link had no room for a copy, which is left to a repair
+	cause            Cause         // cause under which cross-zone bytes are counted
+	repo             string        // repository of the push, if known
+	limiter          *rate.Limiter // nil means unthrottled
+	wanted           int           // number of copies to make on other nodes
+	lanes            [][]ring.Node // the target nodes, grouped by lane
+	results          chan struct{} // receives a value for each copy sent; closed when all lanes have ended
+	activeLanes      atomic.Int64  // lanes that are still running
+	activeLocalLanes atomic.Int64  // running lanes that start in this zone; they share one token of Blobs.placementSlots
+	copiesMade       atomic.Int64  // includes copies that receivers promised to relay
+	pushWaiting      atomic.Bool   // a push is waiting for copies
+	needsRemoteCopy  atomic.Bool   // this zone alone cannot provide enough copies for the push
+	linkQueueFull    atomic.Bool   // a link's queue refused a copy, which is left to a later repair
 
 	mu        sync.Mutex
-	fallbacks []ring.Node // candidates left, best first
+	fallbacks []ring.Node // replacements for targets that fail, best first
 }
 
-// isPushWaitingForRemote reports whether a push waits for the copies that go to other zones.
+// isPushWaitingForRemote reports whether a push is waiting for a copy in another zone.
 func (p *placement) isPushWaitingForRemote() bool {
 	return p.pushWaiting.Load() && p.needsRemoteCopy.Load()
 }
 
-// newPlacement returns what is to be done so that copies of d come to the nodes
-// of to, with next in place of those that fail. A node of this zone has a lane
-// of its own. Over a link to another one goes one copy, to the first node that
-// takes it, which passes it on to the others.
+// newPlacement plans the replication of d to targets, with fallbacks replacing those that fail. Each
+// target in this zone gets its own lane. The targets in another zone share a lane: one copy crosses
+// the link, and the first node that accepts it relays it to the others.
 func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node) *placement {
 	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks, results: make(chan struct{}, len(targets))}
 	laneByZone := map[string]int{}
@@ -80,7 +78,7 @@ func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node) *p
 	return p
 }
 
-// useOneLanePerNode gives each node a lane of its own.
+// useOneLanePerNode splits the lanes so that no copy is relayed.
 func (p *placement) useOneLanePerNode() {
 	var lanes [][]ring.Node
 	for _, lane := range p.lanes {
@@ -91,17 +89,18 @@ func (p *placement) useOneLanePerNode() {
 	p.lanes = lanes
 }
 
-// replicate offers the blob d to its first live ranks at once and returns when
-// enough copies are durable for a push to be acknowledged, this node's own
-// among them: any durable copy counts, since none is dropped before the owners
-// confirm theirs. That of a node which is to leave does not: it may have found
-// all handed over before the push, and be gone after it. The rest is done in the
-// background. A failed candidate is replaced by the next rank.
+// replicate sends the blob d to its highest-ranked live nodes concurrently. It returns when enough
+// copies are durable to acknowledge a push; the rest continues in the background. A target that
+// fails is replaced by the next rank.
 //
-// So a push waits for another zone only where its own has too few nodes for it.
-// The copy for that zone takes its turn on the link, see links.
+// This node's own copy counts even if it is not an owner, because no copy is deleted before the
+// owners confirm theirs. The copy of a draining node does not count: the drain may have found
+// everything handed over before the push, and the node may be gone after it.
+//
+// So a push waits for another zone only if its own zone has too few nodes. Copies for other zones
+// queue for their link, see linkQueues.
 func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
-	defer b.recentPushes.add(d) // its name comes next
+	defer b.recentPushes.add(d) // the push will reference the blob next
 	r := b.members.Ring()
 	if len(r.Nodes()) == 0 {
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
@@ -125,8 +124,8 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 	return p.startAndWait(ctx, copies, required)
 }
 
-// startAndWait starts the lanes and returns once enough copies are durable, where there
-// are some already.
+// startAndWait starts the lanes and waits until required copies are durable. copies is the number
+// that exist already.
 func (p *placement) startAndWait(ctx context.Context, copies, required int) error {
 	localLanes := p.countLocalLanes()
 	if localLanes > 0 {
@@ -158,7 +157,7 @@ func (p *placement) startAndWait(ctx context.Context, copies, required int) erro
 	return nil
 }
 
-// countLocalLanes returns how many lanes begin in this zone.
+// countLocalLanes returns how many lanes start in this zone.
 func (p *placement) countLocalLanes() (n int) {
 	for _, nodes := range p.lanes {
 		if nodes[0].Zone == p.b.zone {
@@ -168,9 +167,9 @@ func (p *placement) countLocalLanes() (n int) {
 	return n
 }
 
-// start begins sending. It takes over a token of Blobs.placing, if a lane begins
-// in this zone: what goes to others waits for their links, and keeps no push here
-// waiting.
+// start starts all lanes. If any lane starts in this zone, the caller must hold a token of
+// Blobs.placementSlots, which the placement releases. Lanes to other zones hold no token, so that a
+// slow link does not block pushes.
 func (p *placement) start(ctx context.Context) {
 	if p.wanted == 0 {
 		close(p.results)
@@ -183,7 +182,8 @@ func (p *placement) start(ctx context.Context) {
 	}
 }
 
-// startLane begins one lane, which is counted already; near says in which numbers.
+// startLane runs one lane in the background. The caller has already counted it in activeLanes and,
+// if isLocal, in activeLocalLanes.
 func (p *placement) startLane(ctx context.Context, nodes []ring.Node, isLocal bool) {
 	send := func(ctx context.Context) {
 		p.runLane(ctx, &lane{nodes: nodes})
@@ -194,7 +194,8 @@ func (p *placement) startLane(ctx context.Context, nodes []ring.Node, isLocal bo
 	}
 }
 
-// finishLane is called at the end of each lane; the last call ends the placement.
+// finishLane is called when a lane ends. The last call ends the placement, and triggers a reconcile
+// pass if copies are missing.
 func (p *placement) finishLane(ctx context.Context, isLocal bool) {
 	if isLocal && p.activeLocalLanes.Add(-1) == 0 {
 		<-p.b.placementSlots
@@ -208,21 +209,21 @@ func (p *placement) finishLane(ctx context.Context, isLocal bool) {
 		return
 	}
 	p.b.Wake()
-	if !p.linkQueueFull.Load() { // else links told of it
+	if !p.linkQueueFull.Load() { // the link queue has already logged its refusal
 		p.b.log.Warn("blob is under-replicated", "digest", p.digest,
 			"placed", made, "wanted", p.wanted, "request", oci.RequestID(ctx))
 	}
 }
 
-// lane is the nodes that still lack their copy.
+// lane is a queue of nodes that still need their copy, served by one goroutine.
 type lane struct {
 	mu         sync.Mutex
 	nodes      []ring.Node
-	isFinished bool // no node sends in it any more
+	isFinished bool // the lane's goroutine has found it empty and stopped
 }
 
-// pop takes the first node off, and returns the others of its zone too: it may
-// pass the copy on to them.
+// pop removes the first node. It also returns the queued nodes of the same zone, to which that node
+// can relay the copy.
 func (l *lane) pop() (first ring.Node, others []ring.Node, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -239,14 +240,14 @@ func (l *lane) pop() (first ring.Node, others []ring.Node, ok bool) {
 	return first, others, true
 }
 
-// push adds a node behind the others.
+// push appends a node to the lane.
 func (l *lane) push(n ring.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.nodes = append(slices.Clone(l.nodes), n)
 }
 
-// removeNodes takes the nodes with these ids off, and returns how many they were.
+// removeNodes removes the nodes with the given IDs, and returns how many it removed.
 func (l *lane) removeNodes(ids []string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -255,9 +256,8 @@ func (l *lane) removeNodes(ids []string) int {
 	return before - len(l.nodes)
 }
 
-// runLane makes the copies of one lane: it sends the blob to the first node, and on
-// to whom that one does not see to. A node that fails is replaced by the next
-// rank.
+// runLane sends the blob to each node of a lane in turn, skipping those to which an earlier node
+// relays it. A node that fails is replaced by the next fallback.
 func (p *placement) runLane(ctx context.Context, l *lane) {
 	for {
 		n, others, ok := l.pop()
@@ -272,7 +272,7 @@ func (p *placement) runLane(ctx context.Context, l *lane) {
 			continue
 		}
 		if errors.Is(err, errLinkBusy) {
-			p.linkQueueFull.Store(true) // as the others there and the next ranks would be
+			p.linkQueueFull.Store(true) // the queue would also refuse the lane's other nodes and the fallbacks
 			return
 		}
 		p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
@@ -286,7 +286,8 @@ func (p *placement) runLane(ctx context.Context, l *lane) {
 	}
 }
 
-// sendToNode sends the blob to one node, as soon as the link to its zone has room.
+// sendToNode sends the blob to one node. For a node in another zone, it first waits for a slot on
+// the link. It returns the nodes to which the receiver relays the copy.
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node, onSlow func()) (relayed []string, err error) {
 	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() {}}
 	if p.limiter == nil {
@@ -307,8 +308,8 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	return relayed, err
 }
 
-// splitSlowLane sends to the others of a lane without waiting for its first node any
-// longer, where a push may wait for their copies.
+// splitSlowLane moves the remaining nodes of a lane, whose current receiver is slow, to a new lane.
+// It does so only while a push waits for their copies.
 func (p *placement) splitSlowLane(ctx context.Context, l *lane) {
 	if !p.isPushWaitingForRemote() {
 		return
@@ -322,7 +323,7 @@ func (p *placement) splitSlowLane(ctx context.Context, l *lane) {
 	}
 }
 
-// nextFallback returns the best candidate left.
+// nextFallback removes and returns the best remaining fallback node.
 func (p *placement) nextFallback() (ring.Node, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -334,25 +335,25 @@ func (p *placement) nextFallback() (ring.Node, bool) {
 	return n, true
 }
 
-// copyOffer is what goes with a copy that is sent.
+// copyOffer holds the options for sending a copy to another node.
 type copyOffer struct {
-	cause         Cause         // should its bytes cross to another zone
-	repo          string        // where the blob is being pushed, if that is known
-	limiter       *rate.Limiter // nil: as fast as it goes
-	relayTo       []ring.Node   // of the receiver's zone, whom it is to pass the copy on to
-	onSlow        func()        // called now and then where the receiver takes its time
+	cause         Cause         // cause under which cross-zone bytes are counted
+	repo          string        // repository of the push, if known
+	limiter       *rate.Limiter // nil means unthrottled
+	relayTo       []ring.Node   // nodes in the receiver's zone to which it should relay the copy
+	onSlow        func()        // called periodically while the receiver is slow
 	isLowPriority bool          // no push waits for the copy
-	offersDelta   bool          // a delta may do
+	offersDelta   bool          // the receiver may pull a delta instead
 }
 
-// errConnectionBroke says that a connection ended under a copy. The receiver may have
-// answered before it had all, as it does where the rest comes from elsewhere, and
-// the answer got lost: it is asked once more.
+// errConnectionBroke means that the connection closed while a copy was being sent. The receiver may
+// have answered early, as it does when it gets the rest from elsewhere, and the response was lost.
+// So the offer is repeated once.
 var errConnectionBroke = errors.New("the connection broke")
 
-// sendCopy offers this node's copy of d to another node, which takes it (made) or says
-// that it has it, and returns whom that node passes it on to. As long as the
-// blob comes there from elsewhere, send waits for that.
+// sendCopy offers this node's copy of d to another node. created is true if the node stored the
+// copy, and false if it already had one. relayed lists the nodes to which it relays the copy. If the
+// node is downloading the blob from elsewhere, sendCopy polls until that download ends or stalls.
 func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o copyOffer) (relayed []string, created bool, err error) {
 	got, deadline, broke := int64(-1), time.Time{}, false
 	for {
@@ -367,7 +368,7 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o co
 		if resp.StatusCode != http.StatusAccepted {
 			return splitIDs(resp.Header.Get(relayHeader)), resp.StatusCode == http.StatusCreated, nil
 		}
-		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // none: no progress
+		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // a missing header counts as no progress
 		if at > got {
 			got, deadline = at, time.Now().Add(b.timeouts.Durable)
 		}
@@ -382,10 +383,10 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o co
 	}
 }
 
-// offerCopyOnce returns the answer to one offer that was not refused; it has no body.
-// The offer begins with a request without a body, which settles it where the node
-// has the blob: a server that answers without reading a body ends the connection. A
-// node of an earlier version takes it for an empty blob of another digest.
+// offerCopyOnce offers d to node, and returns the successful response, whose body is closed. It
+// first sends a PUT without a body, which is enough if the node has the blob: a server that answers
+// without reading a body closes the connection. An older node takes the empty PUT for a blob with a
+// wrong digest. Then, or if the node lacks the blob, a second PUT carries the bytes.
 func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Response, error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err != nil {
@@ -400,7 +401,8 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 	return b.putCopy(ctx, node, d, o, f, size)
 }
 
-// putCopy sends the bytes of r, or none, and returns an answer without a body.
+// putCopy sends one PUT with size bytes from r, which is nil for an empty offer. It returns the
+// successful response, whose body is closed.
 func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o copyOffer, r io.Reader, size int64) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -409,8 +411,8 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o cop
 		return nil, err
 	}
 	if o.limiter != nil && size > 0 {
-		// Where copies of one blob go to several nodes, the first to be done takes
-		// the flag with it; the others keep to the pace.
+		// Concurrent repair copies of one blob share the flag. The first to finish removes it from
+		// the map, after which the others cannot be unthrottled.
 		urgent, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
 		defer b.repairSends.CompareAndDelete(d, urgent)
 		r = throttledReader{ctx, r, o.limiter, urgent.(*atomic.Bool)}
@@ -448,7 +450,7 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o cop
 	return nil, decodePeerError(resp)
 }
 
-// newOfferRequest returns the request for an offer, but for its body.
+// newOfferRequest returns the PUT request for an offer, without a body.
 func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://"+node+"/blobs/"+d.String(), nil)
 	if err != nil {

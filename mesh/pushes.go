@@ -7,15 +7,16 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// maxRecentPushes bounds the blobs that pushes tells apart. Where more were pushed, all
-// count as such.
+// maxRecentPushes limits each generation of recentPushes. When one is full, every blob counts as
+// recently pushed.
 const maxRecentPushes = 100_000
 
-// recentPushes is which blobs were placed here of late by pushes, which may be about to name
-// them. What only mirrored repositories name goes to make room however lately it was
-// used, but not while a push relies on it. A blob is noted before its bytes are marked
-// used, and again when they are placed; it is remembered for unlinked at least. The zero
-// value is ready.
+// recentPushes is the set of blobs that pushes have recently stored here, and may be about to
+// reference. It protects them from eviction: a blob that only mirrored repositories reference is
+// otherwise evicted however recently it was used.
+//
+// A blob is added before it is marked as used, and again after replication. It stays for at least
+// pushLinkWindow. The zero value is ready to use.
 type recentPushes struct {
 	mu                sync.Mutex
 	rotatedAt         time.Time
@@ -40,7 +41,8 @@ func (p *recentPushes) has(d digest.Digest) bool {
 	return now || before || max(len(p.current), len(p.previous)) == maxRecentPushes
 }
 
-// rotate forgets what is old enough; the lock is held.
+// rotate starts a new generation, and drops the oldest, once per pushLinkWindow. The caller holds
+// p.mu.
 func (p *recentPushes) rotate() {
 	age := time.Since(p.rotatedAt)
 	if age < pushLinkWindow {

@@ -17,46 +17,46 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// mayFillHeader is the header by which a client's node allows its gateway to start
-// a download. No node passes it on, so nothing loops.
+// mayFillHeader allows the gateway to start a download for the requester. The gateway does not send
+// it on, so requests cannot loop.
 const mayFillHeader = "Flotilla-May-Fill"
 
-// repairHeader is the header that tells a repair from a download that a client
-// waits for.
+// repairHeader marks a transfer that no client waits for. Its value is the Cause.
 const repairHeader = "Flotilla-Repair"
 
-// chainPlaceHeader is the header by which a node that has nothing of a blob yet says its
-// place in the chain: a node before it lets it wait for the first byte.
+// chainPlaceHeader carries the requester's place in the chain. A node with an earlier place lets a
+// requester that has no bytes wait for the first one.
 const chainPlaceHeader = "Flotilla-Place"
 
-// durableOnlyHeader is the header by which a node asks for a whole copy: it waits for nobody.
+// durableOnlyHeader requests a complete copy, so that the requester never waits for another
+// download.
 const durableOnlyHeader = "Flotilla-Durable"
 
-// unresponsiveTTL is how long a node that gave no answer is asked last.
+// unresponsiveTTL is how long a node that did not answer is tried last.
 const unresponsiveTTL = 5 * time.Second
 
-// blobRequest is what one node asks another about a blob.
+// blobRequest is a GET or HEAD request for a blob, from one node to another.
 type blobRequest struct {
 	node        string
 	digest      digest.Digest
 	off         int64
-	end         int64 // 0 for that of the blob
-	mayFill     bool  // it may start a download
-	isRepair    bool  // no client waits
-	cause       Cause // what its bytes are for
-	place       int64 // of the asker in the chain, if it has one
-	durableOnly bool  // no copy that grows will do
+	end         int64 // end of the range, exclusive; 0 means the end of the blob
+	mayFill     bool  // the receiver may start a download, as the zone's gateway
+	isRepair    bool  // no client waits for the bytes
+	cause       Cause // cause under which cross-zone bytes are counted
+	place       int64 // the requester's place in the chain, or 0
+	durableOnly bool  // a growing copy is not acceptable
 
-	bases         []digest.Digest // a delta from one of them will do
-	minDeltaSize  int64           // where the blob is this long
-	resumeAt      deltaOffset     // of which so much is here
-	deltaResponse *deltaResponse  // nil, or where the node's words about that go
+	bases         []digest.Digest // layers that the requester can apply a delta to
+	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
+	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
+	deltaResponse *deltaResponse  // receives the response's delta headers; required if bases is set
 }
 
-// requestBlob asks one node for a blob, or (HEAD) whether it has more of it than off.
-// The wait for the answer's header has a bound, the body has none: silence is
-// the business of its reader. A node that lacks the blob is
-// ErrBlobUnknown, everything else means that it cannot serve now.
+// requestBlob sends q, and returns the body and the size of the whole blob. With HEAD it only checks
+// that the node has more than q.off bytes. The response header has a timeout; the caller must detect
+// a stalled body. ErrBlobUnknown means that the node lacks the blob, and any other error that it
+// cannot serve now.
 func (b *Blobs) requestBlob(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	body, size, err := b.requestBlobWithTimeout(ctx, method, q)
 	switch {
@@ -73,18 +73,18 @@ func (b *Blobs) requestBlob(ctx context.Context, method string, q blobRequest) (
 	return body, size, err
 }
 
-// isUnresponsive reports whether a node gave no answer just now. Gossip needs longer to
-// see that it is down, and an image is many blobs.
+// isUnresponsive reports whether node failed to answer within the last unresponsiveTTL. Gossip takes
+// longer to mark a node as down, and meanwhile each blob of an image would wait for its own timeout.
 func (b *Blobs) isUnresponsive(node string) bool {
 	at, ok := b.unresponsive.Load(node)
 	return ok && time.Since(at.(time.Time)) < unresponsiveTTL
 }
 
-// mayBlock reports whether the node that is asked may have to ask others first. It shows
-// meanwhile that it is alive, see stayAlive.
+// mayBlock reports whether the receiver may have to ask other nodes before it can respond. It sends
+// keep-alives meanwhile, see startKeepAlive.
 func (q blobRequest) mayBlock() bool { return q.mayFill || q.place > 0 && q.off == 0 }
 
-// lastByte is the last byte asked for, of a blob of this size.
+// lastByte returns the offset of the last requested byte in a blob of the given size.
 func (q blobRequest) lastByte(size int64) int64 {
 	if q.end > 0 {
 		return min(q.end, size) - 1
@@ -92,11 +92,13 @@ func (q blobRequest) lastByte(size int64) int64 {
 	return size - 1
 }
 
+// requestBlobWithTimeout sends q and waits for the response header. Each "102 Processing" extends
+// the timeout, up to Patience.Gateway in total.
 func (b *Blobs) requestBlobWithTimeout(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	wait := b.timeouts.Answer
 	if _, other := b.remoteZoneOf(q.node); other {
-		wait *= 2 // a busy link may need seconds for a handshake alone
+		wait *= 2 // on a busy link the handshake alone may take seconds
 	}
 	timer := time.AfterFunc(wait, func() { cancel(errNoAnswer) })
 	deadline := time.Now().Add(b.timeouts.Gateway)
@@ -105,7 +107,7 @@ func (b *Blobs) requestBlobWithTimeout(ctx context.Context, method string, q blo
 		return nil
 	}
 	resp, err := b.sendBlobRequest(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: alive}), method, q)
-	if !timer.Stop() && err == nil { // cancelled under the response
+	if !timer.Stop() && err == nil { // the timeout fired just as the response arrived
 		_ = resp.Body.Close()
 		err = errNoAnswer
 	}
@@ -125,6 +127,8 @@ func (b *Blobs) requestBlobWithTimeout(ctx context.Context, method string, q blo
 	return &incomingBody{ReadCloser: resp.Body, cancel: cancel, stats: &b.stats}, size, nil
 }
 
+// sendBlobRequest encodes q as an HTTP request and sends it. It turns an unsuccessful response into
+// an error.
 func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobRequest) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+q.node+"/blobs/"+q.digest.String(), nil)
 	if err != nil {
@@ -173,7 +177,7 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	return resp, nil
 }
 
-// parseBlobRequest reads what sendQuestion wrote.
+// parseBlobRequest decodes a request from sendBlobRequest.
 func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	if q.digest, err = oci.ParseDigest(r.PathValue("digest")); err != nil {
 		return q, err
@@ -194,7 +198,7 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	return q, nil
 }
 
-// parseChainPlace reads the place in the chain of the node that asks, 0 where it has none.
+// parseChainPlace parses a chainPlaceHeader. An empty value means no place, and returns 0.
 func parseChainPlace(s string) (int64, error) {
 	if s == "" {
 		return 0, nil
@@ -206,7 +210,7 @@ func parseChainPlace(s string) (int64, error) {
 	return place, nil
 }
 
-// parseRepairHeader reads whether bytes are for a repair, and for which kind of it.
+// parseRepairHeader returns whether r is for a repair, and the cause of its transfer.
 func parseRepairHeader(r *http.Request) (repair bool, cause Cause) {
 	switch Cause(r.Header.Get(repairHeader)) {
 	case "":
@@ -217,8 +221,8 @@ func parseRepairHeader(r *http.Request) (repair bool, cause Cause) {
 	return true, CauseRepair
 }
 
-// parseRange reads the forms of range that nodes ask each other for: all from
-// off on, and, with an end, the bytes before that.
+// parseRange parses the two forms of Range header that nodes use, "bytes=N-" and "bytes=N-M". The
+// returned end is exclusive, and 0 for an open range.
 func parseRange(s string) (off, end int64, err error) {
 	if s == "" {
 		return 0, 0, nil

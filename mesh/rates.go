@@ -15,47 +15,46 @@ import (
 )
 
 const (
-	// maxAllowance is how many bytes a body is allowed at once where no rate is
-	// set, until it looks again whether one is.
+	// maxAllowance is the most bytes that a body is allowed at once. On a link without a limit, the
+	// body then checks again whether one was set.
 	maxAllowance = 16 << 20
-	// unlimitedTTL is how long a node relies on there being no rate.
+	// unlimitedTTL is how long a node caches the limiter's answer that there is no limit.
 	unlimitedTTL = 10 * time.Second
-	// maxAllowanceRequests bounds the requests for an allowance that wait here. Each is of a
-	// body that some node reads.
+	// maxAllowanceRequests limits the allowance requests that wait on this node. Each belongs to a
+	// body that some node of the zone is reading.
 	maxAllowanceRequests = 4096
 )
 
-// linkLimits is the limits of what comes into this zone, one for each other zone.
-// One node of the zone, the rate limiter of the pair, has the bucket from which all nodes
-// of the zone take their allowances, so that the limit holds for all of them
-// together. The limiter's setting is what counts. A node to which it gives no
-// answer goes on with its share of the rate.
+// linkLimits limits the rate at which this zone receives from each other zone. For each pair of
+// zones, one node here is the limiter. It holds the token bucket from which all nodes of the zone
+// get their allowances, so the limit applies to their sum, and the limiter's setting is the one that
+// counts. A node that cannot reach the limiter uses an equal share of the rate.
 type linkLimits struct {
-	perSecond    int64         // this node's setting; 0 is no limit
-	requestSlots chan struct{} // a token for each request that waits
+	perSecond    int64         // this node's setting in bytes; 0 means no limit
+	requestSlots chan struct{} // semaphore: one token per waiting allowance request
 
 	mu     sync.Mutex
-	byZone map[string]*inboundLink // by the zone that they come from
+	byZone map[string]*inboundLink // keyed by the sending zone
 }
 
 func newLinkLimits(perSecond int64) linkLimits {
 	return linkLimits{perSecond: perSecond, requestSlots: make(chan struct{}, maxAllowanceRequests), byZone: map[string]*inboundLink{}}
 }
 
-// inboundLink is what may come into this zone from one other.
+// inboundLink is the state of the link from one other zone into this one.
 type inboundLink struct {
-	zoneBucket *priorityBucket // the zone's, for when this node is the limiter
-	priority   linkPriority    // with a rate or without
-	speed      linkSpeed       // as it was seen
+	zoneBucket *priorityBucket // the bucket for the whole zone, used while this node is the limiter; nil without a limit
+	priority   linkPriority    // puts client traffic first, with or without a limit
+	speed      linkSpeed       // the measured speed
 
 	mu               sync.Mutex
-	rate             int64           // as the limiter last said, at first this node's own
-	rateUpdatedAt    time.Time       // when it said so
-	skipLimiterUntil time.Time       // until then the limiter is not asked
-	fallback         *priorityBucket // this node's, for when the limiter gives no answer
+	rate             int64           // bytes per second, as the limiter last reported; initially this node's setting
+	rateUpdatedAt    time.Time       // when the limiter last reported rate
+	skipLimiterUntil time.Time       // set after the limiter failed to answer
+	fallback         *priorityBucket // this node's share, used while the limiter does not answer
 }
 
-// forZone returns that of a zone of the mesh.
+// forZone returns the link from a zone, and creates it on first use.
 func (r *linkLimits) forZone(from string) *inboundLink {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -70,8 +69,8 @@ func (r *linkLimits) forZone(from string) *inboundLink {
 	return q
 }
 
-// maxReadSize returns how much is read at once: so little that a node that follows the copy
-// sees it grow.
+// maxReadSize returns the most bytes to read from the link at once. It is small enough that a node
+// that follows the copy sees steady progress.
 func (q *inboundLink) maxReadSize() int64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,25 +80,25 @@ func (q *inboundLink) maxReadSize() int64 {
 	return grantSize(q.rate)
 }
 
-// allowanceRequest is what a node asks of the limiter: to read on.
+// allowanceRequest asks the limiter for permission to read more bytes.
 type allowanceRequest struct {
-	From   string        `json:"from"` // the zone where the bytes come from
+	From   string        `json:"from"` // the sending zone
 	Cause  Cause         `json:"cause"`
 	Bytes  int64         `json:"bytes"`
-	Waited time.Duration `json:"waited"`           // nanoseconds, in requests before this one
-	Yields bool          `json:"yields,omitempty"` // to clients of the whole zone, see giveway.go
-	Came   int64         `json:"came,omitempty"`   // above 0, it asks for nothing: so many bytes came for clients
+	Waited time.Duration `json:"waited"`           // nanoseconds already spent on earlier requests for these bytes
+	Yields bool          `json:"yields,omitempty"` // the bytes have low priority, see linkPriority
+	Came   int64         `json:"came,omitempty"`   // if positive, this only reports bytes received for clients
 }
 
-// allowanceResponse is the limiter's answer.
+// allowanceResponse is the limiter's answer to an allowanceRequest.
 type allowanceResponse struct {
-	Bytes int64 `json:"bytes"`          // that may come in; 0 says to ask again
-	Rate  int64 `json:"rate"`           // bytes a second for the zone; 0 is no limit
-	Busy  bool  `json:"busy,omitempty"` // clients of the zone wait for bytes
+	Bytes int64 `json:"bytes"`          // bytes granted; 0 means ask again
+	Rate  int64 `json:"rate"`           // the zone's limit in bytes per second; 0 means no limit
+	Busy  bool  `json:"busy,omitempty"` // clients in the zone are waiting for bytes from this link
 }
 
-// rateLimiterNode returns the node of this zone that keeps the rate of what comes from
-// another one, and how many nodes of this zone are alive.
+// rateLimiterNode returns the node of this zone that is the limiter for the link from another zone,
+// and the number of live nodes in this zone.
 func (b *Blobs) rateLimiterNode(from string) (id string, live int64) {
 	pair := digest.FromString(from + " " + b.zone)
 	for _, n := range b.members.Ring().Gateway(pair, b.zone) {
@@ -116,9 +115,9 @@ func (b *Blobs) rateLimiterNode(from string) (id string, live int64) {
 	return id, live
 }
 
-// waitForAllowance waits until some of n bytes may come from another zone, and returns
-// how many. What they are for may change meanwhile, and whether they give way to
-// others. held is called now and then.
+// waitForAllowance waits until up to n bytes may be received from a zone, and returns how many.
+// cause and isLowPriority are functions because their values can change during the wait. onWait is
+// called after each attempt that was granted nothing.
 func (b *Blobs) waitForAllowance(ctx context.Context, from string, cause func() Cause, isLowPriority func() bool, n int64, onWait func()) (int64, error) {
 	since := time.Now()
 	for {
@@ -130,8 +129,8 @@ func (b *Blobs) waitForAllowance(ctx context.Context, from string, cause func() 
 	}
 }
 
-// tryGetAllowance asks once: the limiter, or where that gives no answer the share of
-// this node.
+// tryGetAllowance makes one attempt to get an allowance: from the limiter or, if that does not
+// answer, from this node's share. It returns 0 if nothing was granted in time.
 func (b *Blobs) tryGetAllowance(ctx context.Context, w allowanceRequest) (int64, error) {
 	q := b.linkLimits.forZone(w.From)
 	limiter, live := b.rateLimiterNode(w.From)
@@ -153,15 +152,15 @@ func (b *Blobs) tryGetAllowance(ctx context.Context, w allowanceRequest) (int64,
 	return b.grantFromBucket(ctx, q.fallbackBucket(live), w)
 }
 
-// shouldSkipLimiter reports whether the limiter is not to be asked now.
+// shouldSkipLimiter reports whether the limiter has recently failed to answer.
 func (b *Blobs) shouldSkipLimiter(q *inboundLink, limiter string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return time.Now().Before(q.skipLimiterUntil) || b.isUnresponsive(limiter)
 }
 
-// askLimiterAndRecord asks the limiter, and remembers what it says; one that gives no answer is
-// not asked for a while.
+// askLimiterAndRecord sends w to the limiter, and records the rate and client status from its
+// response. A limiter that does not answer is skipped for unresponsiveTTL.
 func (b *Blobs) askLimiterAndRecord(ctx context.Context, q *inboundLink, limiter string, w allowanceRequest) (allowanceResponse, error) {
 	answer, err := b.sendAllowanceRequest(ctx, limiter, w)
 	if ctx.Err() != nil {
@@ -179,7 +178,7 @@ func (b *Blobs) askLimiterAndRecord(ctx context.Context, q *inboundLink, limiter
 	return answer, nil
 }
 
-// fallbackBucket returns the bucket of this node alone, one of live nodes; nil where there
+// fallbackBucket returns the bucket for this node's equal share of the zone's rate, or nil if there
 // is no limit.
 func (q *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
 	q.mu.Lock()
@@ -195,8 +194,9 @@ func (q *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
 	return q.fallback
 }
 
-// grantFromBucket takes from a bucket what w asks for, waiting no longer than a node that
-// asks would: by then the wish may be another one.
+// grantFromBucket takes up to w.Bytes from a bucket, which is nil if there is no limit. It returns 0
+// after a short wait, before a remote requester would time out. The requester then asks again,
+// possibly with another priority.
 func (b *Blobs) grantFromBucket(ctx context.Context, from *priorityBucket, w allowanceRequest) (int64, error) {
 	if from == nil {
 		return w.Bytes, nil
@@ -210,6 +210,7 @@ func (b *Blobs) grantFromBucket(ctx context.Context, from *priorityBucket, w all
 	return n, nil
 }
 
+// sendAllowanceRequest sends w to the limiter, and validates the response.
 func (b *Blobs) sendAllowanceRequest(ctx context.Context, limiter string, w allowanceRequest) (allowanceResponse, error) {
 	var a allowanceResponse
 	if err := b.callPeerJSON(ctx, b.timeouts.Answer, limiter, "/blobs/allowance", w, &a); err != nil {
@@ -221,8 +222,8 @@ func (b *Blobs) sendAllowanceRequest(ctx context.Context, limiter string, w allo
 	return a, nil
 }
 
-// serveAllowance answers a node of this zone that takes this one for the limiter.
-// A request waits for a moment only, and not at all once the asker has gone.
+// serveAllowance handles an allowanceRequest from a node of this zone that considers this one the
+// limiter. The request waits only briefly, and stops waiting if the requester disconnects.
 func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxMessageSize))
 	if err != nil {
@@ -258,8 +259,8 @@ func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 	return b.writeJSON(w, allowanceResponse{Bytes: n, Rate: b.linkLimits.perSecond, Busy: req.Yields && q.priority.hasClientTraffic()})
 }
 
-// crossZoneBody is a body that comes from another zone. Its reader waits for an
-// allowance for the bytes just read, so that the next ones stay with the sender.
+// crossZoneBody is a rate-limited body from another zone. After each read it waits for an allowance
+// that covers the bytes just read, so that flow control keeps the following bytes at the sender.
 type crossZoneBody struct {
 	body              io.ReadCloser
 	b                 *Blobs
@@ -267,16 +268,16 @@ type crossZoneBody struct {
 	cancel            context.CancelFunc
 	from              string
 	cause             func() Cause
-	isLowPriorityPush bool        // to what clients wait for, though it is a push
-	remaining         int64       // to come; below 0 where that is not known
-	firstRead         time.Time   // when the first bytes came
-	isDelta           bool        // and how long it is nobody knows
-	credit            int64       // allowed and not read yet; below 0, read and not allowed yet
-	isThrottled       atomic.Bool // it waits for an allowance
-	onThrottled       func()      // called now and then while it does
+	isLowPriorityPush bool        // the body belongs to a push that does not wait for it
+	remaining         int64       // bytes still expected; negative if unknown
+	firstRead         time.Time   // when the first Read returned
+	isDelta           bool        // the body is a delta, so its length is unknown
+	credit            int64       // bytes allowed but not yet read; negative if reading is ahead of the allowance
+	isThrottled       atomic.Bool // a Read is waiting for an allowance
+	onThrottled       func()      // called periodically while throttled
 
 	mu            sync.Mutex
-	keepAlive     func() // nil, or tells the sender that this node is alive
+	keepAlive     func() // tells the sender that this node is alive; may be nil
 	lastKeepAlive time.Time
 }
 
@@ -288,7 +289,7 @@ func (c *crossZoneBody) Read(p []byte) (int, error) {
 	if c.firstRead.IsZero() {
 		c.firstRead = now
 	}
-	if !c.isDelta { // of which much may have come while this node computed
+	if !c.isDelta { // a delta piles up in buffers while this node computes, which would distort the speed
 		q.speed.recordBytes(int64(n), now, now.Sub(c.firstRead) >= speedProbeInterval && c.cause() == CausePull)
 	}
 	c.b.traffic.counter(c.from, c.b.zone, c.cause()).Add(int64(n))
@@ -303,13 +304,14 @@ func (c *crossZoneBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// isLowPriority reports whether clients wait for other bytes more than for these.
+// isLowPriority reports whether the body must give way to client traffic.
 func (c *crossZoneBody) isLowPriority() bool {
 	cause := c.cause()
 	return cause.priority() > 0 || c.isLowPriorityPush && cause == CausePush
 }
 
-// waitForCredit waits until all that was read is allowed, and some of what comes next.
+// waitForCredit waits until the allowance covers all bytes read so far. It also requests credit for
+// the bytes still expected.
 func (c *crossZoneBody) waitForCredit() error {
 	if c.credit >= 0 {
 		return nil
@@ -319,7 +321,7 @@ func (c *crossZoneBody) waitForCredit() error {
 	for c.credit < 0 {
 		want := int64(maxAllowance)
 		switch {
-		case c.isDelta: // what is allowed and does not come would be lost to others
+		case c.isDelta: // request nothing ahead: unused credit would be lost to other transfers
 			want = 0
 		case c.remaining >= 0:
 			want = min(want, c.remaining)
@@ -345,7 +347,7 @@ func (c *crossZoneBody) waitForCredit() error {
 	return nil
 }
 
-// sendKeepAlive tells the sender, often enough for it not to give this node up.
+// sendKeepAlive tells the sender that this node is alive, often enough to prevent its stall timeout.
 func (c *crossZoneBody) sendKeepAlive() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -355,8 +357,8 @@ func (c *crossZoneBody) sendKeepAlive() {
 	}
 }
 
-// Close implements io.Closer. It frees a Read that waits for an
-// allowance, and tells the sender nothing any more.
+// Close implements io.Closer. It unblocks a Read that waits for an allowance, and stops the
+// keep-alives.
 func (c *crossZoneBody) Close() error {
 	c.cancel()
 	c.mu.Lock()
@@ -367,8 +369,9 @@ func (c *crossZoneBody) Close() error {
 
 func (c *crossZoneBody) linkState() (crosses, held bool) { return true, c.isThrottled.Load() }
 
-// limitResponseBody returns what node sends, held back where that is of another zone. left
-// is how many bytes it is. idle is called now and then while it is held back.
+// limitResponseBody applies the zone's rate limit to a response body from node, if that is in
+// another zone. remaining is the body's length. onThrottled is called periodically while the body is
+// throttled.
 func (b *Blobs) limitResponseBody(ctx context.Context, body io.ReadCloser, node string, remaining int64, cause func() Cause, onThrottled func()) sourceBody {
 	zone, other := b.remoteZoneOf(node)
 	if !other {
@@ -378,9 +381,9 @@ func (b *Blobs) limitResponseBody(ctx context.Context, body io.ReadCloser, node 
 	return &crossZoneBody{body: body, b: b, ctx: ctx, cancel: cancel, from: zone, cause: cause, remaining: remaining, onThrottled: onThrottled}
 }
 
-// limitRequestBody returns body, of the request r, held back where r is of another
-// zone. The sender hears that with 102 (Processing, RFC 2518 section 10.1), until
-// the body is closed.
+// limitRequestBody applies the zone's rate limit to the body of r, if the sender is in another zone.
+// While the body is throttled, and until it is closed, the sender gets "102 Processing" (RFC 2518,
+// section 10.1).
 func (b *Blobs) limitRequestBody(w http.ResponseWriter, r *http.Request, body io.ReadCloser, cause func() Cause) sourceBody {
 	zone, _, ok := b.remoteZoneAndCause(r)
 	if !ok {

@@ -17,30 +17,30 @@ import (
 )
 
 const (
-	// maxRebuilds is how many blobs a node makes from deltas at once. Each takes up to
-	// 32 MiB of memory.
+	// maxRebuilds limits the blobs that a node rebuilds from deltas at once. Each takes up to 32 MiB
+	// of memory.
 	maxRebuilds = 4
-	// rebuildSlotTimeout is how long another one waits for its turn.
+	// rebuildSlotTimeout is how long a rebuild waits for a free slot.
 	rebuildSlotTimeout = 5 * time.Second
-	// maxEmptyAttempts is how often in a row a delta may end early, without anything new, until the
-	// blob itself is asked for.
+	// maxEmptyAttempts is how many consecutive deltas may break off without new bytes before the
+	// blob itself is requested.
 	maxEmptyAttempts = 2
-	// computeBudgetDivisor is which part of the time that the link needs for the rest of the blob
-	// may go into computing, beside Patience.Delta.
+	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
+	// this fraction of the time that the link would need for the rest of the blob.
 	computeBudgetDivisor = 4
-	// rebuildStallTimeout is how long computing may bring nothing where it does not matter what the link
-	// could have brought.
+	// rebuildStallTimeout is how long computing may yield no bytes when there is no link speed to
+	// compare with.
 	rebuildStallTimeout = time.Minute
 )
 
-// rebuildPool bounds the blobs that this node makes from deltas, and knows how quickly it
-// does that.
+// rebuildPool limits the concurrent rebuilds of blobs from deltas, and tracks how fast this node
+// rebuilds.
 type rebuildPool struct {
-	slots   chan struct{} // a token for each
-	readers sync.Pool     // of *delta.Reader, which take much memory
+	slots   chan struct{} // semaphore: one token per running rebuild
+	readers sync.Pool     // reuses *delta.Reader values, which are large
 
 	mu         sync.Mutex
-	speed      int64 // bytes a second of the last one
+	speed      int64 // bytes per second of the last rebuild
 	measuredAt time.Time
 }
 
@@ -48,7 +48,8 @@ func newRebuildPool() rebuildPool {
 	return rebuildPool{slots: make(chan struct{}, maxRebuilds), readers: sync.Pool{New: func() any { return new(delta.Reader) }}}
 }
 
-// breakEvenLinkRate returns up to how many bytes a second of a link deltas pay.
+// breakEvenLinkRate returns the link speed, in bytes per second, below which a delta is faster than
+// the whole layer.
 func (r *rebuildPool) breakEvenLinkRate() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -58,82 +59,83 @@ func (r *rebuildPool) breakEvenLinkRate() int64 {
 	return min(fastLinkRate, r.speed/2)
 }
 
-// recordSpeed notes that so many bytes were made in a time without that for the link.
+// recordSpeed records that rebuilding n bytes took d, not counting waits for the link.
 func (r *rebuildPool) recordSpeed(n int64, d time.Duration) {
 	if n < minPieceSize {
-		return // says little
+		return // too few bytes to measure
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.speed, r.measuredAt = int64(float64(n)/max(d, time.Millisecond).Seconds()), time.Now()
 }
 
-// recordTooSlow notes that a delta was given up, since the link could have brought more meanwhile.
+// recordTooSlow records that a delta was abandoned because the link would have been faster. It
+// lowers the break-even rate to fastLinkRateWhenBusy.
 func (r *rebuildPool) recordTooSlow(linkRate int64) {
 	if linkRate < fastLinkRateWhenBusy {
-		return // a delta pays there even if some fail
+		return // on a link this slow, deltas are worthwhile even if some are abandoned
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.speed, r.measuredAt = 2*fastLinkRateWhenBusy, time.Now()
 }
 
-// rebuildReader is a body that another zone sends as a delta. Its reader gets the blob's own
-// bytes, from an offset on, and none that has not its seal.
+// rebuildReader rebuilds a blob from a delta. It returns the blob's own bytes from an offset, and
+// only pieces whose checksum matches.
 //
-// The store reads it like any other. While it computes, or its link is held back, its
-// silence is no fault of the sender. When it fails the store asks for the rest, from the
-// offset reached.
+// The store reads it like any other body. While it is computing or throttled, it does not count as
+// stalled. If it fails, the store requests the rest from the offset reached.
 type rebuildReader struct {
 	dl     *download
-	ctx    context.Context // of the body
-	body   sourceBody      // what crosses
+	ctx    context.Context // context of the transfer
+	body   sourceBody      // the delta, as it comes over the link
 	from   deltaBase
-	node   string // that sends
-	result string // the delta came about
-	size   int64  // of the blob
-	off    int64  // where the reader begins
+	node   string // the sender
+	result string // the sender's delta result
+	size   int64  // size of the whole blob
+	off    int64  // offset of the first byte to return
 
 	isComputing atomic.Bool
-	lastRead    atomic.Int64 // when anything came, in nanoseconds since the start of the node
+	lastRead    atomic.Int64 // when the last read of body returned, in nanoseconds since the node started
 	closed      atomic.Bool
 
-	reading      sync.Mutex // held by Read, and to let go of what follows
+	reading      sync.Mutex // held by Read and while releasing resources; guards the fields below
 	hasSlot      bool
 	records      *recordReader
 	uncompressed *delta.Reader
 	base         Scratch
-	compressor   io.WriteCloser // takes text, and writes the blob to pieces
+	compressor   io.WriteCloser // compresses the uncompressed stream into the pieceVerifier
 	buf          []byte
 	pieceVerifier
 	err error
 
-	resumedAt      int64         // bytes of the delta that came before
-	received       int64         // that came now
-	linkBroke      bool          // the link did
-	saved          int64         // by it, as they were counted
-	computeTime    time.Duration // on computing, here and at the sender
-	waitTime       time.Duration // for the sender since it last sent something
-	startupTime    time.Duration // of that, until the first bytes were there
-	lastVerified   int64         // bytes of the blob that were there
-	lastProgressAt time.Duration // when the last ones came, in time spent
-	computeStart   time.Time     // when that was counted last
+	resumedAt      int64         // delta bytes received in earlier attempts
+	received       int64         // delta bytes received in this attempt
+	linkBroke      bool          // reading body failed
+	saved          int64         // bytes already added to Blobs.deltaSavings
+	computeTime    time.Duration // time spent computing, here and at the sender
+	waitTime       time.Duration // time spent waiting for the sender since its last record
+	startupTime    time.Duration // computeTime until the first piece was verified
+	lastVerified   int64         // value of verified at the last progress
+	lastProgressAt time.Duration // value of computeTime at the last progress
+	computeStart   time.Time     // start of the interval not yet added to computeTime
 }
 
-// pieceVerifier is the blob on its way from the encoder to the reader.
+// pieceVerifier buffers the compressor's output, and releases each piece to the reader once its
+// checksum matches.
 type pieceVerifier struct {
 	checksums io.Reader
-	size      int64 // of the blob
-	skip      int64 // to the first byte that the reader wants
-	verified  int64 // bytes that have their seal
+	size      int64 // size of the whole blob
+	skip      int64 // bytes still to discard before the reader's offset
+	verified  int64 // bytes whose checksum has matched
 	piece     []byte
-	ready     []byte // what the reader may have
-	consumed  int    // of that
+	ready     []byte // verified bytes for the reader
+	consumed  int    // bytes of ready that the reader has taken
 }
 
 var errPieceChecksum = errors.New("a piece of the blob was not made as it should be")
 
-// Write takes bytes of the blob.
+// Write implements io.Writer for the compressed bytes of the blob.
 func (s *pieceVerifier) Write(p []byte) (int, error) {
 	fullPiece := pieceSize(s.size)
 	for rest := p; len(rest) > 0; {
@@ -142,8 +144,8 @@ func (s *pieceVerifier) Write(p []byte) (int, error) {
 			return 0, fmt.Errorf("%w: it is longer than %d bytes", errPieceChecksum, s.size)
 		}
 		n := min(int64(len(rest)), left)
-		if s.piece == nil { // the full size at once: growing in steps, it would be there several times
-			most := min(left, 16*minPieceSize) // a sender says how large the blob is, and may be wrong
+		if s.piece == nil { // allocate once: gradual growth would multiply the memory use
+			most := min(left, 16*minPieceSize) // capped, because the blob's size comes from the sender and may be wrong
 			s.piece, s.ready = make([]byte, 0, most), make([]byte, 0, most)
 		}
 		s.piece, rest = append(s.piece, rest[:n]...), rest[n:]
@@ -156,7 +158,7 @@ func (s *pieceVerifier) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// verifyPiece gives a complete piece to the reader if it has its seal.
+// verifyPiece compares the complete piece with its checksum, and appends it to ready.
 func (s *pieceVerifier) verifyPiece() error {
 	var checksum [checksumLen]byte
 	if _, err := io.ReadFull(s.checksums, checksum[:]); err != nil {
@@ -173,7 +175,8 @@ func (s *pieceVerifier) verifyPiece() error {
 	return nil
 }
 
-// newRebuildReader returns the bytes of the blob from off on, made from the delta that line brings.
+// newRebuildReader returns a reader of the blob's bytes from offset off, rebuilt from the delta in
+// body. It discards a saved partial delta that the response does not continue.
 func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node string, resp deltaResponse, off int64) sourceBody {
 	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, result: resp.result, size: dl.size, off: off}
 	for _, from := range dl.delta.bases {
@@ -190,7 +193,8 @@ func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node 
 	return r
 }
 
-// linkState implements sent.
+// linkState implements sourceBody. The body also counts as held while this node is computing, or has
+// recently heard from a live sender.
 func (r *rebuildReader) linkState() (crosses, held bool) {
 	crosses, held = r.body.linkState()
 	silent := time.Since(r.dl.b.started) - time.Duration(r.lastRead.Load())
@@ -227,7 +231,8 @@ func (r *rebuildReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// rebuildNextChunk makes a little more of the blob. io.EOF says that it is complete.
+// rebuildNextChunk decodes and compresses the next chunk of the blob. It returns io.EOF when the
+// blob is complete.
 func (r *rebuildReader) rebuildNextChunk() error {
 	if r.uncompressed == nil {
 		if err := r.openDecoder(); err != nil {
@@ -240,7 +245,7 @@ func (r *rebuildReader) rebuildNextChunk() error {
 			return err
 		}
 		if r.verified == r.size {
-			err = io.EOF // nobody reads on
+			err = io.EOF // the store will not read past the last byte, so finish now
 		}
 		if budgetErr := r.recordSavingsAndCheckBudget(); budgetErr != nil && err == nil {
 			return budgetErr
@@ -259,7 +264,8 @@ func (r *rebuildReader) rebuildNextChunk() error {
 	return io.EOF
 }
 
-// openDecoder reads who made the blob, and has the text of the base.
+// openDecoder acquires a rebuild slot, reads the recipe, decompresses the base, and sets up the
+// decoder and the compressor.
 func (r *rebuildReader) openDecoder() error {
 	timer := time.NewTimer(rebuildSlotTimeout)
 	defer timer.Stop()
@@ -295,7 +301,8 @@ func (r *rebuildReader) openDecoder() error {
 	return nil
 }
 
-// timedBodyReader is what crosses, for the records.
+// timedBodyReader reads the delta from the link, and counts the time blocked there as waiting
+// instead of computing.
 type timedBodyReader struct{ *rebuildReader }
 
 func (l timedBodyReader) Read(p []byte) (int, error) {
@@ -312,7 +319,8 @@ func (l timedBodyReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// saveForResume has a record for the case that the link breaks. Without space there is none.
+// saveForResume saves a record, so that the delta can resume if the link breaks. If the disk is
+// full, it discards the saved delta.
 func (r *rebuildReader) saveForResume(record []byte) {
 	r.waitTime = 0
 	k := &r.dl.delta.partial
@@ -321,16 +329,16 @@ func (r *rebuildReader) saveForResume(record []byte) {
 	}
 }
 
-// onKeepAlive is told that the sender has nothing yet. That took no time from this node if it was
-// computing itself meanwhile.
+// onKeepAlive counts the wait for a sender that is still encoding as computing time. Time in which
+// this node was computing too is not counted twice.
 func (r *rebuildReader) onKeepAlive() error {
 	r.computeTime += min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
 	return r.recordSavingsAndCheckBudget()
 }
 
-// recordSavingsAndCheckBudget counts what the delta has saved. It fails where the link could have brought more
-// in the time that this node and the sender spent on it.
+// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if sending
+// the blob whole would have been faster, given the time that both nodes have spent computing.
 func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 	zone, _ := r.dl.b.remoteZoneOf(r.node)
 	saved := max(0, r.verified-r.off) - r.received
@@ -349,7 +357,7 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 	if r.verified == 0 {
 		r.startupTime = r.computeTime
 	} else if r.verified > int64(float64(rate)*(r.computeTime-r.startupTime).Seconds()) {
-		return nil // the time until the first bytes were there does not come back
+		return nil // rebuilding is faster than the link, and the startup time is already spent
 	}
 	if missed > max(0, saved)+(r.size-max(r.verified, r.off))/computeBudgetDivisor {
 		r.dl.b.rebuilds.recordTooSlow(rate)
@@ -358,7 +366,8 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 	return nil
 }
 
-// recordOutcome notes how the delta ended, and what that says about another one.
+// recordOutcome releases the resources after r.err is set, and counts the result. After a broken
+// link the delta can resume; any other failure disables deltas for this download.
 func (r *rebuildReader) recordOutcome() {
 	r.releaseResources()
 	dl, result := r.dl, r.result
@@ -367,7 +376,7 @@ func (r *rebuildReader) recordOutcome() {
 	switch {
 	case r.err == io.EOF:
 		dl.delta.partial.discard()
-		dl.b.rebuilds.recordSpeed(r.verified, r.computeTime-r.startupTime) // not what the sender did before
+		dl.b.rebuilds.recordSpeed(r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		dl.recordDeltaResult(r.node, result)
 		return
 	case errors.As(r.err, &declined):
@@ -393,12 +402,13 @@ func (r *rebuildReader) recordOutcome() {
 	dl.delta.disabledReason = result
 	dl.delta.partial.discard()
 	if !r.linkBroke {
-		delete(dl.tried, r.node) // it has the rest as well
+		delete(dl.tried, r.node) // the same node can serve the rest as plain bytes
 	}
 	dl.recordDeltaResult(r.node, result)
 }
 
-// Close implements io.Closer. It waits for no Read: that returns soon, and leaves.
+// Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases
+// the resources itself.
 func (r *rebuildReader) Close() error {
 	r.closed.Store(true)
 	err := r.body.Close()
@@ -406,7 +416,8 @@ func (r *rebuildReader) Close() error {
 	return err
 }
 
-// releaseUnlessReading lets go of what the blob is made with, unless a Read uses it, which then does so.
+// releaseUnlessReading releases the resources, unless a Read is running, which releases them when it
+// returns.
 func (r *rebuildReader) releaseUnlessReading() {
 	if r.reading.TryLock() {
 		r.releaseResources()
@@ -414,7 +425,8 @@ func (r *rebuildReader) releaseUnlessReading() {
 	}
 }
 
-// releaseResources must be called with reading held.
+// releaseResources frees the decoder, the base file and the rebuild slot. The caller holds
+// r.reading.
 func (r *rebuildReader) releaseResources() {
 	if r.uncompressed != nil {
 		r.uncompressed.Reset(nil, 0, nil)

@@ -15,65 +15,66 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Names is what a pass needs to know of the metadata, which is the authority
-// on what is wanted. All but Sync answer from this node's replica.
+// Names is the metadata as a reconcile pass uses it. The metadata is the authority on which blobs
+// must be kept. Reads other than Sync are answered by this node's replica.
 type Names interface {
-	// Sync returns once this replica holds all that was committed before the
-	// call, and the log's time then, which is of late even if nothing was
-	// written for long. The ring then has all members that had joined by the call.
+	// Sync waits until this replica has everything that was committed before the call, and returns
+	// the log's time. That time is recent even if nothing has been written for long. Afterwards the
+	// ring has all members that had joined before the call.
 	Sync(ctx context.Context) (time.Time, error)
-	// Wanted returns up to n digests behind after ("" is the start), in order,
-	// whose bytes some node must hold.
+	// Wanted returns, in digest order, up to n blobs that some node must hold, starting after the
+	// given digest ("" for the beginning).
 	Wanted(after digest.Digest, n int) ([]Wanted, error)
-	// Referenced reports of each digest whether anything names it.
+	// Referenced reports for each digest whether anything in the metadata references it.
 	Referenced(ds []digest.Digest) ([]bool, error)
-	// Lost records that no member holds d. It comes to nothing where a push
-	// named d at or after since, which is a time of the log.
+	// Lost records that no member holds d. It has no effect if a push referenced d at or after
+	// since, which is in log time.
 	Lost(ctx context.Context, d digest.Digest, since time.Time) error
 	// Found records that a member holds d again.
 	Found(ctx context.Context, d digest.Digest) error
 }
 
-// Wanted is a blob whose bytes some node must hold.
+// Wanted is a blob that some node must hold.
 type Wanted struct {
 	Digest digest.Digest
-	Size   int64 // -1 where the metadata does not say
-	Lost   bool  // recorded as lost
+	Size   int64 // -1 if the metadata has no size
+	Lost   bool  // the blob is recorded as lost
 }
 
-// errMembershipChanged ends a pass: who owns what is not what it was when the pass began,
-// and what it found out and has not done yet may be wrong by now.
+// errMembershipChanged ends a pass early. Ownership has changed since the pass began, so its pending
+// decisions may be wrong.
 var errMembershipChanged = errors.New("the membership changed")
 
-// reconcilePass is one round of Reconcile.
+// reconcilePass is the state of one call of Reconcile.
 type reconcilePass struct {
 	b          *Blobs
-	ring       *ring.Ring // as of the latest look; its membership is that of the start
-	membership string     // fingerprint of it
-	ownsBlobs  bool       // this node owns blobs under it
+	ring       *ring.Ring // as of the last refreshRing; the pass ends if its fingerprint changes
+	membership string     // fingerprint of the ring at the start of the pass
+	ownsBlobs  bool       // this node has a weight, and so owns blobs
 
-	cutoff    time.Time // garbage is what was not used since
-	synced    bool      // the metadata was current when the pass began
-	logTime   time.Time // the log's time then
-	mayDelete bool      // copies may go
+	cutoff    time.Time // an unreferenced blob that was last used before this is garbage
+	synced    bool      // the metadata was confirmed current at the start of the pass
+	logTime   time.Time // the log's time at that confirmation
+	mayDelete bool      // the pass may delete copies
 
-	repairs        shortlist[repairTask] // fewest copies first
-	surplus        shortlist[blobState]  // copies that need not be here, least recently used first
-	lackingOwners  map[string]bool       // members that own what they lack and this node holds
-	failedRequests map[string]int        // how often in a row a member gave no answer
+	repairs        shortlist[repairTask] // blobs with the fewest copies first
+	surplus        shortlist[blobState]  // evictable copies, least recently used first
+	lackingOwners  map[string]bool       // owners that lack a blob that this node holds
+	failedRequests map[string]int        // consecutive unanswered requests, by member
 
-	health             Health                       // figures so far; guarded by b.report while repairs run
-	repairStart        time.Time                    // since when they do
-	initialBytesToMove int64                        // how many bytes were missing then
-	incoming           map[digest.Digest]repairTask // those that copy a blob to this node
+	health             Health                       // the figures so far; guarded by b.health.mu while repairs run
+	repairStart        time.Time                    // when the repairs started
+	initialBytesToMove int64                        // bytes missing at repairStart
+	incoming           map[digest.Digest]repairTask // the repairs that copy a blob to this node
 }
 
-// Reconcile is one pass over all that is held here and all that the metadata
-// needs. Garbage goes while it looks; then surplus copies go where they take
-// too much space and every owner vouches for its own; then missing copies are
-// made, as fast as the repair rate allows and for as long as Patience.Repair.
-// What is left by then makes another pass due, and so does a membership that
-// changed meanwhile.
+// Reconcile makes one pass over all local blobs and all blobs that the metadata requires:
+//
+//  1. It deletes garbage while it scans.
+//  2. If the cache is too large, it evicts surplus copies whose owners confirm theirs.
+//  3. It makes missing copies, at the repair rate and for at most Patience.Repair.
+//
+// Unfinished work, or a membership change during the pass, makes another pass due.
 func (b *Blobs) Reconcile(ctx context.Context) error {
 	select {
 	case b.passSlot <- struct{}{}:
@@ -99,16 +100,15 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 	return nil
 }
 
-// newPass takes the cutoff and then proves the metadata current, in this
-// order: whatever was named before the cutoff is then visible here. Where that
-// proof cannot be had nothing is dropped or given up, but repair goes on.
+// newPass first takes the garbage cutoff and then confirms that the metadata is current. In this
+// order, every reference made before the cutoff is visible here. If the confirmation fails, the pass
+// deletes nothing and records nothing as lost, but still repairs.
 //
-// What goes as garbage is a grace older than this node's clock and than the
-// log's time. So a push whose bytes go in this pass, and whose name this pass
-// does not see, is named later than a grace after its bytes came, in log time
-// too: by that the metadata has it, and refuses the name. This holds whichever node's
-// clock leaps, unless this one's was behind log time by half of the grace or more
-// when the bytes came.
+// The cutoff is one grace period before both this node's clock and the log's time. Suppose the pass
+// deletes a push's blob because it does not see the reference. That reference then comes more than a
+// grace period after the bytes, in log time too, so the metadata refuses it. This holds whichever
+// node's clock jumps, unless this node's clock was behind log time by half the grace period or more
+// when the bytes arrived.
 func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
 	r := b.members.Ring()
 	if len(r.Nodes()) == 0 || b.names == nil {
@@ -135,20 +135,19 @@ func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
 		p.cutoff = old
 	}
 	p.health.Synced = p.synced
-	// Before a power cut marks of use may not have reached the disk.
+	// Nothing is deleted soon after startup: a power cut may have lost recent marks of use.
 	p.mayDelete = p.synced && time.Since(b.started) >= b.settleDelay
 	return p, nil
 }
 
-// refreshRing looks again at the members, and reports whether the membership is
-// another one.
+// refreshRing reloads the ring, and reports whether the membership has changed since the pass began.
 func (p *reconcilePass) refreshRing() bool {
 	p.ring = p.b.members.Ring()
 	return p.ring.Fingerprint() != p.membership
 }
 
-// scanBlobs looks at every blob and decides. Garbage goes at once; the rest waits
-// until all is known.
+// scanBlobs decides what to do with each blob. It deletes garbage at once, and queues repairs and
+// evictions until the scan is complete.
 func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 	for batch, err := range p.b.blobBatches(ctx) {
 		if err == nil {
@@ -180,9 +179,9 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 	return nil
 }
 
-// resetFutureUseTime marks v used now where its last use lies ahead, which a clock that was
-// wrong for a while has left: it would stay until then. This node's clock may be
-// the one that is wrong now, and behind; log time tells.
+// resetFutureUseTime marks v as used now if its last use is in the future. A clock that was
+// temporarily wrong leaves such times, and the blob would stay until then. The log's time guards
+// against the case that this node's clock is behind now.
 func (p *reconcilePass) resetFutureUseTime(v *blobState) {
 	now := time.Now().Add(p.b.grace / 24)
 	if v.held && v.lastUsed.After(now) && p.synced && !p.logTime.After(now) {
@@ -190,10 +189,11 @@ func (p *reconcilePass) resetFutureUseTime(v *blobState) {
 	}
 }
 
-// classifyUnwanted finds out what names the blobs that are held and not wanted.
+// classifyUnwanted sets the refState of the blobs in batch that are stored here, but that the
+// metadata does not require.
 func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
 	var ds []digest.Digest
-	var indexes []int // where they are in batch
+	var indexes []int // index in batch of each element of ds
 	for i, v := range batch {
 		if v.refState == refNone {
 			ds, indexes = append(ds, v.digest), append(indexes, i)
@@ -217,7 +217,8 @@ func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
 	return nil
 }
 
-// findOwners finds out whose the blobs of batch are.
+// findOwners sets the owners of each blob in batch, including this zone's keeper if the blob is
+// pinned.
 func (p *reconcilePass) findOwners(batch []blobState) error {
 	ds := make([]digest.Digest, len(batch))
 	for i, v := range batch {
@@ -242,9 +243,9 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 	return nil
 }
 
-// isReporterFor reports whether this node counts v, whose owners are the ring's yet,
-// for the whole mesh, and finds out whether it is lost: its first live owner
-// does, or the next request.
+// isReporterFor reports whether this node counts v in the mesh's health and checks whether it is
+// lost. That is the task of the first live owner or, if there is none, the next live node by rank.
+// v.owners must not yet include the keeper.
 func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	if live := liveOwners(v); len(live) > 0 {
 		return live[0].ID == p.b.id
@@ -257,7 +258,8 @@ func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	return false
 }
 
-// applyDecision does what is decided about v, or notes it for later.
+// applyDecision deletes v if it is garbage, and otherwise queues any repair or eviction that it
+// needs.
 func (p *reconcilePass) applyDecision(v *blobState) {
 	switch decideAction(p.gatherFacts(v)) {
 	case actionDrop:
@@ -274,7 +276,7 @@ func (p *reconcilePass) applyDecision(v *blobState) {
 		}
 		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
 	}
-	if v.held && v.lost { // nothing is missing here but the record of it
+	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
 		p.queueRepair(repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
 	}
 	if v.isSurplus() {
@@ -282,6 +284,7 @@ func (p *reconcilePass) applyDecision(v *blobState) {
 	}
 }
 
+// queueRepair adds r to the repairs, and its bytes to the health figures.
 func (p *reconcilePass) queueRepair(r repairTask) {
 	p.repairs.add(r)
 	p.health.BytesToMove += r.bytesToMove()
@@ -290,6 +293,7 @@ func (p *reconcilePass) queueRepair(r repairTask) {
 	}
 }
 
+// gatherFacts returns the input of decideAction for v during the scan.
 func (p *reconcilePass) gatherFacts(v *blobState) blobFacts {
 	f := blobFacts{
 		held: v.held, isOwner: v.isOwner, refState: v.refState, lost: v.lost,
@@ -303,8 +307,8 @@ func (p *reconcilePass) gatherFacts(v *blobState) blobFacts {
 	return f
 }
 
-// isDeniedByAll reports whether every other member said that it lacks v, and none
-// seems down.
+// isDeniedByAll reports whether this node owns and lacks v, every other member has said that it
+// lacks v too, and no member is down.
 func (p *reconcilePass) isDeniedByAll(v *blobState) bool {
 	if v.held || len(v.holders) > 0 || !v.isOwner {
 		return false
@@ -314,7 +318,8 @@ func (p *reconcilePass) isDeniedByAll(v *blobState) bool {
 	})
 }
 
-// removeCopy removes the copy of v unless it was used at or after cutoff.
+// removeCopy deletes the local copy of v unless it was used at or after cutoff, and reports whether
+// it did.
 func (p *reconcilePass) removeCopy(v *blobState, cutoff time.Time) bool {
 	removed, err := p.b.local.Remove(v.digest, cutoff)
 	if err != nil {
@@ -327,9 +332,9 @@ func (p *reconcilePass) removeCopy(v *blobState, cutoff time.Time) bool {
 	return removed
 }
 
-// membershipIfDraining returns the membership by which a node that leaves has the owners
-// vouch for their copies; "" for one that stays. Its own copies go with it, so
-// what the others say they hold must not be on its way out.
+// membershipIfDraining returns the membership fingerprint if this node is draining, and ""
+// otherwise. A draining node takes its copies with it, so it needs the owners to confirm theirs: a
+// copy that they merely hold might be about to be deleted.
 func (p *reconcilePass) membershipIfDraining() string {
 	if p.health.Leaves {
 		return p.membership
@@ -337,7 +342,7 @@ func (p *reconcilePass) membershipIfDraining() string {
 	return ""
 }
 
-// shouldAskOwners reports whether it matters what the owners of v hold.
+// shouldAskOwners reports whether the pass needs to know which owners hold v.
 func (p *reconcilePass) shouldAskOwners(v *blobState) bool {
 	switch {
 	case v.refState == refNone:
@@ -350,7 +355,8 @@ func (p *reconcilePass) shouldAskOwners(v *blobState) bool {
 	return v.refState == refWanted && (v.isReporter || v.isOwner && !v.held)
 }
 
-// shouldAskAllMembers reports whether it matters what everyone holds of v: no owner has it.
+// shouldAskAllMembers reports whether the pass must search all members for v, because no owner holds
+// it.
 func (p *reconcilePass) shouldAskAllMembers(v *blobState) bool {
 	if len(v.holders) > 0 {
 		return false
@@ -362,19 +368,19 @@ func liveOwners(v *blobState) []ring.Node {
 	return slices.DeleteFunc(slices.Clone(v.owners), func(n ring.Node) bool { return n.Down })
 }
 
-// unaskedNodes returns the nodes not asked about v yet, those that seem down
-// included: gossip may be wrong.
+// unaskedNodes returns the members that have not denied holding v. It includes those that seem down,
+// because gossip may be wrong.
 func (p *reconcilePass) unaskedNodes(v *blobState) []ring.Node {
 	return slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool { return slices.Contains(v.nonHolders, n.ID) })
 }
 
-// maxFailedRequests is how often in a row a member may give no answer before it is
-// asked nothing more in a pass: each time costs the pass some seconds.
+// maxFailedRequests is the number of consecutive unanswered requests after which a pass stops asking
+// a member. Each one delays the pass by seconds.
 const maxFailedRequests = 3
 
-// findHolders finds out which nodes hold the blobs of batch that matter, with one question to
-// each member that is asked at all. A member that does not answer has said nothing about
-// any.
+// findHolders asks which nodes hold the blobs in batch that include selects. nodesToAsk names the
+// nodes for each blob, and each node gets a single request. A node that does not answer counts as
+// neither holder nor non-holder.
 func (p *reconcilePass) findHolders(ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string) {
 	byNode := map[string][]*blobState{}
 	for i := range batch {
@@ -389,7 +395,8 @@ func (p *reconcilePass) findHolders(ctx context.Context, batch []blobState, incl
 	p.queryHoldings(ctx, byNode, membership)
 }
 
-// queryHoldings asks each member about some blobs, and notes in these what it says.
+// queryHoldings asks each node about its list of blobs, and records the answers in their holders and
+// nonHolders.
 func (p *reconcilePass) queryHoldings(ctx context.Context, byNode map[string][]*blobState, membership string) {
 	var mu sync.Mutex
 	var asking errgroup.Group
@@ -418,5 +425,5 @@ func (p *reconcilePass) queryHoldings(ctx context.Context, byNode map[string][]*
 			return nil
 		})
 	}
-	_ = asking.Wait() // always nil
+	_ = asking.Wait() // the goroutines return no errors
 }

@@ -8,19 +8,19 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
-// referral is how a download that comes from another zone finds a link there
-// which carries nothing else. Its source feeds the chain of that zone too, as a
-// rule, and a transfer between zones may get little of a link that it shares with a
-// near neighbour. So the download asks the head of that zone now and then, which
-// refers it to a node that gives to none: the last in the chain. position.mu guards it.
+// referral is the state of a download's search for a less busy source in another zone. The current
+// source usually also feeds its own zone's chain, and a cross-zone transfer gets little of a network
+// interface that it shares with a nearby neighbour. So the download periodically asks that zone's
+// head, which refers it to the last node of the chain: that node feeds no other. chainPosition.mu
+// guards the fields.
 type referral struct {
-	since       time.Time // when the first bytes came from another zone; zero says that no node is asked
-	nextRequest time.Time // when the head there is asked
-	node        string    // whom the download was referred to, until it turns there
+	since       time.Time // when the first bytes came from another zone; zero disables referrals
+	nextRequest time.Time // when to ask the remote zone head next
+	node        string    // the node referred to, until the download switches to it
 }
 
-// setReferralsEnabled has the download ask from now on; or not any more, where a delta comes:
-// another node would have to begin it anew.
+// setReferralsEnabled starts or stops asking for referrals. They are disabled while a delta arrives,
+// because another node would have to restart the delta.
 func (dl *download) setReferralsEnabled(enabled bool) {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
@@ -33,8 +33,9 @@ func (dl *download) setReferralsEnabled(enabled bool) {
 	}
 }
 
-// advanceIfDue reports whether it is time to ask: often at first, since a crowd comes at
-// once, then ever more rarely, since the link may be slow.
+// advanceIfDue reports whether it is time to ask for a referral, and if so schedules the next
+// request. Requests are frequent at first, because many nodes tend to start together, and then back
+// off, because the link may be slow.
 func (r *referral) advanceIfDue(now time.Time) bool {
 	if r.since.IsZero() || now.Before(r.nextRequest) {
 		return false
@@ -43,8 +44,8 @@ func (r *referral) advanceIfDue(now time.Time) bool {
 	return true
 }
 
-// requestReferral asks the head of the zone where source is for another node there, and
-// returns "" where the download is to stay.
+// requestReferral asks the head of source's zone for a better source there. It returns "" if the
+// download should keep its source.
 func (dl *download) requestReferral(ctx context.Context, source string, off int64) string {
 	zone, other := dl.b.remoteZoneOf(source)
 	head := dl.b.zoneHead(zone, dl.digest)
@@ -57,14 +58,16 @@ func (dl *download) requestReferral(ctx context.Context, source string, off int6
 	}
 	cause := dl.currentCause()
 	q := blobRequest{node: t.From, digest: dl.digest, off: off, isRepair: cause != CausePull, cause: cause}
-	// Proves that it serves, and has a connection ready: the link idles less.
+	// The HEAD request proves that the node serves the blob, and opens a connection, which shortens
+	// the pause during the switch.
 	if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, q); err != nil {
 		return ""
 	}
 	return t.From
 }
 
-// takeReferral returns whom the download is to turn to now, or "".
+// takeReferral returns and clears the node that the download was referred to. It returns "" if there
+// is none.
 func (dl *download) takeReferral() string {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()

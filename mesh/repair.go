@@ -18,27 +18,28 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// maxConcurrentRepairs hides the time that small blobs spend on the way.
+// maxConcurrentRepairs is how many blobs are repaired at once, which hides the latency of small
+// blobs.
 const maxConcurrentRepairs = 4
 
-// errRepairTimeUp ends the repairs of one pass.
+// errRepairTimeUp cancels a pass's repairs after Patience.Repair.
 var errRepairTimeUp = errors.New("the next pass goes on")
 
-// repairTask is one blob of which copies are missing: here, or at some owners.
+// repairTask is a blob that lacks a copy, either on this node or on some owners.
 type repairTask struct {
 	digest  digest.Digest
 	size    int64
-	copies  int      // that are known of, elsewhere or here
-	targets []string // owners to send a copy to; none: it is wanted here
-	lost    bool     // recorded as lost
-	cause   Cause    // should bytes of it cross to another zone
-	forPin  bool     // it is wanted here since the zone pins it
+	copies  int      // number of known copies, including this node's
+	targets []string // owners to send a copy to; empty if this node needs the copy
+	lost    bool     // the metadata records the blob as lost
+	cause   Cause    // cause under which cross-zone bytes are counted
+	forPin  bool     // this node needs the copy because its zone pins the blob
 
-	isUnreferenced bool // nothing names it yet
+	isUnreferenced bool // nothing references the blob yet, but a push may be about to
 }
 
-// bytesToMove returns how many are to be moved, as far as that is known; of what
-// nobody has, none.
+// bytesToMove returns how many bytes the repair transfers. It returns 0 if the size is unknown or no
+// copy exists.
 func (r repairTask) bytesToMove() int64 {
 	if r.copies == 0 {
 		return 0
@@ -46,16 +47,16 @@ func (r repairTask) bytesToMove() int64 {
 	return max(r.size, 0) * int64(max(1, len(r.targets)))
 }
 
-// compare orders repairs by how near their blob is to being lost. What nobody
-// has comes last: there is nothing to save, and each costs a search.
+// compare orders repairs by risk of loss: fewest copies first. Blobs without any copy come last,
+// because there is nothing to save and each costs a search.
 func (r repairTask) compare(o repairTask) int {
 	none := func(r repairTask) int { return min(1, r.copies) }
 	return cmp.Or(-cmp.Compare(none(r), none(o)), cmp.Compare(r.copies, o.copies))
 }
 
-// runRepairs makes the copies that were found missing, for as long as one pass may:
-// the next one sees the mesh as it is by then, and makes room where that is
-// needed. Downloads go on between the two.
+// runRepairs makes the missing copies, for at most Patience.Repair. The limit lets the next pass see
+// the current state of the mesh, and free disk space if needed. Running downloads continue between
+// passes.
 func (p *reconcilePass) runRepairs(ctx context.Context) error {
 	list := p.repairs.sorted()
 	p.incoming = map[digest.Digest]repairTask{}
@@ -76,9 +77,9 @@ func (p *reconcilePass) runRepairs(ctx context.Context) error {
 	var working errgroup.Group
 	working.SetLimit(maxConcurrentRepairs)
 	defer func() {
-		_ = working.Wait() // always nil
+		_ = working.Wait() // the goroutines return no errors
 		if p.repairs.truncated && p.health.Repaired > 0 {
-			p.b.Wake() // there is more to do, and some of it works
+			p.b.Wake() // more repairs remain than the list holds, and repairs are succeeding
 		}
 	}()
 	for _, r := range list {
@@ -99,21 +100,22 @@ func (p *reconcilePass) runRepairs(ctx context.Context) error {
 	return nil
 }
 
-// shouldAskFormerOwners reports whether it matters which nodes held v before: there is another
-// zone, and a copy is to be made here.
+// shouldAskFormerOwners reports whether the pass needs to know if v's former owners still hold it,
+// to tell repair from rebalancing. That matters only if this node will fetch v and the mesh has
+// several zones.
 func (p *reconcilePass) shouldAskFormerOwners(v *blobState) bool {
 	return v.refState == refWanted && v.isOwner && !v.held && len(v.holders) > 0 && countZones(p.ring.Nodes()) > 1
 }
 
-// formerOwners returns the next ranks, which owned v before a node joined.
+// formerOwners returns the live nodes that rank just below v's owners. They owned v before a node
+// joined.
 func (p *reconcilePass) formerOwners(v *blobState) []ring.Node {
 	others := slices.DeleteFunc(p.ring.Rank(v.digest), func(n ring.Node) bool { return n.Down || containsNode(v.owners, n.ID) })
 	return others[:min(p.ring.Replicas(), len(others))]
 }
 
-// repairCause tells a repair from rebalancing: whether v has fewer copies than it
-// should have, or none in a second zone, wherever they are. A copy for a pin is
-// missing.
+// repairCause returns CauseRepair if v has too few copies anywhere in the mesh, lacks a copy in a
+// second zone, or is missing for a pin. Otherwise it returns CauseRebalance.
 func (p *reconcilePass) repairCause(v *blobState) Cause {
 	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool {
 		return n.Leaves || !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
@@ -125,7 +127,8 @@ func (p *reconcilePass) repairCause(v *blobState) Cause {
 	return CauseRebalance
 }
 
-// repairBlob makes the missing copies of one blob, unless nothing names it any more.
+// repairBlob makes the missing copies of one blob and updates the health figures. It skips a blob
+// that has lost its references since the scan.
 func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 	named, err := p.b.names.Referenced([]digest.Digest{r.digest})
 	if err != nil || !named[0] && !r.isUnreferenced {
@@ -165,7 +168,7 @@ func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 	p.b.stats.update(func(s *Stats) { s.Repaired++ })
 }
 
-// sendMissingCopies sends this node's copy to owners that lack one, over a link once.
+// sendMissingCopies sends the local copy to the owners that lack one, crossing each link only once.
 func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) error {
 	var to []ring.Node
 	for _, id := range r.targets {
@@ -184,9 +187,8 @@ func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) err
 	return nil
 }
 
-// fetchMissingCopy makes a copy here, and takes the record back that the blob is lost.
-// Where nobody knew of a copy and the search for one ends with a proof that
-// there is none, the blob is recorded as lost.
+// fetchMissingCopy downloads a blob to this node, and clears the record that it is lost. If no copy
+// was known and the search proves that none exists, it records the blob as lost.
 func (p *reconcilePass) fetchMissingCopy(ctx context.Context, r repairTask) error {
 	b := p.b
 	if !b.local.Has(r.digest) {
@@ -208,9 +210,9 @@ func (p *reconcilePass) fetchMissingCopy(ctx context.Context, r repairTask) erro
 	return nil
 }
 
-// recordLost records that d is lost, after every member denied having it. That
-// counts only where none seems down and the members are those of the start,
-// and against nothing that was pushed since.
+// recordLost records d as lost after every member denied having it. It does nothing unless the
+// metadata was current, no member is down, and the membership is unchanged. The metadata ignores the
+// record if d was pushed since the pass began.
 func (p *reconcilePass) recordLost(ctx context.Context, d digest.Digest) error {
 	r := p.b.members.Ring()
 	down := slices.ContainsFunc(r.Nodes(), func(n ring.Node) bool { return n.Down })
@@ -221,16 +223,16 @@ func (p *reconcilePass) recordLost(ctx context.Context, d digest.Digest) error {
 	return p.b.names.Lost(ctx, d, p.logTime)
 }
 
-// downloadAtRepairRate makes a durable copy of d here, for cause, or for a client that comes to
-// wait for it meanwhile.
+// downloadAtRepairRate stores a durable copy of d on this node. The download is throttled until a
+// client waits for the blob.
 func (b *Blobs) downloadAtRepairRate(ctx context.Context, d digest.Digest, cause Cause) error {
 	dl := b.newDownload(d, true)
 	dl.isRepair, dl.cause = true, cause
 	return b.local.ObtainFrom(ctx, d, dl)
 }
 
-// unthrottle lets repairs of d, and a copy of it that gives way, go as fast as they can: a
-// client waits for it.
+// unthrottle lifts the repair rate limit and the low priority from this node's transfers of d,
+// because a client waits for the blob.
 func (b *Blobs) unthrottle(d digest.Digest) {
 	if dl := b.chains.lookup(d); dl != nil && !dl.clientWaiting.Swap(true) && dl.isRepair {
 		dl.unthrottleSource()
@@ -240,13 +242,14 @@ func (b *Blobs) unthrottle(d digest.Digest) {
 	}
 }
 
-// unthrottleSource has the source of the download send at full speed too: it may be another repair.
+// unthrottleSource tells the download's source that a client waits, because the source may itself be
+// running a throttled repair. Any request without repairHeader has that effect.
 func (dl *download) unthrottleSource() {
 	dl.position.mu.Lock()
 	source, request := dl.position.source, dl.position.requestID
 	dl.position.mu.Unlock()
 	if source == "" {
-		return // the one to come is asked in a client's name
+		return // the next source will be asked with a client's priority anyway
 	}
 	dl.b.tasks.start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
 		if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, blobRequest{node: source, digest: dl.digest}); err != nil {
@@ -255,14 +258,14 @@ func (dl *download) unthrottleSource() {
 	})
 }
 
-// newRepairLimiter returns the limit that all repairs of a node share, in bytes a
-// second. The burst is the largest piece that is read at once: so small that
-// nobody takes the wait behind it for silence.
+// newRepairLimiter returns the limiter, in bytes per second, that all repairs of a node share. Its
+// burst is the largest single read, and is small enough that the wait after a read does not look
+// like a stall.
 func newRepairLimiter(perSecond int64) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(perSecond), int(max(4<<10, min(copyBufferSize, perSecond/8))))
 }
 
-// throttledReader reads at the pace of repairs, until a client waits for the same bytes.
+// throttledReader reads at the repair rate until a client waits for the same blob.
 type throttledReader struct {
 	ctx           context.Context
 	r             io.Reader
@@ -282,7 +285,7 @@ func (p throttledReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// throttledBody is the body of a source at the pace of repairs.
+// throttledBody is a throttledReader that can close its source.
 type throttledBody struct {
 	throttledReader
 	io.Closer

@@ -6,12 +6,12 @@ import (
 	"sync"
 )
 
-// DeltaResult is how many layers crossed from one zone to another with a delta, or
-// why without one.
+// DeltaResult counts the layers sent from one zone to another with the same outcome: as a delta, or
+// whole for one reason.
 type DeltaResult struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
-	Result string `json:"result"` // made, reused, or a reason such as no_base
+	Result string `json:"result"` // "made", "reused", or the reason for no delta, such as "no_base"
 	Layers int64  `json:"layers"`
 }
 
@@ -19,10 +19,10 @@ func (r DeltaResult) compare(o DeltaResult) int {
 	return cmp.Or(cmp.Compare(r.From, o.From), cmp.Compare(r.To, o.To), cmp.Compare(r.Result, o.Result))
 }
 
-// deltaCounters counts them where the layers arrive. The zero value is ready.
+// deltaCounters counts delta outcomes on the receiving node. The zero value is ready to use.
 type deltaCounters struct {
 	mu     sync.Mutex
-	layers map[DeltaResult]int64 // by the result, whose Layers are 0
+	layers map[DeltaResult]int64 // keyed by zones and result; the keys' Layers are 0
 }
 
 func (s *deltaCounters) add(r DeltaResult) {
@@ -34,8 +34,8 @@ func (s *deltaCounters) add(r DeltaResult) {
 	s.layers[r]++
 }
 
-// Deltas returns how layers came here from other zones, in order, and how many bytes of
-// each kind did not have to cross.
+// Deltas returns the sorted outcomes for the layers that this node received from other zones, and
+// the bytes that deltas saved on each route.
 func (b *Blobs) Deltas() (list []DeltaResult, saved []Traffic) {
 	b.deltaResults.mu.Lock()
 	for r, n := range b.deltaResults.layers {
@@ -47,7 +47,7 @@ func (b *Blobs) Deltas() (list []DeltaResult, saved []Traffic) {
 	return list, b.deltaSavings.list()
 }
 
-// addDeltaResults adds up two lists.
+// addDeltaResults merges two lists, and adds up the layers of equal results.
 func addDeltaResults(a, b []DeltaResult) []DeltaResult {
 	return mergeSums(a, b, DeltaResult.compare, func(sum *DeltaResult, r DeltaResult) { sum.Layers += r.Layers })
 }

@@ -10,28 +10,29 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// deltaState is what a download knows about deltas of its blob. It belongs to the
-// download's goroutine.
+// deltaState is a download's state for receiving its blob as a delta. The download's goroutine owns
+// it.
 type deltaState struct {
-	repo           string // where the blob is being pushed, "" where something names it
+	repo           string // repository of the push; "" if the metadata already references the blob
 	basesLoaded    bool
-	bases          []deltaBase  // in this zone
-	partial        partialDelta // of the delta that came last
-	sampled        bool         // the first bytes have shown what they could of the link
-	emptyAttempts  int          // how often in a row one ended early and brought nothing new
-	disabledReason string       // why the blob crosses as it is, once that is decided
-	reported       bool         // how it crossed
+	bases          []deltaBase  // candidate bases that this zone holds
+	partial        partialDelta // the received part of the latest delta
+	sampled        bool         // a speed sample has already been requested
+	emptyAttempts  int          // consecutive deltas that broke off without new bytes
+	disabledReason string       // the delta result that rules out further deltas, or ""
+	reported       bool         // the outcome has been counted
 }
 
-// partialDelta is what came of a delta: after a break the link brings only the rest.
+// partialDelta is the received part of a delta. After an interruption, only the rest has to cross
+// the link.
 type partialDelta struct {
 	base  digest.Digest
 	node  string
 	id    string
-	bytes *spool // nil where there is nothing
+	bytes *spool // nil if nothing is saved
 }
 
-// resumeOffset returns where the delta is to go on.
+// resumeOffset returns the position at which the delta should resume.
 func (k partialDelta) resumeOffset() deltaOffset {
 	if k.bytes == nil {
 		return deltaOffset{}
@@ -39,7 +40,7 @@ func (k partialDelta) resumeOffset() deltaOffset {
 	return deltaOffset{k.id, k.bytes.length()}
 }
 
-// resumableFrom returns the member that can continue the delta, or "".
+// resumableFrom returns the member that can resume the delta, or "" if there is none.
 func (k partialDelta) resumableFrom() string {
 	if k.resumeOffset().offset == 0 || k.node == upstreamID {
 		return ""
@@ -47,7 +48,7 @@ func (k partialDelta) resumableFrom() string {
 	return k.node
 }
 
-// discard gives the space back.
+// discard deletes the saved bytes.
 func (k *partialDelta) discard() {
 	if k.bytes != nil {
 		k.bytes.close()
@@ -55,23 +56,24 @@ func (k *partialDelta) discard() {
 	*k = partialDelta{}
 }
 
-// deltaResponse is what a node says about a body, besides how large the blob is.
+// deltaResponse holds the delta headers of a blob response.
 type deltaResponse struct {
-	base   digest.Digest // the body is a delta from it; "" where it is the blob
-	offset deltaOffset   // where in the delta it begins
-	result string        // the delta came about, or why there is none
+	base   digest.Digest // base of the delta in the body; "" if the body is the blob itself
+	offset deltaOffset   // position in the delta at which the body starts
+	result string        // how the delta was made, or why there is none
 }
 
-// deltaBases returns the bases of a delta that this download would take from a zone, and how
-// long a blob has to be for it; or why it takes none. Neither is there where the blob
-// would not be made from a delta whatever the link.
+// deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
+// size for which a delta is worthwhile. Without bases it returns the reason. The reason is "" if
+// this download never uses deltas, whatever the link.
 func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bases []digest.Digest, minSize int64, reason string) {
 	b, s := dl.b, &dl.delta
 	if !dl.storesCopy || dl.isImport && zone != upstreamID {
 		return nil, 0, ""
 	}
 	link, rate := b.classifyLink(zone)
-	// Making a delta takes about a second until the first bytes are there.
+	// The first bytes of a delta take about a second, so the blob must take longer than that on the
+	// link.
 	minSize = max(minDeltaBlobSize, rate)
 	switch {
 	case b.relatives == nil || b.scratch == nil:
@@ -100,9 +102,9 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 	return bases, minSize, ""
 }
 
-// prepareDeltaRequest has q name the bases of a delta, where this download takes one; else it returns
-// why not. A link of which nothing is known is tried with the blob itself: with a sample, and
-// then with the rest, see trial.
+// prepareDeltaRequest adds the delta bases to q, or returns the reason for not requesting a delta.
+// If the link's speed is unknown or outdated, it requests the blob itself to measure it: first a
+// short sample, then the rest (see speedProbeBody).
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.off)
 	link, _ := dl.b.classifyLink(zone)
@@ -118,8 +120,9 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 	return reason
 }
 
-// decodeRemoteBody returns the bytes of the blob from a body of another zone, or from outside, that
-// comes over line.
+// decodeRemoteBody returns a reader of the blob's bytes for a response from another zone or an
+// upstream. It rebuilds the blob from a delta, or wraps a plain body to measure the link or count
+// the outcome.
 func (dl *download) decodeRemoteBody(ctx context.Context, body sourceBody, resp deltaResponse, q blobRequest) sourceBody {
 	switch c := body.(type) {
 	case *crossZoneBody:
@@ -140,19 +143,20 @@ func (dl *download) decodeRemoteBody(ctx context.Context, body sourceBody, resp 
 	return dl.countAsWholeLayer(body, q.node, resp.result)
 }
 
-// countAsWholeLayer returns a body that brings the blob as it is, and has the reason counted, if there is one.
+// countAsWholeLayer wraps a plain body so that the reason for not using a delta is counted. It
+// returns body unchanged if reason is "".
 func (dl *download) countAsWholeLayer(body sourceBody, node, reason string) sourceBody {
 	if reason == "" {
 		return body
 	}
 	if dl.size < minDeltaBlobSize {
-		reason = deltaTooSmall // whatever else there is
+		reason = deltaTooSmall // this reason takes precedence over all others
 	}
 	return &wholeLayerBody{body, dl, node, reason}
 }
 
-// wholeLayerBody is a blob that crosses as it is. It counts with its last byte: an attempt that
-// fails, as on a full disk, is repeated.
+// wholeLayerBody is a blob that crosses a link without a delta. It counts the outcome only with the
+// last byte, because a failed attempt, as on a full disk, is repeated.
 type wholeLayerBody struct {
 	sourceBody
 	dl     *download
@@ -166,14 +170,15 @@ func (w *wholeLayerBody) Read(p []byte) (int, error) {
 	if w.dl.isCompleteAfter(n) {
 		zone, _ := w.dl.b.remoteZoneOf(w.node)
 		if link, _ := w.dl.b.classifyLink(zone); link == fastLink && (w.reason == deltaNoBase || w.reason == deltaUnsupported) {
-			w.reason = deltaFastLink // as this layer may just have shown
+			w.reason = deltaFastLink // this transfer may just have shown that the link is fast
 		}
 		w.dl.recordDeltaResult(w.node, w.reason)
 	}
 	return n, err
 }
 
-// sanitizeDeltaResult returns a word of another node for how a layer crossed, if it is one.
+// sanitizeDeltaResult returns a peer's delta result if a sender can report it, and deltaBroken
+// otherwise. This keeps arbitrary text out of metric labels.
 func sanitizeDeltaResult(result string) string {
 	words := []string{deltaMade, deltaReused, deltaTooSmall, deltaNoBase, deltaUnknownEncoder, deltaBusy, deltaDiskFull, deltaNotWorthIt, deltaUnsupported}
 	if slices.Contains(words, result) {
@@ -182,7 +187,7 @@ func sanitizeDeltaResult(result string) string {
 	return deltaBroken
 }
 
-// recordDeltaResult counts how the blob crossed, once.
+// recordDeltaResult counts how the blob came from another zone, at most once per download.
 func (dl *download) recordDeltaResult(node, result string) {
 	zone, other := dl.b.remoteZoneOf(node)
 	if dl.delta.reported || !other || result == "" {
@@ -192,15 +197,16 @@ func (dl *download) recordDeltaResult(node, result string) {
 	dl.b.deltaResults.add(DeltaResult{From: zone, To: dl.b.zone, Result: result})
 }
 
+// errSlowLink ends a plain transfer, so that the download requests the rest as a delta.
 var errSlowLink = errors.New("the link is thin: a delta is shorter")
 
-// speedProbeBody is a blob that comes over a link of which nothing is known, or that was quick. If
-// that turns out to be thin, the download goes on with a delta.
+// speedProbeBody is a plain blob body on a link that is of unknown speed or was fast. If the link
+// turns out to be slow, it fails with errSlowLink, and the download continues with a delta.
 type speedProbeBody struct {
 	sourceBody
 	dl        *download
 	node      string
-	nextCheck time.Time // when to look at the link; zero until the first bytes came
+	nextCheck time.Time // when to classify the link next; zero until the first bytes arrive
 	decided   bool
 }
 
@@ -210,11 +216,11 @@ func (t *speedProbeBody) Read(p []byte) (int, error) {
 		zone, _ := t.dl.b.remoteZoneOf(t.node)
 		link, rate := t.dl.b.classifyLink(zone)
 		t.decided = link == slowLink
-		if link == fastLink { // it may become slower; where nothing is known, the next bytes may tell
+		if link == fastLink { // a fast link may slow down; an unknown one is checked again on the next Read
 			t.nextCheck = time.Now().Add(speedProbeInterval)
 		}
 		if left := t.dl.size - t.dl.position.offset.Load(); link == slowLink && left > max(minDeltaBlobSize, 2*rate) {
-			delete(t.dl.tried, t.node) // it is to serve the delta
+			delete(t.dl.tried, t.node) // the same node should serve the delta
 			return 0, errSlowLink
 		}
 	}
@@ -228,16 +234,18 @@ func (t *speedProbeBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// isCompleteAfter reports whether n more bytes are the last of the blob.
+// isCompleteAfter reports whether n more bytes complete the blob.
 func (dl *download) isCompleteAfter(n int) bool { return dl.position.offset.Load()+int64(n) == dl.size }
 
-// speedSampleBody is the beginning of a trial, which shows a thin link before much has crossed it.
+// speedSampleBody is a short range of the blob whose timing reveals a slow link before much data has
+// crossed it.
 type speedSampleBody struct {
 	speedProbeBody
 	arrivals arrivalLog
 }
 
-// Read implements io.Reader. At the end the download asks for the rest, as it now sees fit.
+// Read implements io.Reader. At the end of the sample it records the link's speed, by which the
+// download then decides how to request the rest.
 func (t *speedSampleBody) Read(p []byte) (int, error) {
 	n, err := t.sourceBody.Read(p[:min(len(p), sampleReadSize)])
 	t.arrivals.record(n, time.Now())
@@ -245,7 +253,7 @@ func (t *speedSampleBody) Read(p []byte) (int, error) {
 	case t.dl.isCompleteAfter(n):
 		t.dl.recordDeltaResult(t.node, deltaTooSmall)
 	case err == io.EOF:
-		delete(t.dl.tried, t.node) // it is to serve the rest
+		delete(t.dl.tried, t.node) // the same node should serve the rest
 		zone, _ := t.dl.b.remoteZoneOf(t.node)
 		speed := &t.dl.b.linkLimits.forZone(zone).speed
 		switch rate, known := t.arrivals.peakRate(); {

@@ -11,13 +11,13 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// maxVerifiedSizes bounds the sizes that a node remembers as verified.
+// maxVerifiedSizes limits the entries of verifiedSizes.
 const maxVerifiedSizes = 1024
 
-// verifiedSizes is the true sizes of blobs for which the metadata has another one. Without it, each
+// verifiedSizes caches the true sizes of blobs whose size in the metadata is wrong. Without it, each
 // request for such a blob would hash it again.
 type verifiedSizes struct {
-	checkSlot chan struct{} // a token for the check that runs; it guards verified
+	checkSlot chan struct{} // semaphore: one check at a time; it also guards byDigest
 	byDigest  map[digest.Digest]int64
 }
 
@@ -25,9 +25,9 @@ func newVerifiedSizes() verifiedSizes {
 	return verifiedSizes{checkSlot: make(chan struct{}, 1), byDigest: map[digest.Digest]int64{}}
 }
 
-// OpenSized calls open, which ends in Open, for a blob that the metadata says has want bytes.
-// Where a copy has another size, its digest decides: a mirrored manifest may be wrong too.
-// Damaged copies go into quarantine, here and at other members, and open is called again.
+// OpenSized calls open, which must lead to Open, for a blob that has want bytes according to the
+// metadata. If the copy has another size, its digest decides, because a mirrored manifest may be
+// wrong too. Damaged copies are quarantined, here and on other members, and open is called again.
 func (b *Blobs) OpenSized(ctx context.Context, d digest.Digest, want int64, open func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)) (io.ReadSeekCloser, int64, error) {
 	const tries = 4
 	for try := 1; ; try++ {
@@ -38,7 +38,7 @@ func (b *Blobs) OpenSized(ctx context.Context, d digest.Digest, want int64, open
 		case err == nil:
 			_ = f.Close()
 			err = oci.ErrUnavailable.Because("a stored copy of the blob is damaged: try again")
-		case try > 1 || !b.hasSuspectMember(d): // else a short copy may have failed before open returned
+		case try > 1 || !b.hasSuspectMember(d): // with a suspect member, a truncated copy may have caused the error
 			return nil, 0, err
 		}
 		if try == tries || ctx.Err() != nil {
@@ -48,24 +48,25 @@ func (b *Blobs) OpenSized(ctx context.Context, d digest.Digest, want int64, open
 	}
 }
 
-// hasSuspectMember reports whether a member has lately sent wrong bytes of d.
+// hasSuspectMember reports whether a member has recently sent wrong bytes of d.
 func (b *Blobs) hasSuspectMember(d digest.Digest) bool {
 	suspects := b.suspects.forBlob(d)
 	delete(suspects, upstreamID)
 	return len(suspects) > 0
 }
 
-// isCopyValidDespiteSize reports whether a copy of d with an unexpected size is right all the same.
+// isCopyValidDespiteSize reports whether the local copy of d, which has size bytes instead of want,
+// matches its digest.
 func (b *Blobs) isCopyValidDespiteSize(ctx context.Context, d digest.Digest, size, want int64) bool {
-	if b.local.ObtainFrom(ctx, d, b.newDownload(d, true)) != nil { // the copy may still grow
+	if b.local.ObtainFrom(ctx, d, b.newDownload(d, true)) != nil { // wait for a copy that is still growing
 		return false
 	}
 	verified, ok := b.verifyLocalSize(ctx, d, want)
 	return ok && verified == size
 }
 
-// verifyLocalSize returns the size of the copy of d here, which the disk hashes unless that is want.
-// It returns false where there is no copy, or a damaged one.
+// verifyLocalSize returns the size of the local copy of d. If that differs from want, the disk first
+// verifies the copy's digest. It returns false if the copy is missing or damaged.
 func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64) (int64, bool) {
 	select {
 	case b.verifiedSizes.checkSlot <- struct{}{}:
@@ -80,7 +81,7 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 	if disk, ok := b.local.(blobVerifier); !ok || disk.Check(ctx, d) != nil {
 		return 0, false
 	}
-	if size, held = b.local.Touch(d); held { // a good copy may have replaced it meanwhile
+	if size, held = b.local.Touch(d); held { // read the size again: a good copy may have replaced a damaged one
 		if len(b.verifiedSizes.byDigest) == maxVerifiedSizes {
 			clear(b.verifiedSizes.byDigest)
 		}
@@ -89,8 +90,9 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 	return size, held
 }
 
-// requestSizeChecks has the other live members call checkSize. While one of them keeps a short copy, it
-// offers that, and no node fetches the blob from outside. Earlier versions leave it to their scrub.
+// requestSizeChecks makes all other live members run verifyLocalSize. As long as a member has a
+// truncated copy, it serves that, and no node fetches the blob from the upstream. Older versions
+// lack the endpoint, and find the damage in their next scrub.
 func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int64) {
 	path := "/blobs/" + d.String() + "/check?size=" + strconv.FormatInt(want, 10)
 	b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
@@ -103,7 +105,7 @@ func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int
 	})
 }
 
-// serveSizeCheck answers checkSizes.
+// serveSizeCheck handles the request of requestSizeChecks.
 func (b *Blobs) serveSizeCheck(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {

@@ -9,46 +9,47 @@ import (
 	"time"
 )
 
-// Scratch is a file that nobody else sees, and that goes with the process.
+// Scratch is a private temporary file, which disappears when the process ends.
 type Scratch = interface {
 	io.ReaderAt
 	io.Closer
 	Size() int64
-	// Map returns the content as memory, until Close. Where a page cannot be read, the
-	// goroutine that looks at it panics, see debug.SetPanicOnFault.
+	// Map maps the content into memory until Close. Accessing a page that cannot be read causes a
+	// fault, see debug.SetPanicOnFault.
 	Map() ([]byte, error)
 }
 
-// NewScratch writes what r holds to a Scratch. It fails where that is more than most
-// bytes, and where the disk is full.
+// NewScratch writes the content of r to a new Scratch. It fails if the content exceeds most bytes,
+// or if the disk is full.
 type NewScratch func(ctx context.Context, r io.Reader, most int64) (Scratch, error)
 
 const (
-	// spoolPartSize is how much of a spool is in memory before it goes to a file.
+	// spoolPartSize is how many bytes a spool buffers in memory before it writes them to a file.
 	spoolPartSize = 1 << 20
-	// spoolMaxInMemory is how much may stay there when it is complete: a node has many.
+	// spoolMaxInMemory is how many bytes of a complete spool may stay in memory. It is small because
+	// a node has many spools.
 	spoolMaxInMemory = 16 << 10
 )
 
-// spool is a sequence of bytes that one goroutine writes while others read it, from the
-// beginning and at their own pace.
+// spool is an append-only buffer that is backed by temporary files. One goroutine writes it while
+// others read it, each at its own pace.
 type spool struct {
 	scratch NewScratch
 
 	mu    sync.Mutex
-	grown chan struct{} // closed when there is more, or the end
-	parts []Scratch     // of spoolPart bytes each
+	grown chan struct{} // closed and replaced when the spool grows or ends
+	parts []Scratch     // files of spoolPartSize bytes; after flushToDisk the last may be shorter
 	tail  []byte
 	size  int64
 	ended bool
-	err   error // of a write, after which there is no other
+	err   error // the first write error, which fails all later writes
 }
 
 func newSpool(scratch NewScratch) *spool {
 	return &spool{scratch: scratch, grown: make(chan struct{})}
 }
 
-// write appends p. Readers see all of it or nothing.
+// write appends p atomically: readers see all of it or none.
 func (s *spool) write(ctx context.Context, p []byte) error {
 	for rest := p; len(rest) > 0; {
 		s.mu.Lock()
@@ -80,8 +81,8 @@ func (s *spool) write(ctx context.Context, p []byte) error {
 	return nil
 }
 
-// appendToTail appends p to what is in memory; s.mu is held. That takes its full size at once when it is
-// no longer small: growing in steps, it would be there twice.
+// appendToTail appends p to the memory buffer. Once the buffer outgrows spoolMaxInMemory, it is
+// allocated at full size, because gradual growth would double the memory use. The caller holds s.mu.
 func (s *spool) appendToTail(p []byte) {
 	if n := len(s.tail) + len(p); n > cap(s.tail) && n > spoolMaxInMemory {
 		s.tail = append(make([]byte, 0, spoolPartSize), s.tail...)
@@ -89,7 +90,7 @@ func (s *spool) appendToTail(p []byte) {
 	s.tail = append(s.tail, p...)
 }
 
-// flushToDisk has all of a complete spool in files, unless it is small. Nothing is written after it.
+// flushToDisk moves the memory buffer to a file, unless it is small. No write may follow.
 func (s *spool) flushToDisk(ctx context.Context) error {
 	s.mu.Lock()
 	tail := s.tail
@@ -107,7 +108,7 @@ func (s *spool) flushToDisk(ctx context.Context) error {
 	return nil
 }
 
-// markEnded tells the readers that there is no more.
+// markEnded tells readers that no more bytes will be written.
 func (s *spool) markEnded() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,13 +116,13 @@ func (s *spool) markEnded() {
 	s.wakeReaders()
 }
 
-// wakeReaders has all readers look again; s.mu is held.
+// wakeReaders wakes all blocked readers. The caller holds s.mu.
 func (s *spool) wakeReaders() {
 	close(s.grown)
 	s.grown = make(chan struct{})
 }
 
-// length returns how many bytes there are.
+// length returns the number of bytes written.
 func (s *spool) length() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,8 +131,8 @@ func (s *spool) length() int64 {
 
 var errNoDataYet = errors.New("there is nothing yet")
 
-// readAt reads what there is behind off. It waits for some until ctx ends or the time is
-// over, which is errNothingYet; io.EOF is the end.
+// readAt reads the bytes available at off, and waits if there are none yet. It returns errNoDataYet
+// after timeout, and io.EOF at the end of a complete spool.
 func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Duration) (int, error) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -157,14 +158,14 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Du
 	}
 }
 
-// snapshotReader reads what there is now.
+// snapshotReader returns a reader of the bytes written so far.
 func (s *spool) snapshotReader() io.Reader {
 	return io.NewSectionReader(spoolReaderAt{s}, 0, s.length())
 }
 
 type spoolReaderAt struct{ *spool }
 
-// ReadAt implements io.ReaderAt, for bytes that are there.
+// ReadAt implements io.ReaderAt for bytes that are already written.
 func (s spoolReaderAt) ReadAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) && err == nil {
 		var more int
@@ -174,7 +175,7 @@ func (s spoolReaderAt) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// copyAt copies bytes that are there, of one part; s.mu is held.
+// copyAt copies written bytes at off into p, stopping at the end of a part. The caller holds s.mu.
 func (s *spool) copyAt(p []byte, off int64) (int, error) {
 	i, at := int(off/spoolPartSize), off%spoolPartSize
 	if i >= len(s.parts) {
@@ -187,7 +188,7 @@ func (s *spool) copyAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// close gives the files back.
+// close deletes the spool's files, and ends it for all readers.
 func (s *spool) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

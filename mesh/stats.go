@@ -2,45 +2,45 @@ package mesh
 
 import "sync"
 
-// Stats is what a Blobs has done since it was made.
+// Stats counts what a Blobs has done since it was created.
 type Stats struct {
-	FetchServed int64 // requests for a blob that a peer began to serve
-	FetchDenied int64 // that a peer answered with not having it
-	FetchFailed int64 // that no peer answered, or not in time
+	FetchServed int64 // blob requests that a peer began to serve
+	FetchDenied int64 // blob requests for which a peer lacked the blob
+	FetchFailed int64 // blob requests that failed or timed out
 
-	MissUnknown     int64 // misses proved: every member denied having the blob
-	MissUnavailable int64 // misses that could not be proved
-	PassedThrough   int64 // blobs served without a local copy, the disk being full
+	MissUnknown     int64 // proven misses: every member denied having the blob
+	MissUnavailable int64 // misses that could not be proven
+	PassedThrough   int64 // blobs served without a local copy because the disk was full
 
-	GatewayServed int64 // fetches that this zone's gateway served
-	GatewayFills  int64 // downloads begun here because a node of the zone asked
+	GatewayServed int64 // blob requests that this zone's gateway served
+	GatewayFills  int64 // downloads that this node started as the gateway for another node
 
 	BytesFromPeers int64
 	BytesToPeers   int64
 
-	CopiesPlaced int64 // copies that a peer made or already had
-	CopiesHeld   int64 // of these, those it already had
-	CopiesFailed int64 // attempts that failed
+	CopiesPlaced int64 // copies that a peer stored or already had
+	CopiesHeld   int64 // offers of a copy that the peer already had
+	CopiesFailed int64 // failed attempts to send a copy
 	PlaceShort   int64 // pushes refused because too few copies could be made
 
-	UploadsForwarded int64 // upload requests passed to the upload's home
+	UploadsForwarded int64 // upload requests forwarded to the upload's home
 
-	Passes       int64 // of Reconcile, begun
-	Dropped      int64 // copies of garbage that went
+	Passes       int64 // reconcile passes started
+	Dropped      int64 // copies deleted as garbage
 	DroppedBytes int64
-	Evicted      int64 // copies that went since they took too much space
+	Evicted      int64 // copies deleted to free cache space
 	EvictedBytes int64
-	Repaired     int64 // blobs of which missing copies were made
-	RepairFailed int64 // blobs of which they could not be made in a pass
+	Repaired     int64 // blobs whose missing copies were made
+	RepairFailed int64 // blobs whose missing copies could not be made in a pass
 }
 
-// statsCounters is the live Stats.
+// statsCounters guards the current Stats.
 type statsCounters struct {
 	mu      sync.Mutex
 	current Stats
 }
 
-// update has f, which waits for nothing, change the figures.
+// update calls f on the counters under the lock, so f must not block.
 func (c *statsCounters) update(f func(*Stats)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -53,5 +53,5 @@ func (c *statsCounters) snapshot() Stats {
 	return c.current
 }
 
-// Stats returns the figures of now.
+// Stats returns a snapshot of the counters.
 func (b *Blobs) Stats() Stats { return b.stats.snapshot() }

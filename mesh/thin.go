@@ -5,41 +5,42 @@ import (
 	"time"
 )
 
-// A delta pays where the link is what a download waits for: making a layer again takes
-// time too.
+// A delta is faster only if the link is the bottleneck, because rebuilding the layer also takes
+// time. These constants control how a link's speed is measured and judged.
 const (
-	// fastLinkRate is how many bytes a second a link carries from which on layers cross it
-	// as they are; and busyLink the same for a while after this node was too slow for
-	// a delta over a quicker link.
+	// fastLinkRate is the link speed, in bytes per second, from which layers are sent whole.
+	// fastLinkRateWhenBusy replaces it for a while after this node was too slow for a delta on a
+	// faster link.
 	fastLinkRate         = 3 << 20
 	fastLinkRateWhenBusy = 5 << 18
-	// speedTTL is how long a node relies on what it measured.
+	// speedTTL is how long a speed measurement stays valid.
 	speedTTL = time.Hour
-	// speedProbeInterval is how long a download watches a link of which nothing is known.
+	// speedProbeInterval is how long a download observes a link before it judges the speed.
 	speedProbeInterval = time.Second
-	// slowdownSeconds is how many busy seconds in a row show that a link has become slower: a ship
-	// has left the harbour, or a satellite stands in for a cable.
+	// slowdownSeconds is how many consecutive saturated seconds below the peak show that a link has
+	// become slower, as when a satellite replaces a cable.
 	slowdownSeconds = 10
-	// resampleInterval is how long a link counts as thin until a sample shows that it still is: deltas
-	// themselves do not show when it has become quick.
+	// resampleInterval is how long a link counts as slow before a new sample must confirm it. Deltas
+	// are too small to show that a link has become fast.
 	resampleInterval = 5 * time.Minute
 )
 
-// linkSpeed is what a link was seen to carry. The zero value is ready.
+// linkSpeed estimates a link's capacity from the transfers on it. The zero value is ready to use.
 type linkSpeed struct {
 	mu          sync.Mutex
-	secondStart time.Time // of the second that is counted now
-	bytes       int64     // in it
-	peak        int64     // the most in one second
-	peakAt      time.Time // when that was
-	saturatedAt time.Time // when a body last kept the link busy for a second
-	isSaturated bool      // one does now
-	slowSeconds int       // how many seconds in a row one did
-	slowPeak    int64     // the most in one of them
-	sampledAt   time.Time // when a sample last showed what the link carries
+	secondStart time.Time // start of the second being counted
+	bytes       int64     // bytes received in that second
+	peak        int64     // most bytes received in one second
+	peakAt      time.Time // when peak was measured
+	saturatedAt time.Time // when a transfer last saturated the link
+	isSaturated bool      // a transfer saturates the link in the current second
+	slowSeconds int       // consecutive saturated seconds below peak
+	slowPeak    int64     // most bytes received in one of those seconds
+	sampledAt   time.Time // when a sample last measured the link
 }
 
-// recordBytes notes bytes of a body, and whether that has kept the link busy for a while.
+// recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
+// the link.
 func (p *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -59,21 +60,22 @@ func (p *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
 	}
 }
 
-// finishSecond notes the one that is over; p.mu is held.
+// finishSecond evaluates the second that has ended, and lowers the peak if the link has stayed below
+// it for slowdownSeconds. The caller holds p.mu.
 func (p *linkSpeed) finishSecond(now time.Time, saturated bool) {
 	if !saturated || p.bytes >= p.peak {
 		p.slowSeconds, p.slowPeak = 0, 0
 		return
 	}
 	p.slowSeconds, p.slowPeak = p.slowSeconds+1, max(p.slowPeak, p.bytes)
-	if p.slowSeconds > slowdownSeconds { // the first one may have begun before
+	if p.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
 		p.peak, p.peakAt = p.slowPeak, now
 		p.slowSeconds, p.slowPeak = 0, 0
 	}
 }
 
-// peakRate returns the most bytes that came in a second, and whether the link carries no
-// more as far as it is known.
+// peakRate returns the most bytes received in one second, and whether the link was saturated, which
+// makes the peak its capacity.
 func (p *linkSpeed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -83,21 +85,22 @@ func (p *linkSpeed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 	return p.peak, now.Sub(p.saturatedAt) < speedTTL
 }
 
-// needsResample reports whether it is long ago that a sample showed what the link carries.
+// needsResample reports whether the link's capacity is known, but was last sampled more than
+// resampleInterval ago.
 func (p *linkSpeed) needsResample(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return !p.saturatedAt.IsZero() && now.Sub(p.sampledAt) >= resampleInterval
 }
 
-// reset has the next bytes tell what the link carries.
+// reset discards the measurement, so that the next transfer measures the link again.
 func (p *linkSpeed) reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.peak, p.saturatedAt, p.sampledAt = 0, time.Time{}, time.Now()
 }
 
-// recordCapacity notes that the link carries so many bytes a second and no more.
+// recordCapacity records the link's capacity in bytes per second, as a sample measured it.
 func (p *linkSpeed) recordCapacity(rate int64, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -108,18 +111,18 @@ func (p *linkSpeed) recordCapacity(rate int64, now time.Time) {
 }
 
 const (
-	// speedSampleSize is how much of a layer shows whether the link is thin.
+	// speedSampleSize is how many bytes of a layer are fetched to find out whether the link is slow.
 	speedSampleSize = 48 << 10
-	// sampleBurstSize is what links let through at any speed, and what a sender that begins has on
-	// a long link at once.
+	// sampleBurstSize is the burst that even a slow link lets through at once, and about what a new
+	// sender has in flight on a long link.
 	sampleBurstSize = 16 << 10
-	// sampleReadSize is how finely the flow is looked at.
+	// sampleReadSize is the read size for a sample, and so the resolution of its timing.
 	sampleReadSize = 4 << 10
 )
 
-// arrivalLog is how the bytes of a sample came. A thin link lets them through at an even pace. On
-// a quick one that is long they come in bursts, with pauses in which the sender waits to hear
-// of them: so the quickest piece counts, and not the time of all.
+// arrivalLog records when the bytes of a sample arrived. A slow link delivers them evenly. A fast
+// link with high latency delivers bursts, between which the sender waits for acknowledgements. So
+// the fastest burst shows the capacity, and the total time does not.
 type arrivalLog struct {
 	arrivals []arrival
 	total    int64
@@ -127,7 +130,7 @@ type arrivalLog struct {
 
 type arrival struct {
 	at    time.Time
-	total int64 // then
+	total int64 // bytes received up to that time
 }
 
 func (f *arrivalLog) record(n int, now time.Time) {
@@ -136,7 +139,8 @@ func (f *arrivalLog) record(n int, now time.Time) {
 	}
 }
 
-// peakRate returns how many bytes a second came in the quickest piece, if there was one.
+// peakRate returns the bytes per second of the fastest stretch of sampleBurstSize bytes. known is
+// false if the sample was too short.
 func (f *arrivalLog) peakRate() (best int64, known bool) {
 	from := 0
 	for _, s := range f.arrivals {
@@ -149,7 +153,7 @@ func (f *arrivalLog) peakRate() (best int64, known bool) {
 	return best, known
 }
 
-// linkClass is what is known of a link.
+// linkClass says whether a link is slow enough for deltas to save time.
 type linkClass int
 
 const (
@@ -158,8 +162,8 @@ const (
 	fastLink
 )
 
-// classifyLink says whether deltas pay on the link from a zone, and how many bytes a second
-// it carries, as far as either is known.
+// classifyLink returns the class of the link from a zone, and its speed in bytes per second, or 0 if
+// that is unknown.
 func (b *Blobs) classifyLink(zone string) (linkClass, int64) {
 	if b.alwaysDeltas {
 		return slowLink, 0
@@ -172,7 +176,7 @@ func (b *Blobs) classifyLink(zone string) (linkClass, int64) {
 	threshold := b.rebuilds.breakEvenLinkRate()
 	switch {
 	case limit > 0 && limit < threshold:
-		return slowLink, limit // which it may not reach
+		return slowLink, limit // the link itself may be slower than its limit
 	case peak >= threshold:
 		return fastLink, peak
 	case isCapacity:

@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// openProxied serves d from its sources to one client without a copy here: a
-// full disk refuses pushes, not pulls. A client that reads it from start to end does
-// not get the last piece of wrong bytes; others have to check for themselves.
+// openProxied streams d from its sources to one client without storing a copy, so that a full disk
+// fails pushes but not pulls. If the content is wrong, a client that reads sequentially gets an
+// error instead of the last bytes. Clients that seek must verify the content themselves.
 func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	dl := b.newDownload(d, true)
 	dl.storesCopy = false
@@ -26,7 +26,7 @@ func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCl
 	}
 	b.stats.update(func(s *Stats) { s.PassedThrough++ })
 	open := func(off int64, moved bool) (io.ReadCloser, error) {
-		if moved { // that was no fault of the sources
+		if moved { // the previous sources did not fail, so they may be asked again
 			clear(dl.tried)
 		}
 		body, _, err := dl.Next(ctx, off)
@@ -42,25 +42,25 @@ func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCl
 	return &proxyReader{open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.timeouts.Stall}, size, nil
 }
 
-// proxyReader reads a blob that lies elsewhere. Like a file, it belongs to one
-// reader at a time, and may be closed while that one reads: net/http leaves a
-// reader behind that it has read several ranges with.
+// proxyReader reads a blob that is stored on other nodes. Like a file, it has one reader at a time,
+// but Close may be called during a Read: net/http leaves a reading goroutine behind after a
+// multi-range response.
 type proxyReader struct {
 	open        func(off int64, moved bool) (io.ReadCloser, error)
-	verify      func(hash.Hash) error // of the whole
-	sum         hash.Hash             // of the bytes read so far without a gap
-	hashedBytes int64                 // how many these are
-	bodyOffset  int64                 // where body is
-	off         int64                 // where the next Read starts
+	verify      func(hash.Hash) error // checks the hash of the whole blob
+	sum         hash.Hash             // hash of the bytes read from the start without a gap
+	hashedBytes int64                 // number of bytes in sum
+	bodyOffset  int64                 // offset of the next byte of body
+	off         int64                 // offset of the next Read
 	size        int64
 	idleTimeout time.Duration
 
 	mu     sync.Mutex
-	body   io.ReadCloser // nil where there is none that goes on at at
+	body   io.ReadCloser // nil if no source is open at bodyOffset
 	closed bool
 }
 
-// Read replaces a source that fails or falls silent, as a download does.
+// Read implements io.Reader. Like a download, it replaces a source that fails or stalls.
 func (t *proxyReader) Read(p []byte) (int, error) {
 	p = p[:max(0, min(int64(len(p)), t.size-t.off))]
 	for t.off < t.size && len(p) > 0 {
@@ -90,7 +90,7 @@ func (t *proxyReader) Read(p []byte) (int, error) {
 	return 0, io.EOF
 }
 
-// currentBody returns the body that goes on where the next Read starts.
+// currentBody returns a body positioned at the offset of the next Read, and opens one if necessary.
 func (t *proxyReader) currentBody() (io.ReadCloser, error) {
 	moved := t.bodyOffset != t.off
 	if moved {
@@ -113,8 +113,8 @@ func (t *proxyReader) currentBody() (io.ReadCloser, error) {
 	return body, t.replaceBody(body)
 }
 
-// replaceBody has body, which may be nil, take the place of the one there is. Once t
-// is closed there is none.
+// replaceBody closes the current body and installs body, which may be nil. If the reader is closed,
+// it closes the new body too.
 func (t *proxyReader) replaceBody(body io.ReadCloser) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,10 +129,11 @@ func (t *proxyReader) replaceBody(body io.ReadCloser) (err error) {
 	return err
 }
 
-// hashAndAdvance moves on behind p.
+// hashAndAdvance moves the offsets past p, which was just read, and verifies the digest when a
+// sequential read reaches the end.
 func (t *proxyReader) hashAndAdvance(p []byte) error {
 	if t.off == t.hashedBytes {
-		_, _ = t.sum.Write(p) // a hash never errs
+		_, _ = t.sum.Write(p) // hash.Hash never returns an error
 		t.hashedBytes += int64(len(p))
 		if t.hashedBytes == t.size {
 			if err := t.verify(t.sum); err != nil {
@@ -145,7 +146,7 @@ func (t *proxyReader) hashAndAdvance(p []byte) error {
 	return nil
 }
 
-// Seek implements io.Seeker; the next Read goes there.
+// Seek implements io.Seeker. The next Read opens a source at the new offset.
 func (t *proxyReader) Seek(offset int64, whence int) (int64, error) {
 	switch whence {
 	case io.SeekCurrent:
@@ -160,7 +161,7 @@ func (t *proxyReader) Seek(offset int64, whence int) (int64, error) {
 	return offset, nil
 }
 
-// Close implements io.Closer. It frees a Read that waits for bytes.
+// Close implements io.Closer. It unblocks a pending Read.
 func (t *proxyReader) Close() error {
 	t.mu.Lock()
 	t.closed = true

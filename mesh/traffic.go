@@ -11,18 +11,18 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Cause is what bytes go from one zone to another for.
+// Cause is the reason for a transfer between zones.
 type Cause string
 
-// The causes, in order of their right of way; pulls and pushes have the same.
+// The causes, from highest to lowest priority. Pulls and pushes have the same priority.
 const (
-	CausePull      Cause = "pull"      // a client waits for them
-	CausePush      Cause = "push"      // uploads, and the copies that a push makes
-	CauseRepair    Cause = "repair"    // there are fewer copies than there should be
-	CauseRebalance Cause = "rebalance" // there are enough, but they have other owners
+	CausePull      Cause = "pull"      // a client waits for the bytes
+	CausePush      Cause = "push"      // uploads, and the replication of a push
+	CauseRepair    Cause = "repair"    // a blob has too few copies
+	CauseRebalance Cause = "rebalance" // a blob has enough copies, but not on its owners
 )
 
-// priority returns the right of way of c, the lowest first, or -1 for what is no
+// priority returns the priority of c on a link, where 0 is the highest. It returns -1 for an invalid
 // cause.
 func (c Cause) priority() int {
 	switch c {
@@ -36,11 +36,10 @@ func (c Cause) priority() int {
 	return -1
 }
 
-// causeHeader is the header by which a node says to one of another zone what the
-// body of a request, or of its answer, crosses for.
+// causeHeader tells a node in another zone the Cause of the request's or the response's body.
 const causeHeader = "Flotilla-Cause"
 
-// Traffic is how many bytes of blobs went from one zone to another.
+// Traffic is the number of blob bytes sent from one zone to another for one cause.
 type Traffic struct {
 	From  string `json:"from"`
 	To    string `json:"to"`
@@ -53,14 +52,14 @@ func (t Traffic) compare(o Traffic) int {
 		cmp.Compare(t.Cause.priority(), o.Cause.priority()), cmp.Compare(t.Cause, o.Cause))
 }
 
-// trafficCounters counts the bytes between this zone and others. It has an entry per
-// zone, direction and cause at most; the zero value is ready.
+// trafficCounters counts the bytes between this zone and others. It has at most one entry per zone,
+// direction and cause. The zero value is ready to use.
 type trafficCounters struct {
 	mu    sync.Mutex
-	bytes map[Traffic]*atomic.Int64 // by the route, whose Bytes are 0
+	bytes map[Traffic]*atomic.Int64 // keyed by route; the keys' Bytes are 0
 }
 
-// counter returns the counter of a route.
+// counter returns the counter of a route, and creates it on first use.
 func (t *trafficCounters) counter(from, to string, cause Cause) *atomic.Int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -76,9 +75,9 @@ func (t *trafficCounters) counter(from, to string, cause Cause) *atomic.Int64 {
 	return n
 }
 
-// Traffic returns the bytes that this node received from other zones and sent
-// to them, in order. A byte is received at one node and sent by one: sums of
-// either over all nodes are those of the mesh.
+// Traffic returns the bytes that this node has received from other zones and sent to them, sorted by
+// route. Each byte is received by one node and sent by one, so the sum of either list over all nodes
+// is the mesh's total.
 func (b *Blobs) Traffic() (received, sent []Traffic) {
 	for _, route := range b.traffic.list() {
 		if route.To == b.zone {
@@ -90,7 +89,7 @@ func (b *Blobs) Traffic() (received, sent []Traffic) {
 	return received, sent
 }
 
-// list returns all that was counted, in order.
+// list returns all counters, sorted by route.
 func (t *trafficCounters) list() []Traffic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -103,12 +102,12 @@ func (t *trafficCounters) list() []Traffic {
 	return all
 }
 
-// addTraffic adds up two lists.
+// addTraffic merges two lists, and adds up the bytes of equal routes.
 func addTraffic(a, b []Traffic) []Traffic {
 	return mergeSums(a, b, Traffic.compare, func(sum *Traffic, t Traffic) { sum.Bytes += t.Bytes })
 }
 
-// mergeSums returns the entries of two lists in order, with those that are equal added up.
+// mergeSums returns the sorted entries of a and b, with entries that compare equal combined by add.
 func mergeSums[T any](a, b []T, compare func(T, T) int, add func(sum *T, one T)) []T {
 	var sum []T
 	all := slices.Concat(a, b)
@@ -123,8 +122,8 @@ func mergeSums[T any](a, b []T, compare func(T, T) int, add func(sum *T, one T))
 	return sum
 }
 
-// remoteZoneOf returns the zone of node, if that is another one than this node's. What is
-// outside counts as a zone.
+// remoteZoneOf returns the zone of node, and whether that is a known zone other than this node's. An
+// upstream counts as a zone of its own.
 func (b *Blobs) remoteZoneOf(node string) (string, bool) {
 	if node == upstreamID {
 		return upstreamID, true
@@ -133,13 +132,13 @@ func (b *Blobs) remoteZoneOf(node string) (string, bool) {
 	return n.Zone, known && n.Zone != b.zone
 }
 
-// hasOtherZones reports whether the mesh has other zones.
+// hasOtherZones reports whether the mesh has a member outside this node's zone.
 func (b *Blobs) hasOtherZones() bool {
 	return slices.ContainsFunc(b.members.Ring().Nodes(), func(n ring.Node) bool { return n.Zone != b.zone })
 }
 
-// setCauseHeader says on a request to node what its body, or that of the answer, is
-// for; and returns the counter of what is sent there, if that is another zone.
+// setCauseHeader sets causeHeader on a request to a node in another zone, and returns the counter
+// for bytes sent there. For a node in this zone it does nothing and returns nil.
 func (b *Blobs) setCauseHeader(h http.Header, node string, cause Cause) *atomic.Int64 {
 	zone, other := b.remoteZoneOf(node)
 	if !other {
@@ -149,16 +148,16 @@ func (b *Blobs) setCauseHeader(h http.Header, node string, cause Cause) *atomic.
 	return b.traffic.counter(b.zone, zone, cause)
 }
 
-// remoteZoneAndCause returns the zone of the sender of r, where it is another one, and
-// what it said with announce. A node that said nothing knows nothing of rates yet, and
-// would take being held back for a failure.
+// remoteZoneAndCause returns the zone of r's sender and its causeHeader. ok is false if the sender
+// is in this zone or sent no cause. A sender without the header is too old to know rate limits, and
+// would take throttling for a failure.
 func (b *Blobs) remoteZoneAndCause(r *http.Request) (zone string, cause Cause, ok bool) {
 	zone, other := b.remoteZoneOf(callerID(r.Context()))
 	cause = Cause(r.Header.Get(causeHeader))
 	return zone, cause, other && cause.priority() >= 0
 }
 
-// isKnownZone reports whether zone is one of the mesh, or what is outside.
+// isKnownZone reports whether zone has a member, or is upstreamID.
 func (b *Blobs) isKnownZone(zone string) bool {
 	if zone == upstreamID {
 		return true
@@ -171,8 +170,9 @@ func (b *Blobs) isKnownZone(zone string) bool {
 	return false
 }
 
-// blobResponseWriter is the way of a blob to the node that sent r. A node of another zone may
-// be held back by that zone's rate, and then takes no bytes for a while.
+// blobResponseWriter returns the writer for a blob in the response to r. For a requester in another
+// zone it counts the bytes, and uses a longer timeout, because that zone's rate limit may pause the
+// transfer.
 func (b *Blobs) blobResponseWriter(w http.ResponseWriter, r *http.Request) io.Writer {
 	out := deadlineWriter{w, http.NewResponseController(w), b.timeouts.Stall}
 	if zone, cause, ok := b.remoteZoneAndCause(r); ok {
@@ -182,7 +182,7 @@ func (b *Blobs) blobResponseWriter(w http.ResponseWriter, r *http.Request) io.Wr
 	return out
 }
 
-// countingWriter counts what is written.
+// countingWriter adds the number of bytes written to n.
 type countingWriter struct {
 	io.Writer
 	n *atomic.Int64

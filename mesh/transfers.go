@@ -14,33 +14,33 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Transfer is a blob on its way from one node to another, which asked for it.
+// Transfer is a running download of a blob from one node to another.
 type Transfer struct {
 	Digest   digest.Digest `json:"digest"`
-	From     string        `json:"from"`     // id of the node that sends
-	To       string        `json:"to"`       // of the one that receives
-	Received int64         `json:"received"` // bytes, from others before too
+	From     string        `json:"from"`     // ID of the sending node
+	To       string        `json:"to"`       // ID of the receiving node
+	Received int64         `json:"received"` // bytes so far, including those from earlier sources
 	Size     int64         `json:"size"`
-	Rate     int64         `json:"rate,omitempty"` // bytes a second that From sends now
-	Repair   bool          `json:"repair"`         // of a copy that the node is to have; else a client waits, there or at another node of the zone
+	Rate     int64         `json:"rate,omitempty"` // current bytes per second from this source
+	Repair   bool          `json:"repair"`         // false if the download began for a client, on this node or another in its zone
 }
 
-// Transfers is some of the transfers that are under way, most bytes to come
-// first, and how many there are.
+// Transfers is a truncated list of running transfers, most remaining bytes first, with their total
+// number.
 type Transfers struct {
 	List  []Transfer `json:"list"`
 	Total int        `json:"total"`
 }
 
-// MaxTransfers bounds a list of transfers.
+// MaxTransfers limits the length of Transfers.List.
 const MaxTransfers = 100
 
-// inboundTransfers is what this node receives now. The zero value is ready.
+// inboundTransfers tracks the streams that this node is receiving. The zero value is ready to use.
 type inboundTransfers struct {
-	remote rateMeter // of all that comes from outside the zone
+	remote rateMeter // rate of all streams from outside the zone
 
 	mu     sync.Mutex
-	active map[*sourceStream]struct{} // one for each download at most
+	active map[*sourceStream]struct{} // at most one stream per download
 }
 
 func (in *inboundTransfers) add(src *sourceStream) {
@@ -52,7 +52,8 @@ func (in *inboundTransfers) add(src *sourceStream) {
 	in.active[src] = struct{}{}
 }
 
-// remoteRate returns Health.Inflow: none while no download runs.
+// remoteRate returns the bytes per second that arrive from outside the zone, or 0 if no download is
+// running.
 func (in *inboundTransfers) remoteRate() int64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -68,8 +69,7 @@ func (in *inboundTransfers) remove(src *sourceStream) {
 	delete(in.active, src)
 }
 
-// Transfers returns all that this node receives from others now, in the order
-// of a Transfers.
+// Transfers returns the transfers that this node is receiving, most remaining bytes first.
 func (b *Blobs) Transfers() []Transfer {
 	b.inbound.mu.Lock()
 	list := make([]Transfer, 0, len(b.inbound.active))
@@ -92,7 +92,7 @@ func truncateTransfers(list []Transfer) Transfers {
 	return Transfers{List: list[:min(len(list), MaxTransfers)], Total: len(list)}
 }
 
-// TransfersTo returns the transfers to some members, up to MaxTransfers of each.
+// TransfersTo returns the transfers to the given members, up to MaxTransfers for each.
 func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer) {
 	nodes := slices.DeleteFunc(b.members.Ring().Nodes(), func(n ring.Node) bool { return !slices.Contains(ids, n.ID) })
 	for _, t := range b.collectTransfers(ctx, nodes) {
@@ -101,8 +101,8 @@ func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer)
 	return list
 }
 
-// collectTransfers returns the transfers to each of nodes. Those that are down, or do not say what
-// they receive, have none.
+// collectTransfers asks each of nodes for its incoming transfers. The entry of a node that is down
+// or does not answer is empty.
 func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Transfers {
 	r := b.members.Ring()
 	all := make([]Transfers, len(nodes))
@@ -118,7 +118,7 @@ func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Trans
 		for _, t := range theirs.List[:min(len(theirs.List), MaxTransfers)] {
 			_, known := r.Node(t.From)
 			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == upstreamID) {
-				t.To = node // whatever it says
+				t.To = node // a member can report only its own transfers
 				all[i].List = append(all[i].List, t)
 			}
 		}
@@ -127,7 +127,7 @@ func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Trans
 	return all
 }
 
-// MeshTransfers returns the transfers to all members that say what they receive.
+// MeshTransfers returns the transfers to all members that answer.
 func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
 	sum, total := []Transfer{}, 0
 	for _, t := range b.collectTransfers(ctx, b.members.Ring().Nodes()) {

@@ -8,20 +8,20 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// maxMissingPins bounds the missing pinned blobs that are checked again for each Health.
+// maxMissingPins limits the missing pinned blobs that each call of Health checks again.
 const maxMissingPins = 256
 
-// missingPins is pinned blobs that this node keeps for its zone and was found to lack. Passes are
-// minutes apart, and Health is to follow a push, a pull and the removal of a pin at once. The
-// zero value is ready.
+// missingPins is the set of pinned blobs that this node must keep for its zone but was found to
+// lack. It lets Health reflect a push, a pull or a removed pin at once, although passes are minutes
+// apart. The zero value is ready to use.
 type missingPins struct {
 	mu               sync.Mutex
 	blobs            map[digest.Digest]bool
-	incomplete       bool // some were left out, and no pass has added all since
-	overflowedInPass bool // some were left out since the last pass began
+	incomplete       bool // the set has overflowed, and no pass has refilled it completely since
+	overflowedInPass bool // the set has overflowed since the last pass began
 }
 
-// add notes d, unless there are too many.
+// add adds d to the set or, if that is full, marks the set as incomplete.
 func (u *missingPins) add(d digest.Digest) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -36,22 +36,23 @@ func (u *missingPins) add(d digest.Digest) {
 	}
 }
 
-// beginPass notes that a pass is about to add all blobs that are missing.
+// beginPass records that a pass is about to add all missing blobs.
 func (u *missingPins) beginPass() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.overflowedInPass = false
 }
 
-// finishPass notes that the pass has done so.
+// finishPass records that the pass has added all missing blobs. The set is now complete unless it
+// overflowed during the pass.
 func (u *missingPins) finishPass() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.incomplete = u.overflowedInPass
 }
 
-// recountMissingPins forgets the blobs that are here by now, or that this node need not keep any
-// more, and returns how many are left, and whether those are all that it lacks.
+// recountMissingPins drops the blobs that have arrived or that this node no longer has to keep. It
+// returns how many remain, and whether that count is complete.
 func (b *Blobs) recountMissingPins() (n int64, complete bool) {
 	u := &b.missingPins
 	u.mu.Lock()

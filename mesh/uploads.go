@@ -17,19 +17,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// uploadSizeResponse is a home's answer to a request that another node passed on.
+// uploadSizeResponse is the home node's response to a forwarded upload request.
 type uploadSizeResponse struct {
 	Size int64 `json:"size"`
 }
 
-// uploadStartResponse is the answer of a node that opened an upload for another.
+// uploadStartResponse is the response of a node that opened an upload for a draining member.
 type uploadStartResponse struct {
 	ID string `json:"id"`
 }
 
-// Start opens an upload whose home is this node, or another member where this node
-// is being drained. The upload's id names its home, and nothing else in the mesh
-// knows of it.
+// Start opens an upload. Its home is this node or, if this node is draining, another member. The
+// upload's ID names the home; no other node keeps any state about the upload.
 func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
 	r := b.members.Ring()
 	if self, _ := r.Node(b.id); self.Leaves {
@@ -40,12 +39,13 @@ func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (s
 			if id, err := b.startRemoteUpload(ctx, n.ID, repo, alg); err == nil {
 				return id, nil
 			}
-			break // better here than late
+			break // a local upload is better than a longer wait
 		}
 	}
 	return b.startLocalUpload(ctx, repo, alg)
 }
 
+// startLocalUpload opens an upload on this disk, and appends this node's ID to the upload's ID.
 func (b *Blobs) startLocalUpload(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
 	id, err := b.local.Start(ctx, repo, alg)
 	if err != nil {
@@ -67,7 +67,7 @@ func (b *Blobs) startRemoteUpload(ctx context.Context, node, repo string, alg di
 	return s.ID, nil
 }
 
-// Append adds what r holds to the upload, at its home.
+// Append adds the bytes of r to the upload, on its home node.
 func (b *Blobs) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
 	home, err := b.findUploadHome(u)
 	if err != nil {
@@ -91,9 +91,8 @@ func (b *Blobs) Size(ctx context.Context, u oci.Upload) (int64, error) {
 	return b.forwardUpload(ctx, http.MethodGet, home, nil, nil)
 }
 
-// Finish adds what r holds, makes the whole the blob d and places it. Where
-// too few copies can be made now, the upload is finished all the same, and the
-// same Finish again goes on with the placing.
+// Finish appends the bytes of r, commits the upload as the blob d, and replicates it. If too few
+// copies can be made, the upload is still committed, and repeating the call retries the replication.
 func (b *Blobs) Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
 	home, err := b.findUploadHome(u)
 	if err != nil {
@@ -115,7 +114,7 @@ func (b *Blobs) finishAndReplicate(ctx context.Context, u oci.Upload, off int64,
 	return size, b.replicate(ctx, d, u.Repo)
 }
 
-// Cancel gives the upload up.
+// Cancel aborts the upload.
 func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 	home, err := b.findUploadHome(u)
 	if err != nil {
@@ -128,15 +127,15 @@ func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 	return err
 }
 
-// uploadHome is where an upload lives, and its name there.
+// uploadHome is the node that holds an upload, with the upload's local ID on that node.
 type uploadHome struct {
 	oci.Upload
 	node    string
 	isLocal bool
 }
 
-// findUploadHome finds the home that the id names. An upload goes down with its home:
-// the client starts again elsewhere, at once.
+// findUploadHome parses the home node from the upload's ID. If the home is down, the upload is
+// reported as unknown, so that the client restarts it at once on another node.
 func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 	i := strings.LastIndexByte(u.ID, '.')
 	if i < 1 || strings.Trim(u.ID[:i], "0123456789abcdef-") != "" {
@@ -147,7 +146,7 @@ func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 	if h.isLocal {
 		return h, nil
 	}
-	// What a client wrote becomes the host of a URL only as a member's id.
+	// The ID comes from the client, so it may become a URL's host only if it names a member.
 	if _, member := b.members.Ring().Node(h.node); !member {
 		return uploadHome{}, oci.ErrUploadUnknown
 	}
@@ -157,8 +156,8 @@ func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 	return h, nil
 }
 
-// forwardUpload passes a request on to the upload's home, body (nil for none)
-// included, and returns the size that the home answers.
+// forwardUpload sends an upload request to the upload's home, and returns the upload's size from the
+// response. body may be nil.
 func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, query url.Values, body io.Reader) (int64, error) {
 	b.stats.update(func(s *Stats) { s.UploadsForwarded++ })
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -172,10 +171,10 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	if err != nil {
 		return 0, oci.ErrUploadUnknown.Wrap(err)
 	}
-	size, stall, answer := int64(0), b.timeouts.Answer, time.Nanosecond // by the first look after stall
+	size, stall, answer := int64(0), b.timeouts.Answer, time.Nanosecond // without a body, time out at the first check after stall
 	if method == http.MethodPut {
-		// Answered once the home has placed the blob, which takes as long as
-		// it takes while the home is up.
+		// The home responds only after replicating the blob, so there is no timeout as long as the
+		// home is up.
 		answer = 0
 	}
 	if body != nil {
@@ -191,18 +190,21 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	return readUploadSize(resp)
 }
 
-// forwardingError says whose fault it is that a home did not answer. The home keeps what
-// it received in any case.
+// forwardingError returns the client's error for a forwarded request that got no response. It blames
+// the client if its body failed or it disconnected, and otherwise the home. Either way the home
+// keeps the bytes that it received.
 func (b *Blobs) forwardingError(h uploadHome, err, bodyErr error) error {
 	if bodyErr != nil {
 		return oci.ErrUploadInvalid.Because("the body ended early").Wrap(bodyErr)
 	}
-	if errors.Is(err, context.Canceled) { // the client has gone
+	if errors.Is(err, context.Canceled) { // the client disconnected
 		return oci.ErrUploadInvalid.Wrap(err)
 	}
 	return oci.ErrUnavailable.Because("the node that holds the upload does not answer").Wrap(fmt.Errorf("node %s: %w", h.node, err))
 }
 
+// readUploadSize returns the size in the home's response to a forwarded request, and closes the
+// body.
 func readUploadSize(resp *http.Response) (int64, error) {
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {

@@ -13,27 +13,27 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// blobState is what a pass finds out about one blob.
+// blobState is what a reconcile pass knows about one blob.
 type blobState struct {
 	digest   digest.Digest
-	size     int64     // -1 where that is not known
-	held     bool      // a durable copy is here
-	lastUsed time.Time // when that was used last
+	size     int64     // -1 if unknown
+	held     bool      // this node has a durable copy
+	lastUsed time.Time // when the local copy was last used
 	refState
 	lost           bool
-	recentlyPushed bool // of late, so that a name may come
+	recentlyPushed bool // a push may be about to reference the blob
 
-	owners              []ring.Node // those of the ring, then this zone's keeper, where it is another
-	ringOwners          int         // how many are the ring's
-	isOwner             bool        // this node is one of owners
-	isReporter          bool        // this node counts it for all
-	holders, nonHolders []string    // other members, that said so
+	owners              []ring.Node // the ring's owners, then this zone's keeper if the blob is pinned and that is another node
+	ringOwners          int         // how many of owners come from the ring
+	isOwner             bool        // this node is in owners
+	isReporter          bool        // this node counts the blob in the mesh's health
+	holders, nonHolders []string    // other members that said that they hold, or lack, the blob
 }
 
-// isOwnedOnlyForPin reports whether this node should hold v for its zone's sake alone.
+// isOwnedOnlyForPin reports whether this node must hold v only because its zone pins it.
 func (v *blobState) isOwnedOnlyForPin() bool { return v.isOwner && len(v.owners) > v.ringOwners }
 
-// isSurplus reports whether the copy here need not be here.
+// isSurplus reports whether this node has a copy of v that it is not required to keep.
 func (v *blobState) isSurplus() bool {
 	return v.held && (v.refState.isMirrorOnly() && !v.recentlyPushed || v.refState > refOrphaned && !v.isOwner)
 }
@@ -53,8 +53,8 @@ func (v *blobState) ownersWithoutCopy() []string {
 	return ids
 }
 
-// ranksBefore reports whether member a rather than b acts for v: its owners come by
-// rank, then the others by id.
+// ranksBefore reports whether member a takes precedence over b in acting for v. Owners come first,
+// by rank, and then the other members, by ID.
 func (v *blobState) ranksBefore(a, b string) bool {
 	place := func(id string) int {
 		if i := slices.IndexFunc(v.owners, func(n ring.Node) bool { return n.ID == id }); i >= 0 {
@@ -65,9 +65,9 @@ func (v *blobState) ranksBefore(a, b string) bool {
 	return cmp.Or(cmp.Compare(place(a), place(b)), cmp.Compare(a, b)) < 0
 }
 
-// blobBatches yields all that is held here or wanted by the metadata, in order of
-// digest, up to maxQuestion blobs at a time; nothing else of it is in memory.
-// The slice is used again. An error is the last thing yielded.
+// blobBatches yields all blobs that are stored here or required by the metadata, in digest order, in
+// batches of up to maxHoldingsDigests. Only one batch is in memory, and its slice is reused. An
+// error ends the sequence.
 func (b *Blobs) blobBatches(ctx context.Context) iter.Seq2[[]blobState, error] {
 	return func(yield func([]blobState, error) bool) {
 		batch := make([]blobState, 0, maxHoldingsDigests)
@@ -90,7 +90,7 @@ func (b *Blobs) blobBatches(ctx context.Context) iter.Seq2[[]blobState, error] {
 	}
 }
 
-// heldBlobs yields what is held here.
+// heldBlobs yields the blobs that are stored durably on this node, in digest order.
 func (b *Blobs) heldBlobs(ctx context.Context) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		more := true
@@ -104,7 +104,7 @@ func (b *Blobs) heldBlobs(ctx context.Context) iter.Seq2[blobState, error] {
 	}
 }
 
-// wantedBlobs yields what the metadata wants.
+// wantedBlobs yields the blobs that the metadata requires, in digest order.
 func (b *Blobs) wantedBlobs(ctx context.Context) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		for after := digest.Digest(""); ; {
@@ -129,8 +129,8 @@ func (b *Blobs) wantedBlobs(ctx context.Context) iter.Seq2[blobState, error] {
 	}
 }
 
-// mergeByDigest merges what is held with what is wanted, each in order of digest, and
-// ends with the first error of either.
+// mergeByDigest merges two sequences that are in digest order, and combines entries with the same
+// digest. It ends at the first error of either.
 func mergeByDigest(held, wanted iter.Seq2[blobState, error]) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		nextHeld, stopHeld := iter.Pull2(held)
@@ -165,15 +165,15 @@ func mergeByDigest(held, wanted iter.Seq2[blobState, error]) iter.Seq2[blobState
 	}
 }
 
-// maxShortlistLen bounds what one pass notes for later, however much there is to do.
+// maxShortlistLen limits the repairs, and the evictions, that one pass queues.
 const maxShortlistLen = 50_000
 
-// shortlist keeps the first most items of all that are added, in order.
+// shortlist keeps the limit smallest of the items added to it, in bounded memory.
 type shortlist[T any] struct {
 	limit     int
 	compare   func(a, b T) int
 	items     []T
-	truncated bool // some were dropped
+	truncated bool // some items were dropped
 }
 
 func (l *shortlist[T]) add(item T) {
@@ -182,7 +182,7 @@ func (l *shortlist[T]) add(item T) {
 	}
 }
 
-// sorted returns the items in order.
+// sorted sorts the items, truncates them to the limit, and returns them.
 func (l *shortlist[T]) sorted() []T {
 	slices.SortStableFunc(l.items, l.compare)
 	if len(l.items) > l.limit {

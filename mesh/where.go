@@ -11,20 +11,20 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Whereabouts is which nodes hold some blobs, as far as the members said.
+// Whereabouts tells which nodes hold some blobs, according to the members' answers.
 type Whereabouts struct {
-	// Holders are the ids of the nodes that hold a blob durably, in order. A
-	// blob that nobody said to hold has none.
+	// Holders has the sorted IDs of the nodes that hold each blob durably. A blob that no node
+	// reported has no entry.
 	Holders map[digest.Digest][]string
-	// Silent are the ids of the members that did not answer for all blobs, those
-	// that seem down included, in order: what they hold is missing in Holders.
+	// Silent has the sorted IDs of the members that are down or did not answer for all blobs. Their
+	// copies may be missing from Holders.
 	Silent []string
 }
 
-// Where asks all members that seem alive which of ds they hold, and looks here.
-// It takes a question for each maxQuestion blobs and member; the caller bounds
-// ds, and how often it asks. An error means that there was no node to ask, or
-// that ctx ended; members that do not answer are no error.
+// Where asks all live members, including this one, which of ds they hold. That costs one request per
+// member for every maxHoldingsDigests blobs, so the caller must limit ds and how often it calls. It
+// fails if no members are known, a digest is invalid or ctx ends. A member that does not answer is
+// not an error.
 func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, error) {
 	nodes := b.members.Ring().Nodes()
 	if len(nodes) == 0 {
@@ -32,7 +32,7 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	}
 	slices.SortFunc(nodes, func(a, b ring.Node) int { return cmp.Compare(a.ID, b.ID) })
 	ds = slices.Compact(slices.Sorted(slices.Values(ds)))
-	if _, err := packDigests(ds); err != nil { // else all would seem silent
+	if _, err := packDigests(ds); err != nil { // an invalid digest would otherwise make every member appear silent
 		return Whereabouts{}, err
 	}
 	held := make([][]digest.Digest, len(nodes))
@@ -59,7 +59,7 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	return w, nil
 }
 
-// listHeldBy returns those of ds that node says it holds: before an error, some.
+// listHeldBy returns those of ds that node holds. With an error, the result may be partial.
 func (b *Blobs) listHeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
 	for part := range slices.Chunk(ds, maxHoldingsDigests) {
@@ -76,7 +76,7 @@ func (b *Blobs) listHeldBy(ctx context.Context, node string, ds []digest.Digest)
 	return held, nil
 }
 
-// holdingsOfAnyMember is holdings of any member, this one included.
+// holdingsOfAnyMember is like requestHoldings, but node may also be this node.
 func (b *Blobs) holdingsOfAnyMember(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != b.id {
 		return b.requestHoldings(ctx, node, ds, "")

@@ -18,10 +18,10 @@ import (
 
 const (
 	copyBufferSize = 256 << 10
-	maxMessageSize = 64 << 10 // of an answer that is not a blob
+	maxMessageSize = 64 << 10 // limit for small JSON messages and error bodies
 
-	// deniedHeader marks an answer that a node lacks a blob: a 404 to HEAD has no
-	// body to tell it from other ones.
+	// deniedHeader marks a 404 that means "this node lacks the blob". A response to HEAD has no body
+	// that could distinguish it from other 404s.
 	deniedHeader = "Flotilla-Denied"
 )
 
@@ -31,20 +31,20 @@ var (
 	errPeerDown    = errors.New("gossip sees it down")
 )
 
-// decodePeerError turns an answer that is not a success into the error that it carries.
+// decodePeerError returns the error in a peer's unsuccessful response.
 func decodePeerError(resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxMessageSize))
 	if err != nil {
 		return oci.ErrUnavailable.Wrap(err)
 	}
 	err = oci.DecodeError(body)
-	if resp.StatusCode == http.StatusForbidden { // by the port, before PeerHandler: it is about this node and not its client
+	if resp.StatusCode == http.StatusForbidden { // the peer port rejected this node, which must not look like a denial of the client
 		return oci.ErrUnavailable.Because("another member refuses this node").Wrap(errors.New(err.Error()))
 	}
 	return err
 }
 
-// writePeerError answers a peer's request with an error.
+// writePeerError sends err as the response to a peer's request.
 func writePeerError(w http.ResponseWriter, err error) {
 	status := http.StatusBadRequest
 	var known *oci.Error
@@ -64,39 +64,39 @@ func writePeerError(w http.ResponseWriter, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", fmt.Sprint(len(body)))
 	w.WriteHeader(status)
-	_, _ = w.Write(body) // a client that does not read it has gone
+	_, _ = w.Write(body) // a write error means that the peer has gone
 }
 
-// outgoingBody is a request body on its way to a peer. It ends the request when
-// the peer takes no bytes for a while; and, once it has them all, when it goes
-// down or takes too long before it answers. The time that r needs is r's own:
-// it may be a slow client.
+// outgoingBody is a request body that is being sent to a peer. It cancels the request if the peer
+// stops accepting bytes. After the whole body is sent, it cancels the request if the peer goes down
+// or does not respond in time. Time spent reading from r does not count, because r may be a slow
+// client.
 type outgoingBody struct {
 	r        io.Reader
 	timeouts sendTimeouts
 	cancel   context.CancelCauseFunc
 	timer    *time.Timer
-	counter  *atomic.Int64 // nil, or counts what was read of r
+	counter  *atomic.Int64 // counts the bytes read from r; may be nil
 
 	mu        sync.Mutex
-	started   bool      // something was read, or is being read
-	isReading bool      // r is being read
-	sentAt    time.Time // when the peer had been sent everything
-	finished  bool      // the request has its answer
+	started   bool      // Read has been called
+	isReading bool      // a Read of r is in progress
+	sentAt    time.Time // when the whole request had been written; zero before
+	finished  bool      // finish has been called
 	bytesRead int64
-	err       error // of r, unless it just ended
+	err       error // error from r, other than io.EOF
 }
 
-// sendTimeouts is what a peer may keep a request waiting for.
+// sendTimeouts says how long a peer may keep an outgoingBody waiting.
 type sendTimeouts struct {
-	stall      time.Duration // without taking a byte; and between looks at down
-	answer     time.Duration // for the answer to the whole body, 0 for no bound
-	isPeerDown func() bool   // the peer seems down
-	onSlow     func()        // nil, or told when the answer to the whole body takes longer than stall
+	stall      time.Duration // how long the peer may accept no bytes; also the interval for checking isPeerDown
+	answer     time.Duration // wait for the response after the whole body is sent; 0 means no limit
+	isPeerDown func() bool   // reports whether gossip sees the peer as down
+	onSlow     func()        // called after each stall interval without a response; may be nil
 }
 
-// newOutgoingBody starts counting at once: the request begins with a wait for the
-// peer's permission to send.
+// newOutgoingBody starts the stall timer at once, because the request first waits for the peer's
+// "100 Continue".
 func newOutgoingBody(r io.Reader, l sendTimeouts, cancel context.CancelCauseFunc) *outgoingBody {
 	o := &outgoingBody{r: r, timeouts: l, cancel: cancel}
 	o.mu.Lock()
@@ -105,6 +105,7 @@ func newOutgoingBody(r io.Reader, l sendTimeouts, cancel context.CancelCauseFunc
 	return o
 }
 
+// checkTimeouts runs when the stall timer fires. It cancels the request, or restarts the timer.
 func (o *outgoingBody) checkTimeouts() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -124,14 +125,14 @@ func (o *outgoingBody) checkTimeouts() {
 	}
 }
 
-// hasStarted reports whether the peer has asked for bytes.
+// hasStarted reports whether the transport has begun to read the body.
 func (o *outgoingBody) hasStarted() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.started
 }
 
-// Read implements io.Reader for the transport.
+// Read implements io.Reader.
 func (o *outgoingBody) Read(p []byte) (int, error) {
 	o.mu.Lock()
 	if o.finished {
@@ -160,11 +161,11 @@ func (o *outgoingBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close implements io.Closer for the transport, which closes too early to end
-// anything: the answer is still to come.
+// Close implements io.Closer, and does nothing. The transport calls it before the response arrives,
+// when the timeouts must still run.
 func (o *outgoingBody) Close() error { return nil }
 
-// onRequestWritten is told by the transport when the request is out.
+// onRequestWritten is the httptrace hook that starts the wait for the response.
 func (o *outgoingBody) onRequestWritten(info httptrace.WroteRequestInfo) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -174,8 +175,8 @@ func (o *outgoingBody) onRequestWritten(info httptrace.WroteRequestInfo) {
 	}
 }
 
-// onInterimResponse is told by the transport of an answer before the last one: the peer
-// holds the body back for a while, and says that it has not gone.
+// onInterimResponse is the httptrace hook for 1xx responses, by which a peer that throttles the body
+// shows that it is alive. It restarts the timeouts.
 func (o *outgoingBody) onInterimResponse(int, textproto.MIMEHeader) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -189,8 +190,8 @@ func (o *outgoingBody) onInterimResponse(int, textproto.MIMEHeader) error {
 	return nil
 }
 
-// reuseIfUnread returns the body once more, as long as nothing was read of it: the
-// transport asks when a connection that it had kept turns out to be gone.
+// reuseIfUnread implements http.Request.GetBody, which the transport calls when a pooled connection
+// turns out to be closed. It fails once reading has started.
 func (o *outgoingBody) reuseIfUnread() (io.ReadCloser, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -200,8 +201,8 @@ func (o *outgoingBody) reuseIfUnread() (io.ReadCloser, error) {
 	return o, nil
 }
 
-// finish stops the watch. It returns how much of r was read, and r's error.
-// The owner of r has it back, but for a Read that may still wait in it.
+// finish stops the timeouts, and returns the number of bytes read from r and r's error. No new Read
+// of r starts afterwards, but one may still be blocked in it.
 func (o *outgoingBody) finish() (int64, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -210,13 +211,12 @@ func (o *outgoingBody) finish() (int64, error) {
 	return o.bytesRead, o.err
 }
 
-// doWithBody sends req with o as its body, of which size below 0 is unknown. Where it asks,
-// the body goes out only if the peer wants it: one that cannot take it answers from
-// the header alone, which costs the connection.
+// doWithBody sends req with the body o, whose size is negative if unknown. With expectContinue, the
+// body is sent only if the peer asks for it; a peer that refuses from the header alone closes the
+// connection.
 //
-// A connection that was kept may break while the header is written, which the
-// transport does not repeat: the next one is tried as long as nothing of the body
-// was read.
+// A pooled connection may break while the header is being written, which the transport does not
+// retry. doWithBody retries as long as nothing of the body has been read.
 func (b *Blobs) doWithBody(req *http.Request, o *outgoingBody, size int64, expectContinue bool) (*http.Response, error) {
 	var reused atomic.Bool
 	req = req.WithContext(httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
@@ -228,8 +228,8 @@ func (b *Blobs) doWithBody(req *http.Request, o *outgoingBody, size int64, expec
 		if expectContinue {
 			req.Header.Set("Expect", "100-continue")
 		}
-		// Tells the transport alone that it may repeat the request
-		// where nothing of the body was sent.
+		// A nil value is not sent. It only allows the transport to retry the request while nothing
+		// of the body has been sent.
 		req.Header["Idempotency-Key"] = nil
 	}
 	resp, err := b.client.Do(req)
@@ -242,7 +242,8 @@ func (b *Blobs) doWithBody(req *http.Request, o *outgoingBody, size int64, expec
 	return resp, err
 }
 
-// parseBlobSize returns the size of the whole blob of which resp serves what q asks for.
+// parseBlobSize returns the size of the whole blob from the response to q. It fails if the response
+// covers another range than requested.
 func parseBlobSize(resp *http.Response, q blobRequest) (int64, error) {
 	if resp.StatusCode == http.StatusIMUsed {
 		size, err := strconv.ParseInt(resp.Header.Get(oci.SizeHeader), 10, 64)
@@ -265,7 +266,7 @@ func parseBlobSize(resp *http.Response, q blobRequest) (int64, error) {
 	return size, nil
 }
 
-// incomingBody is the body of a source.
+// incomingBody is the body of a peer's blob response. It counts the bytes received.
 type incomingBody struct {
 	io.ReadCloser
 	cancel context.CancelCauseFunc
@@ -278,7 +279,7 @@ func (i *incomingBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close may come while Read waits, and frees it.
+// Close implements io.Closer. It unblocks a pending Read.
 func (i *incomingBody) Close() error {
 	i.cancel(nil)
 	return i.ReadCloser.Close()
