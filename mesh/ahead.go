@@ -59,19 +59,19 @@ func (b *Blobs) withRangeFetching(ctx context.Context, d digest.Digest, f io.Rea
 }
 
 // Read implements io.Reader.
-func (a *rangeReader) Read(p []byte) (int, error) {
-	if len(a.buffered) == 0 && len(p) > 0 && a.off < a.size && a.Lacks() > minRangeGap {
-		a.buffered = a.b.fetchRange(a.ctx, a.digest, a.off, min(a.off+rangeSizeFor(len(p)), a.size), a.size)
+func (r *rangeReader) Read(p []byte) (int, error) {
+	if len(r.buffered) == 0 && len(p) > 0 && r.off < r.size && r.Lacks() > minRangeGap {
+		r.buffered = r.b.fetchRange(r.ctx, r.digest, r.off, min(r.off+rangeSizeFor(len(p)), r.size), r.size)
 	}
-	if len(a.buffered) == 0 {
-		n, err := a.growingCopy.Read(p)
-		a.off += int64(n)
+	if len(r.buffered) == 0 {
+		n, err := r.growingCopy.Read(p)
+		r.off += int64(n)
 		return n, err
 	}
-	n := copy(p, a.buffered)
-	a.buffered = a.buffered[n:]
-	_, err := a.growingCopy.Seek(int64(n), io.SeekCurrent)
-	a.off += int64(n)
+	n := copy(p, r.buffered)
+	r.buffered = r.buffered[n:]
+	_, err := r.growingCopy.Seek(int64(n), io.SeekCurrent)
+	r.off += int64(n)
 	return n, err
 }
 
@@ -85,10 +85,10 @@ func rangeSizeFor(n int) int64 {
 }
 
 // Seek implements io.Seeker.
-func (a *rangeReader) Seek(offset int64, whence int) (int64, error) {
-	off, err := a.growingCopy.Seek(offset, whence)
+func (r *rangeReader) Seek(offset int64, whence int) (int64, error) {
+	off, err := r.growingCopy.Seek(offset, whence)
 	if err == nil {
-		a.off, a.buffered = off, nil
+		r.off, r.buffered = off, nil
 	}
 	return off, err
 }

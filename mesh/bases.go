@@ -85,12 +85,12 @@ func (b *Blobs) similaritySketch(ctx context.Context, layer deltaBase) delta.Ske
 		return nil
 	}
 	defer f.Close()
-	text, err := recode.Text(f)
+	uncompressed, err := recode.Text(f)
 	if err != nil {
 		return nil
 	}
-	defer text.Close()
-	s, _ := delta.NewSketch(text) // decompressAndVerifyBase reports a damaged base later
+	defer uncompressed.Close()
+	s, _ := delta.NewSketch(uncompressed) // decompressAndVerifyBase reports a damaged base later
 	return s
 }
 
@@ -157,10 +157,10 @@ type idleTimeoutReader struct {
 }
 
 // Read implements io.Reader.
-func (l idleTimeoutReader) Read(p []byte) (int, error) {
-	silent := time.AfterFunc(l.timeout, func() { _ = l.Close() })
+func (r idleTimeoutReader) Read(p []byte) (int, error) {
+	silent := time.AfterFunc(r.timeout, func() { _ = r.Close() })
 	defer silent.Stop()
-	return l.ReadCloser.Read(p)
+	return r.ReadCloser.Read(p)
 }
 
 // maxExpansionRatio limits the uncompressed size of a delta's target layer, and of its base, to this
@@ -177,9 +177,9 @@ func (b *Blobs) decompressAndVerifyBase(ctx context.Context, from deltaBase, max
 	if err != nil {
 		return nil, fmt.Errorf("open base: %w", err)
 	}
-	free := context.AfterFunc(ctx, func() { _ = f.Close() })
+	stopClosing := context.AfterFunc(ctx, func() { _ = f.Close() })
 	defer func() {
-		if free() {
+		if stopClosing() {
 			_ = f.Close()
 		}
 	}()
@@ -208,12 +208,12 @@ func (b *Blobs) decompressAndVerifyBase(ctx context.Context, from deltaBase, max
 }
 
 func (b *Blobs) decompressToScratch(ctx context.Context, blob io.Reader, maxSize int64) (Scratch, error) {
-	text, err := recode.Text(blob)
+	uncompressed, err := recode.Text(blob)
 	if err != nil {
 		return nil, err
 	}
-	defer text.Close()
-	return b.scratch(ctx, text, maxSize)
+	defer uncompressed.Close()
+	return b.scratch(ctx, uncompressed, maxSize)
 }
 
 // reportDamagedBase has the disk verify a damaged local base. For a base on another node, it marks

@@ -62,12 +62,12 @@ type downloader interface {
 // basicDownloader adapts a Local that lacks FillFrom and ObtainFrom. It uses only Sender.Next.
 type basicDownloader struct{ Local }
 
-func (p basicDownloader) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
-	return p.Fill(ctx, d, from.Next)
+func (b basicDownloader) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
+	return b.Fill(ctx, d, from.Next)
 }
 
-func (p basicDownloader) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
-	return p.Obtain(ctx, d, from.Next)
+func (b basicDownloader) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
+	return b.Obtain(ctx, d, from.Next)
 }
 
 // newDownloader returns l if it implements downloader, and otherwise wraps it in an adapter.
@@ -333,23 +333,23 @@ type taskGroup struct {
 
 // start runs f in a new goroutine. Its context has the values of ctx, but is cancelled only by
 // close. After close, start runs nothing and returns false.
-func (c *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
+func (g *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed {
 		return false
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	if c.cancels == nil {
-		c.cancels = map[*context.CancelFunc]struct{}{}
+	if g.cancels == nil {
+		g.cancels = map[*context.CancelFunc]struct{}{}
 	}
-	c.cancels[&cancel] = struct{}{}
-	c.running.Go(func() {
+	g.cancels[&cancel] = struct{}{}
+	g.running.Go(func() {
 		defer func() {
 			cancel()
-			c.mu.Lock()
-			delete(c.cancels, &cancel)
-			c.mu.Unlock()
+			g.mu.Lock()
+			delete(g.cancels, &cancel)
+			g.mu.Unlock()
 		}()
 		f(ctx)
 	})
@@ -357,12 +357,12 @@ func (c *taskGroup) start(ctx context.Context, f func(context.Context)) bool {
 }
 
 // close cancels all tasks and waits for them to return.
-func (c *taskGroup) close() {
-	c.mu.Lock()
-	c.closed = true
-	for cancel := range c.cancels {
+func (g *taskGroup) close() {
+	g.mu.Lock()
+	g.closed = true
+	for cancel := range g.cancels {
 		(*cancel)()
 	}
-	c.mu.Unlock()
-	c.running.Wait()
+	g.mu.Unlock()
+	g.running.Wait()
 }

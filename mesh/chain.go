@@ -41,19 +41,19 @@ func newChainRegistry(self string) chainRegistry {
 }
 
 // lookup returns the running download of d, or nil.
-func (g *chainRegistry) lookup(d digest.Digest) *download {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.downloads[d]
+func (r *chainRegistry) lookup(d digest.Digest) *download {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.downloads[d]
 }
 
 // waitForDownload waits until a download of d is running, and returns it. It returns nil when ctx
 // ends.
-func (g *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *download {
+func (r *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *download {
 	for {
-		g.mu.Lock()
-		dl, begun := g.downloads[d], g.added
-		g.mu.Unlock()
+		r.mu.Lock()
+		dl, begun := r.downloads[d], r.added
+		r.mu.Unlock()
 		if dl != nil {
 			return dl
 		}

@@ -91,17 +91,17 @@ func (b *Blobs) refuseIfDraining() error {
 // must send those copies itself.
 func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) {
 	named := splitIDs(r.Header.Get(relayHeader))
-	var to, next []ring.Node
+	var targets, fallbacks []ring.Node
 	for _, n := range b.members.Ring().Rank(d) {
 		if n.Zone == b.zone && n.ID != b.id && !n.Down {
 			if slices.Contains(named, n.ID) {
-				to = append(to, n)
+				targets = append(targets, n)
 			} else {
-				next = append(next, n)
+				fallbacks = append(fallbacks, n)
 			}
 		}
 	}
-	if len(to) == 0 {
+	if len(targets) == 0 {
 		return
 	}
 	select {
@@ -109,11 +109,11 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	default:
 		return
 	}
-	p := b.newPlacement(d, to, next)
+	p := b.newPlacement(d, targets, fallbacks)
 	if repair, cause := parseRepairHeader(r); repair {
 		p.limiter, p.cause = b.repairLimiter, cause
 	}
-	answer.Set(relayHeader, joinIDs(to))
+	answer.Set(relayHeader, joinIDs(targets))
 	p.start(r.Context())
 }
 
@@ -177,10 +177,10 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
-	late := time.AfterFunc(runningDownloadWait, func() { cancel(errDownloadRunning) })
-	defer late.Stop()
+	timer := time.AfterFunc(runningDownloadWait, func() { cancel(errDownloadRunning) })
+	defer timer.Stop()
 	err := b.local.ObtainFrom(ctx, d, &pushedDownload{download: dl, openRequestBody: func(src context.Context) io.ReadCloser {
-		late.Stop()
+		timer.Stop()
 		dl.size = r.ContentLength
 		return dl.useBodyAsSource(src, from, dl.countAsWholeLayer(body, from.ID, dl.noDeltaReason(src, r)))
 	}, onSourceChange: func() { cancel(errDownloadRunning) }})

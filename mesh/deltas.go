@@ -76,7 +76,7 @@ type deltaOffset struct {
 	offset int64
 }
 
-func (m deltaOffset) String() string { return fmt.Sprint(m.id, " ", m.offset) }
+func (o deltaOffset) String() string { return fmt.Sprint(o.id, " ", o.offset) }
 
 // parseDeltaOffset parses the result of String. It returns the zero value for empty or invalid
 // input.
@@ -235,13 +235,13 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 
 // acquire looks for a cached delta of blob from any of bases. It returns a delta, which the caller
 // must release, or the reason for a cached failure, or neither on a cache miss.
-func (s *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.removeExpired(time.Now())
+func (c *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.removeExpired(time.Now())
 	refused := ""
 	for _, d := range bases {
-		m := s.entries[deltaKey{blob, d}]
+		m := c.entries[deltaKey{blob, d}]
 		switch {
 		case m == nil:
 		case m.failure == "":
@@ -255,74 +255,74 @@ func (s *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cached
 	return nil, refused
 }
 
-// removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds s.mu.
-func (s *deltaCache) removeExpired(now time.Time) {
-	for _, m := range s.entries {
+// removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds c.mu.
+func (c *deltaCache) removeExpired(now time.Time) {
+	for _, m := range c.entries {
 		if m.done && m.users == 0 && now.Sub(m.lastUsed) >= deltaCacheTTL {
-			s.remove(m)
+			c.remove(m)
 		}
 	}
 }
 
-// remove deletes an unused entry and its files. The caller holds s.mu.
-func (s *deltaCache) remove(m *cachedDelta) {
-	delete(s.entries, m.deltaKey)
+// remove deletes an unused entry and its files. The caller holds c.mu.
+func (c *deltaCache) remove(m *cachedDelta) {
+	delete(c.entries, m.deltaKey)
 	m.spool.close()
 }
 
 // freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
-// caller holds s.mu.
-func (s *deltaCache) freeIfUseless(m *cachedDelta) {
-	if m.done && m.users == 0 && (m.failure != "" || s.entries[m.deltaKey] != m) {
+// caller holds c.mu.
+func (c *deltaCache) freeIfUseless(m *cachedDelta) {
+	if m.done && m.users == 0 && (m.failure != "" || c.entries[m.deltaKey] != m) {
 		m.spool.close()
 	}
 }
 
 // makeRoom evicts the least recently used deltas until n more bytes fit. It returns false if the
 // deltas in use leave too little room.
-func (s *deltaCache) makeRoom(n int64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *deltaCache) makeRoom(n int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for {
 		var sum int64
 		var oldest *cachedDelta
-		for _, m := range s.entries {
+		for _, m := range c.entries {
 			sum += m.spool.length()
 			if m.done && m.users == 0 && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
 				oldest = m
 			}
 		}
-		if sum+n <= maxDeltaCacheBytes && len(s.entries) <= maxDeltaCacheEntries {
+		if sum+n <= maxDeltaCacheBytes && len(c.entries) <= maxDeltaCacheEntries {
 			return true
 		}
 		if oldest == nil {
 			return false
 		}
-		s.remove(oldest)
+		c.remove(oldest)
 	}
 }
 
 // release ends the use of a delta from acquire or startDelta.
-func (s *deltaCache) release(m *cachedDelta) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *deltaCache) release(m *cachedDelta) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	m.users--
 	m.lastUsed = time.Now()
-	s.freeIfUseless(m)
+	c.freeIfUseless(m)
 }
 
-func (s *deltaCache) failureOf(m *cachedDelta) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *deltaCache) failureOf(m *cachedDelta) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return m.failure
 }
 
 // close deletes all deltas. The encoding goroutines must have ended.
-func (s *deltaCache) close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.closed = true
-	for _, m := range s.entries {
+func (c *deltaCache) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, m := range c.entries {
 		m.spool.close()
 	}
 }
@@ -330,14 +330,14 @@ func (s *deltaCache) close() {
 // startDelta starts encoding the delta from a base to d in the background, unless it is cached. The
 // caller must release the delta. If it is nil, the result gives the reason.
 func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, from deltaBase) (*cachedDelta, string) {
-	s := &b.deltas
-	if !s.makeRoom(0) {
+	cache := &b.deltas
+	if !cache.makeRoom(0) {
 		return nil, deltaBusy
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
 	p := deltaKey{d, from.digest}
-	if m := s.entries[p]; m != nil { // a concurrent request has added it
+	if m := cache.entries[p]; m != nil { // a concurrent request has added it
 		if m.failure != "" {
 			return nil, m.failure
 		}
@@ -345,17 +345,17 @@ func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, fro
 		return m, deltaReused
 	}
 	queue := 0
-	for _, m := range s.entries {
+	for _, m := range cache.entries {
 		if !m.done {
 			queue++
 		}
 	}
-	if queue > maxQueuedEncodes || s.closed {
+	if queue > maxQueuedEncodes || cache.closed {
 		return nil, deltaBusy
 	}
 	m := &cachedDelta{deltaKey: p, id: rand.Text(), recipeChecked: make(chan struct{}), users: 1, lastUsed: time.Now()}
 	m.spool = newSpool(func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
-		if !s.makeRoom(most) {
+		if !cache.makeRoom(most) {
 			return nil, noDeltaError{deltaBusy, errors.New("other deltas take all the space")}
 		}
 		return b.scratch(ctx, r, most)
@@ -363,7 +363,7 @@ func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, fro
 	if !b.tasks.start(ctx, func(ctx context.Context) { b.produceDelta(ctx, m, size, from) }) {
 		return nil, deltaBusy
 	}
-	s.entries[p] = m
+	cache.entries[p] = m
 	return m, deltaMade
 }
 
@@ -373,8 +373,8 @@ type noDeltaError struct {
 	err    error
 }
 
-func (d noDeltaError) Error() string { return fmt.Sprintf("%s: %v", d.reason, d.err) }
-func (d noDeltaError) Unwrap() error { return d.err }
+func (e noDeltaError) Error() string { return fmt.Sprintf("%s: %v", e.reason, e.err) }
+func (e noDeltaError) Unwrap() error { return e.err }
 
 // produceDelta encodes m and records the outcome. It continues when all readers have gone, because a
 // reader whose link broke will probably return.
@@ -408,9 +408,9 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 
 // markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
 // are removed, so that the next request retries.
-func (s *deltaCache) markDone(m *cachedDelta, failure string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *deltaCache) markDone(m *cachedDelta, failure string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	m.failure, m.done, m.lastUsed = failure, true, time.Now()
 	m.spool.markEnded()
 	select {
@@ -419,9 +419,9 @@ func (s *deltaCache) markDone(m *cachedDelta, failure string) {
 		close(m.recipeChecked)
 	}
 	if failure != "" && failure != deltaUnknownEncoder && failure != deltaNotWorthIt {
-		delete(s.entries, m.deltaKey)
+		delete(c.entries, m.deltaKey)
 	}
-	s.freeIfUseless(m)
+	c.freeIfUseless(m)
 }
 
 // writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the
@@ -491,11 +491,11 @@ func (b *Blobs) encodeDelta(to io.Writer, blob io.Reader, size int64, recipe rec
 type seekingReaderAt struct{ io.ReadSeeker }
 
 // ReadAt implements io.ReaderAt.
-func (a seekingReaderAt) ReadAt(p []byte, off int64) (int, error) {
-	if _, err := a.Seek(off, io.SeekStart); err != nil {
+func (r seekingReaderAt) ReadAt(p []byte, off int64) (int, error) {
+	if _, err := r.Seek(off, io.SeekStart); err != nil {
 		return 0, err
 	}
-	n, err := io.ReadFull(a, p)
+	n, err := io.ReadFull(r, p)
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		err = io.EOF
 	}

@@ -64,30 +64,30 @@ type recordWriter struct {
 }
 
 // writeRecord writes b as one record of the given kind, or as several if it exceeds maxRecordSize.
-func (p *recordWriter) writeRecord(kind byte, b []byte) error {
+func (w *recordWriter) writeRecord(kind byte, b []byte) error {
 	for first := true; first || len(b) > 0; first = false {
 		n := min(len(b), maxRecordSize)
-		p.buf = append(p.buf[:0], kind, byte(n>>16), byte(n>>8), byte(n))
-		p.buf = append(p.buf, b[:n]...)
-		if _, err := p.w.Write(p.buf); err != nil {
+		w.buf = append(w.buf[:0], kind, byte(n>>16), byte(n>>8), byte(n))
+		w.buf = append(w.buf, b[:n]...)
+		if _, err := w.w.Write(w.buf); err != nil {
 			return err
 		}
-		p.written += int64(len(p.buf))
+		w.written += int64(len(w.buf))
 		b = b[n:]
 	}
 	return nil
 }
 
 // flushPending writes the buffered checksums and layout.
-func (p *recordWriter) flushPending() error {
+func (w *recordWriter) flushPending() error {
 	var errs [2]error
-	if len(p.checksums) > 0 {
-		errs[0] = p.writeRecord(recChecksums, p.checksums)
+	if len(w.checksums) > 0 {
+		errs[0] = w.writeRecord(recChecksums, w.checksums)
 	}
-	if len(p.layout) > 0 {
-		errs[1] = p.writeRecord(recLayout, p.layout)
+	if len(w.layout) > 0 {
+		errs[1] = w.writeRecord(recLayout, w.layout)
 	}
-	p.checksums, p.layout = p.checksums[:0], p.layout[:0]
+	w.checksums, w.layout = w.checksums[:0], w.layout[:0]
 	return errors.Join(errs[:]...)
 }
 
@@ -140,24 +140,24 @@ func newPieceHasher(p *recordWriter, size int64) *pieceHasher {
 	return &pieceHasher{recordWriter: p, sum: sha256.New(), pieceSize: pieceSize(size), blobSize: size}
 }
 
-func (s *pieceHasher) Write(p []byte) (int, error) {
+func (h *pieceHasher) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0; {
-		k := min(len(rest), s.pieceSize-s.pieceBytes)
-		s.sum.Write(rest[:k]) // hash.Hash never returns an error
-		s.pieceBytes, s.hashed, rest = s.pieceBytes+k, s.hashed+int64(k), rest[k:]
-		if s.pieceBytes == s.pieceSize {
-			s.finishPiece()
+		k := min(len(rest), h.pieceSize-h.pieceBytes)
+		h.sum.Write(rest[:k]) // hash.Hash never returns an error
+		h.pieceBytes, h.hashed, rest = h.pieceBytes+k, h.hashed+int64(k), rest[k:]
+		if h.pieceBytes == h.pieceSize {
+			h.finishPiece()
 		}
 	}
 	return len(p), nil
 }
 
 // finishPiece emits the checksum of the current piece, unless that is empty.
-func (s *pieceHasher) finishPiece() {
-	if s.pieceBytes > 0 {
-		s.checksums = append(s.checksums, s.sum.Sum(nil)[:checksumLen]...)
-		s.sum.Reset()
-		s.pieceBytes = 0
+func (h *pieceHasher) finishPiece() {
+	if h.pieceBytes > 0 {
+		h.checksums = append(h.checksums, h.sum.Sum(nil)[:checksumLen]...)
+		h.sum.Reset()
+		h.pieceBytes = 0
 	}
 }
 
@@ -212,36 +212,36 @@ func newRecordReader(replay, r io.Reader, onRecord func([]byte), onKeepAlive fun
 }
 
 // readRecord reads one record, and appends its payload to the queue of its kind.
-func (u *recordReader) readRecord() error {
-	in := u.in
-	if u.replay != nil {
-		if _, err := u.replay.Peek(1); err == io.EOF {
-			u.replay = nil
+func (r *recordReader) readRecord() error {
+	in := r.in
+	if r.replay != nil {
+		if _, err := r.replay.Peek(1); err == io.EOF {
+			r.replay = nil
 		} else {
-			in = u.replay
+			in = r.replay
 		}
 	}
-	if _, err := io.ReadFull(in, u.buf[:4]); err != nil {
+	if _, err := io.ReadFull(in, r.buf[:4]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	kind, n := u.buf[0], int(binary.BigEndian.Uint32(u.buf[:])&0xffffff)
-	if kind == 0 || kind >= recKinds || n > maxRecordSize || u.queues[kind].Len() > maxBufferedPerKind {
+	kind, n := r.buf[0], int(binary.BigEndian.Uint32(r.buf[:])&0xffffff)
+	if kind == 0 || kind >= recKinds || n > maxRecordSize || r.queues[kind].Len() > maxBufferedPerKind {
 		return fmt.Errorf("%w: a record of kind %d and %d bytes", errMalformedDelta, kind, n)
 	}
-	record := u.buf[:4+n]
+	record := r.buf[:4+n]
 	if _, err := io.ReadFull(in, record[4:]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	u.queues[kind].Write(record[4:])
-	if in == u.in && kind != recKeepAlive {
-		u.onRecord(record)
+	r.queues[kind].Write(record[4:])
+	if in == r.in && kind != recKeepAlive {
+		r.onRecord(record)
 	}
 	switch kind {
 	case recKeepAlive:
-		u.queues[kind].Reset()
-		return u.onKeepAlive()
+		r.queues[kind].Reset()
+		return r.onKeepAlive()
 	case recEnd:
-		u.ended, u.failure = true, u.queues[kind].String()
+		r.ended, r.failure = true, r.queues[kind].String()
 	}
 	return nil
 }
@@ -263,20 +263,20 @@ func (e deltaAbortedError) Error() string {
 }
 
 // readRecipe returns the payload of the first record, which names the blob's encoder.
-func (u *recordReader) readRecipe() (string, error) {
-	for u.queues[recRecipe].Len() == 0 {
-		if u.ended {
-			return "", deltaAbortedError{u.failure}
+func (r *recordReader) readRecipe() (string, error) {
+	for r.queues[recRecipe].Len() == 0 {
+		if r.ended {
+			return "", deltaAbortedError{r.failure}
 		}
-		if err := u.readRecord(); err != nil {
+		if err := r.readRecord(); err != nil {
 			return "", err
 		}
 	}
-	return u.queues[recRecipe].String(), nil
+	return r.queues[recRecipe].String(), nil
 }
 
 // streamOf returns a reader for the payloads of one record kind.
-func (u *recordReader) streamOf(kind byte) io.Reader { return recordStream{u, kind} }
+func (r *recordReader) streamOf(kind byte) io.Reader { return recordStream{r, kind} }
 
 type recordStream struct {
 	u    *recordReader

@@ -30,40 +30,40 @@ type suspectKey struct {
 }
 
 // add records or renews a suspicion, and reports whether it is new.
-func (t *suspectList) add(k suspectKey, now time.Time) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at, known := t.since[k]
-	if t.since == nil {
-		t.since = map[suspectKey]time.Time{}
+func (l *suspectList) add(key suspectKey, now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	at, known := l.since[key]
+	if l.since == nil {
+		l.since = map[suspectKey]time.Time{}
 	}
-	if !known && len(t.since) == maxSuspects {
+	if !known && len(l.since) == maxSuspects {
 		oldest, first := suspectKey{}, now
-		for k, at := range t.since {
+		for key, at := range l.since {
 			if !at.After(first) {
-				oldest, first = k, at
+				oldest, first = key, at
 			}
 		}
-		delete(t.since, oldest)
+		delete(l.since, oldest)
 	}
-	t.since[k] = now
+	l.since[key] = now
 	return !known || now.Sub(at) >= suspectTTL
 }
 
 // forBlob returns the suspects for d, with the time at which each was last marked.
-func (t *suspectList) forBlob(d digest.Digest) map[string]time.Time {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (l *suspectList) forBlob(d digest.Digest) map[string]time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	var nodes map[string]time.Time
-	for k, at := range t.since {
+	for key, at := range l.since {
 		switch {
 		case time.Since(at) >= suspectTTL:
-			delete(t.since, k)
-		case k.digest == d:
+			delete(l.since, key)
+		case key.digest == d:
 			if nodes == nil {
 				nodes = map[string]time.Time{}
 			}
-			nodes[k.node] = at
+			nodes[key.node] = at
 		}
 	}
 	return nodes

@@ -55,20 +55,20 @@ func (dl *download) Stored(size int64) {
 // the set of possible keepers in this zone changes. A member that goes down triggers nothing,
 // because it may be back in a minute.
 func (b *Blobs) watchMembership(ctx context.Context) {
-	membership, up, stay := "", map[string]bool{}, map[string]bool{}
+	membership, up, keepers := "", map[string]bool{}, map[string]bool{}
 	for {
 		changed := b.members.Changed()
 		r := b.members.Ring()
-		before, stayed, due := up, stay, membership != r.Fingerprint()
-		up, stay = map[string]bool{}, map[string]bool{}
+		wasUp, oldKeepers, due := up, keepers, membership != r.Fingerprint()
+		up, keepers = map[string]bool{}, map[string]bool{}
 		for _, n := range r.Nodes() {
 			up[n.ID] = !n.Down
-			due = due || up[n.ID] && !before[n.ID]
+			due = due || up[n.ID] && !wasUp[n.ID]
 			if n.Zone == b.zone && !n.Leaves && !n.Out {
-				stay[n.ID] = true
+				keepers[n.ID] = true
 			}
 		}
-		due = due || b.pins != nil && !maps.Equal(stay, stayed)
+		due = due || b.pins != nil && !maps.Equal(keepers, oldKeepers)
 		if membership = r.Fingerprint(); due && len(up) > 0 {
 			b.Wake()
 		}

@@ -50,11 +50,11 @@ func (f *failureLog) recordResult(d digest.Digest, size int64, err error) {
 	if f.byDigest == nil {
 		f.byDigest = map[digest.Digest]Failure{}
 	}
-	failure := Failure{Digest: d, Why: failureReason(err), At: time.Now()}
+	entry := Failure{Digest: d, Why: failureReason(err), At: time.Now()}
 	if errors.Is(err, oci.ErrDiskFull) {
-		failure.spaceNeeded = max(size, f.byDigest[d].spaceNeeded)
+		entry.spaceNeeded = max(size, f.byDigest[d].spaceNeeded)
 	}
-	f.byDigest[d] = failure
+	f.byDigest[d] = entry
 	if len(f.byDigest) > maxFailures {
 		list := f.sorted()
 		delete(f.byDigest, list[len(list)-1].Digest)

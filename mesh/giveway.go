@@ -43,67 +43,67 @@ type linkPriority struct {
 }
 
 // recordClientBytes records n bytes received for clients, which earn low-priority credit.
-func (w *linkPriority) recordClientBytes(n int64) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.lastClientBytes = time.Now()
-	w.credit = min(w.credit+n/clientBytesPerLowPriorityByte, maxLowPriorityCredit)
+func (p *linkPriority) recordClientBytes(n int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastClientBytes = time.Now()
+	p.credit = min(p.credit+n/clientBytesPerLowPriorityByte, maxLowPriorityCredit)
 }
 
 // hasClientTraffic reports whether bytes arrived for a client within linkIdleDelay.
-func (w *linkPriority) hasClientTraffic() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return time.Since(w.lastClientBytes) < linkIdleDelay
+func (p *linkPriority) hasClientTraffic() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Since(p.lastClientBytes) < linkIdleDelay
 }
 
 // takeBytesToReport adds n to the unreported client bytes. If a report to the limiter is due, it
 // returns them and resets the count; otherwise it returns 0.
-func (w *linkPriority) takeBytesToReport(n int64) int64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	n += w.unreported
-	if w.unreported = n; n == 0 || time.Since(w.lastReport) < clientReportInterval {
+func (p *linkPriority) takeBytesToReport(n int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n += p.unreported
+	if p.unreported = n; n == 0 || time.Since(p.lastReport) < clientReportInterval {
 		return 0
 	}
-	w.unreported, w.lastReport = 0, time.Now()
+	p.unreported, p.lastReport = 0, time.Now()
 	return n
 }
 
 // recordLimiterStatus caches the limiter's answer to whether the zone has client traffic.
-func (w *linkPriority) recordLimiterStatus(busy bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.zoneIdleUntil = time.Time{}
+func (p *linkPriority) recordLimiterStatus(busy bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.zoneIdleUntil = time.Time{}
 	if !busy {
-		w.zoneIdleUntil = time.Now().Add(clientReportInterval)
+		p.zoneIdleUntil = time.Now().Add(clientReportInterval)
 	}
 }
 
 // isZoneKnownIdle reports whether the limiter has recently said that the zone has no client traffic.
-func (w *linkPriority) isZoneKnownIdle() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return time.Now().Before(w.zoneIdleUntil)
+func (p *linkPriority) isZoneKnownIdle() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Now().Before(p.zoneIdleUntil)
 }
 
 // takeCredit returns how many of n low-priority bytes may be received now, without waiting.
-func (w *linkPriority) takeCredit(n int64) int64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if time.Since(w.lastClientBytes) >= linkIdleDelay {
+func (p *linkPriority) takeCredit(n int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.lastClientBytes) >= linkIdleDelay {
 		return min(n, maxLowPriorityCredit)
 	}
-	n = min(n, w.credit)
-	w.credit -= n
+	n = min(n, p.credit)
+	p.credit -= n
 	return n
 }
 
 // waitForCredit waits until up to n low-priority bytes may be received, and returns how many. It
 // calls onWait periodically.
-func (w *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()) (int64, error) {
+func (p *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()) (int64, error) {
 	for {
-		if got := w.takeCredit(n); got > 0 {
+		if got := p.takeCredit(n); got > 0 {
 			return got, nil
 		}
 		onWait()
@@ -118,16 +118,16 @@ func (w *linkPriority) waitForCredit(ctx context.Context, n int64, onWait func()
 // reportClientBytes records n bytes received from another zone for this node's clients, and
 // periodically reports the total to the limiter in the background.
 func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
-	q := b.linkLimits.forZone(from)
-	q.priority.recordClientBytes(int64(n))
-	unreported := q.priority.takeBytesToReport(int64(n))
+	link := b.linkLimits.forZone(from)
+	link.priority.recordClientBytes(int64(n))
+	unreported := link.priority.takeBytesToReport(int64(n))
 	if unreported == 0 {
 		return
 	}
-	if limiter, _ := b.rateLimiterNode(from); limiter != b.id && !b.shouldSkipLimiter(q, limiter) {
+	if limiter, _ := b.rateLimiterNode(from); limiter != b.id && !b.shouldSkipLimiter(link, limiter) {
 		b.tasks.start(ctx, func(ctx context.Context) {
 			// An older limiter takes this for a request of one byte, which is harmless.
-			_, _ = b.askLimiterAndRecord(ctx, q, limiter, allowanceRequest{From: from, Cause: CausePull, Bytes: 1, Came: unreported})
+			_, _ = b.askLimiterAndRecord(ctx, link, limiter, allowanceRequest{From: from, Cause: CausePull, Bytes: 1, Came: unreported})
 		})
 	}
 }
@@ -135,10 +135,10 @@ func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
 // grantLowPriority runs on the limiter. It returns how many of n low-priority bytes another node may
 // receive, given the client traffic of the whole zone. Like grantFromBucket, it returns 0 after a
 // short wait.
-func (b *Blobs) grantLowPriority(ctx context.Context, q *inboundLink, n int64) int64 {
+func (b *Blobs) grantLowPriority(ctx context.Context, link *inboundLink, n int64) int64 {
 	ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()
-	n, err := q.priority.waitForCredit(ctx, n, func() {})
+	n, err := link.priority.waitForCredit(ctx, n, func() {})
 	if err != nil {
 		return 0
 	}

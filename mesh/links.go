@@ -68,103 +68,103 @@ func (l *linkQueues) forZone(zone string) *linkQueue {
 
 // acquire waits for a slot to send a copy to zone. The caller must call release on the returned
 // queue. Copies that a push waits for go first, and fail with errLinkBusy after timeout.
-func (l *linkQueues) acquire(ctx context.Context, zone string, t *queuedCopy, timeout time.Duration) (*linkQueue, error) {
-	k := l.forZone(zone)
-	t.granted = make(chan struct{})
-	if !k.enqueue(t) {
-		l.warnQueueFull(k, zone)
+func (l *linkQueues) acquire(ctx context.Context, zone string, waiter *queuedCopy, timeout time.Duration) (*linkQueue, error) {
+	queue := l.forZone(zone)
+	waiter.granted = make(chan struct{})
+	if !queue.enqueue(waiter) {
+		l.warnQueueFull(queue, zone)
 		return nil, errLinkBusy
 	}
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for {
 		select {
-		case <-t.granted:
-			return k, nil
+		case <-waiter.granted:
+			return queue, nil
 		case <-ctx.Done():
-			return nil, k.cancelWait(t, context.Cause(ctx))
+			return nil, queue.cancelWait(waiter, context.Cause(ctx))
 		case <-timer.C:
-			if t.isAwaited() {
-				return nil, k.cancelWait(t, errLinkBusy)
+			if waiter.isAwaited() {
+				return nil, queue.cancelWait(waiter, errLinkBusy)
 			}
 		}
 	}
 }
 
 // warnQueueFull logs that copies are being left to repairs, once until the queue has emptied.
-func (l *linkQueues) warnQueueFull(k *linkQueue, zone string) {
-	k.mu.Lock()
-	told := k.warnedFull
-	k.warnedFull = true
-	k.mu.Unlock()
-	if !told {
+func (l *linkQueues) warnQueueFull(queue *linkQueue, zone string) {
+	queue.mu.Lock()
+	warned := queue.warnedFull
+	queue.warnedFull = true
+	queue.mu.Unlock()
+	if !warned {
 		l.log.Warn("the link to another zone is too slow for what is pushed: copies are made there later, as repairs",
 			"zone", zone, "waiting", maxLinkQueueLen)
 	}
 }
 
 // enqueue adds t to the queue, or returns false if the queue is full.
-func (k *linkQueue) enqueue(t *queuedCopy) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if len(k.waiting) >= maxLinkQueueLen && !t.isRepair {
+func (q *linkQueue) enqueue(t *queuedCopy) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.waiting) >= maxLinkQueueLen && !t.isRepair {
 		return false
 	}
-	k.waiting = append(k.waiting, t)
-	k.admitWaiting()
+	q.waiting = append(q.waiting, t)
+	q.admitWaiting()
 	return true
 }
 
 // cancelWait removes t from the queue, or releases its slot if that was granted just now. It returns
 // cause.
-func (k *linkQueue) cancelWait(t *queuedCopy, cause error) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for i, other := range k.waiting {
+func (q *linkQueue) cancelWait(t *queuedCopy, cause error) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for i, other := range q.waiting {
 		if other == t {
-			k.waiting = append(k.waiting[:i], k.waiting[i+1:]...)
+			q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
 			return cause
 		}
 	}
-	k.inFlight--
-	k.admitWaiting()
+	q.inFlight--
+	q.admitWaiting()
 	return cause
 }
 
 // release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
 // concurrency.
-func (k *linkQueue) release(created bool, took time.Duration) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.inFlight--
+func (q *linkQueue) release(created bool, took time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.inFlight--
 	switch {
 	case !created:
 	case took < fastCopyDuration:
-		k.concurrency = min(k.concurrency+1, maxLinkConcurrency)
+		q.concurrency = min(q.concurrency+1, maxLinkConcurrency)
 	default:
-		k.concurrency = max(k.concurrency/2, minLinkConcurrency)
+		q.concurrency = max(q.concurrency/2, minLinkConcurrency)
 	}
-	k.admitWaiting()
+	q.admitWaiting()
 }
 
-// admitWaiting grants free slots to waiting copies. The caller holds k.mu.
-func (k *linkQueue) admitWaiting() {
-	for k.inFlight < k.concurrency && len(k.waiting) > 0 {
-		i := k.nextToAdmit()
-		close(k.waiting[i].granted)
-		k.waiting = append(k.waiting[:i], k.waiting[i+1:]...)
-		k.inFlight++
-		k.turns++
+// admitWaiting grants free slots to waiting copies. The caller holds q.mu.
+func (q *linkQueue) admitWaiting() {
+	for q.inFlight < q.concurrency && len(q.waiting) > 0 {
+		i := q.nextToAdmit()
+		close(q.waiting[i].granted)
+		q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
+		q.inFlight++
+		q.turns++
 	}
-	k.warnedFull = k.warnedFull && len(k.waiting) > 0
+	q.warnedFull = q.warnedFull && len(q.waiting) > 0
 }
 
 // nextToAdmit returns the index of the waiting copy that gets the next slot.
-func (k *linkQueue) nextToAdmit() int {
-	if k.turns%fifoTurnInterval == fifoTurnInterval-1 {
+func (q *linkQueue) nextToAdmit() int {
+	if q.turns%fifoTurnInterval == fifoTurnInterval-1 {
 		return 0
 	}
-	for i, t := range k.waiting {
+	for i, t := range q.waiting {
 		if t.isAwaited() {
 			return i
 		}

@@ -67,9 +67,9 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 		return fmt.Errorf("import blob: %w", asOCIError(err))
 	}
 	b.unthrottle(d)
-	free := context.AfterFunc(ctx, func() { _ = f.Close() })
+	stopClosing := context.AfterFunc(ctx, func() { _ = f.Close() })
 	_, err = f.Read(make([]byte, 1)) // other nodes can follow the copy only once it has a byte
-	if free() {
+	if stopClosing() {
 		_ = f.Close()
 	}
 	if err != nil && err != io.EOF {

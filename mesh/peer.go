@@ -78,9 +78,9 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	// Closing f unblocks a Read that waits for the copy to grow.
-	free := context.AfterFunc(r.Context(), func() { _ = f.Close() })
+	stopClosing := context.AfterFunc(r.Context(), func() { _ = f.Close() })
 	defer func() {
-		if free() {
+		if stopClosing() {
 			_ = f.Close()
 		}
 	}()

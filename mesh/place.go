@@ -297,14 +297,14 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	k, err := p.b.linkQueues.acquire(ctx, n.Zone, &queuedCopy{isAwaited: p.isPushWaitingForRemote, isRepair: p.limiter != nil}, p.b.timeouts.Durable)
+	queue, err := p.b.linkQueues.acquire(ctx, n.Zone, &queuedCopy{isAwaited: p.isPushWaitingForRemote, isRepair: p.limiter != nil}, p.b.timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
-	made, begun := false, time.Now()
-	defer func() { k.release(made, time.Since(begun)) }()
+	created, begun := false, time.Now()
+	defer func() { queue.release(created, time.Since(begun)) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
-	relayed, made, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
+	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 	return relayed, err
 }
 
@@ -354,12 +354,12 @@ var errConnectionBroke = errors.New("the connection broke")
 // sendCopy offers this node's copy of d to another node. created is true if the node stored the
 // copy, and false if it already had one. relayed lists the nodes to which it relays the copy. If the
 // node is downloading the blob from elsewhere, sendCopy polls until that download ends or stalls.
-func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o copyOffer) (relayed []string, created bool, err error) {
-	got, deadline, broke := int64(-1), time.Time{}, false
+func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer) (relayed []string, created bool, err error) {
+	progress, deadline, retried := int64(-1), time.Time{}, false
 	for {
-		resp, err := b.offerCopyOnce(ctx, node, d, o)
-		if errors.Is(err, errConnectionBroke) && !broke {
-			broke = true
+		resp, err := b.offerCopyOnce(ctx, node, d, offer)
+		if errors.Is(err, errConnectionBroke) && !retried {
+			retried = true
 			continue
 		}
 		if err != nil {
@@ -369,8 +369,8 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o co
 			return splitIDs(resp.Header.Get(relayHeader)), resp.StatusCode == http.StatusCreated, nil
 		}
 		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // a missing header counts as no progress
-		if at > got {
-			got, deadline = at, time.Now().Add(b.timeouts.Durable)
+		if at > progress {
+			progress, deadline = at, time.Now().Add(b.timeouts.Durable)
 		}
 		if time.Now().After(deadline) {
 			return nil, false, fmt.Errorf("wait for a download there: %w", errNoAnswer)
@@ -387,44 +387,44 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, o co
 // first sends a PUT without a body, which is enough if the node has the blob: a server that answers
 // without reading a body closes the connection. An older node takes the empty PUT for a blob with a
 // wrong digest. Then, or if the node lacks the blob, a second PUT carries the bytes.
-func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Response, error) {
+func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest, offer copyOffer) (*http.Response, error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err != nil {
 		return nil, fmt.Errorf("open the copy to send: %w", err)
 	}
 	defer f.Close()
-	o.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
-	resp, err := b.putCopy(ctx, node, d, o, nil, 0)
+	offer.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
+	resp, err := b.putCopy(ctx, node, d, offer, nil, 0)
 	if size == 0 || !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid) {
 		return resp, err
 	}
-	return b.putCopy(ctx, node, d, o, f, size)
+	return b.putCopy(ctx, node, d, offer, f, size)
 }
 
 // putCopy sends one PUT with size bytes from r, which is nil for an empty offer. It returns the
 // successful response, whose body is closed.
-func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o copyOffer, r io.Reader, size int64) (*http.Response, error) {
+func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer, r io.Reader, size int64) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	req, err := b.newOfferRequest(ctx, node, d, o)
+	req, err := b.newOfferRequest(ctx, node, d, offer)
 	if err != nil {
 		return nil, err
 	}
-	if o.limiter != nil && size > 0 {
+	if offer.limiter != nil && size > 0 {
 		// Concurrent repair copies of one blob share the flag. The first to finish removes it from
 		// the map, after which the others cannot be unthrottled.
-		urgent, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
-		defer b.repairSends.CompareAndDelete(d, urgent)
-		r = throttledReader{ctx, r, o.limiter, urgent.(*atomic.Bool)}
+		clientWaiting, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
+		defer b.repairSends.CompareAndDelete(d, clientWaiting)
+		r = throttledReader{ctx, r, offer.limiter, clientWaiting.(*atomic.Bool)}
 	}
 	body := newOutgoingBody(r, sendTimeouts{
 		stall: b.timeouts.Stall, answer: b.timeouts.Durable,
-		isPeerDown: func() bool { return b.members.Down(node) }, onSlow: o.onSlow,
+		isPeerDown: func() bool { return b.members.Down(node) }, onSlow: offer.onSlow,
 	}, cancel)
-	body.counter = b.setCauseHeader(req.Header, node, o.cause)
+	body.counter = b.setCauseHeader(req.Header, node, offer.cause)
 	idle := time.AfterFunc(slowReceiverDelay, func() {
 		if !body.hasStarted() {
-			o.onSlow()
+			offer.onSlow()
 		}
 	})
 	defer func() {
@@ -451,23 +451,23 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, o cop
 }
 
 // newOfferRequest returns the PUT request for an offer, without a body.
-func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Digest, o copyOffer) (*http.Request, error) {
+func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Digest, offer copyOffer) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://"+node+"/blobs/"+d.String(), nil)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set(senderHeader, b.id)
-	if len(o.relayTo) > 0 {
-		req.Header.Set(relayHeader, joinIDs(o.relayTo))
+	if len(offer.relayTo) > 0 {
+		req.Header.Set(relayHeader, joinIDs(offer.relayTo))
 	}
-	if o.limiter != nil {
-		req.Header.Set(repairHeader, string(o.cause))
+	if offer.limiter != nil {
+		req.Header.Set(repairHeader, string(offer.cause))
 	}
-	if o.isLowPriority {
+	if offer.isLowPriority {
 		req.Header.Set(lowPriorityHeader, "1")
 	}
-	if o.offersDelta {
-		req.Header.Set(deltaOfferHeader, strconv.Quote(o.repo))
+	if offer.offersDelta {
+		req.Header.Set(deltaOfferHeader, strconv.Quote(offer.repo))
 	}
 	return req, nil
 }

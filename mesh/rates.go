@@ -55,29 +55,29 @@ type inboundLink struct {
 }
 
 // forZone returns the link from a zone, and creates it on first use.
-func (r *linkLimits) forZone(from string) *inboundLink {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	q := r.byZone[from]
-	if q == nil {
-		q = &inboundLink{rate: r.perSecond}
-		if r.perSecond > 0 {
-			q.zoneBucket = newPriorityBucket(r.perSecond)
+func (l *linkLimits) forZone(from string) *inboundLink {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	link := l.byZone[from]
+	if link == nil {
+		link = &inboundLink{rate: l.perSecond}
+		if l.perSecond > 0 {
+			link.zoneBucket = newPriorityBucket(l.perSecond)
 		}
-		r.byZone[from] = q
+		l.byZone[from] = link
 	}
-	return q
+	return link
 }
 
 // maxReadSize returns the most bytes to read from the link at once. It is small enough that a node
 // that follows the copy sees steady progress.
-func (q *inboundLink) maxReadSize() int64 {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.rate == 0 {
+func (l *inboundLink) maxReadSize() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rate == 0 {
 		return maxAllowance
 	}
-	return grantSize(q.rate)
+	return grantSize(l.rate)
 }
 
 // allowanceRequest asks the limiter for permission to read more bytes.
@@ -131,92 +131,92 @@ func (b *Blobs) waitForAllowance(ctx context.Context, from string, cause func() 
 
 // tryGetAllowance makes one attempt to get an allowance: from the limiter or, if that does not
 // answer, from this node's share. It returns 0 if nothing was granted in time.
-func (b *Blobs) tryGetAllowance(ctx context.Context, w allowanceRequest) (int64, error) {
-	q := b.linkLimits.forZone(w.From)
-	limiter, live := b.rateLimiterNode(w.From)
+func (b *Blobs) tryGetAllowance(ctx context.Context, req allowanceRequest) (int64, error) {
+	link := b.linkLimits.forZone(req.From)
+	limiter, live := b.rateLimiterNode(req.From)
 	if limiter == b.id {
-		return b.grantFromBucket(ctx, q.zoneBucket, w)
+		return b.grantFromBucket(ctx, link.zoneBucket, req)
 	}
-	q.mu.Lock()
-	free := q.rate == 0 && time.Since(q.rateUpdatedAt) < unlimitedTTL
-	q.mu.Unlock()
-	if free && (!w.Yields || q.priority.isZoneKnownIdle()) {
-		return w.Bytes, nil
+	link.mu.Lock()
+	isUnlimited := link.rate == 0 && time.Since(link.rateUpdatedAt) < unlimitedTTL
+	link.mu.Unlock()
+	if isUnlimited && (!req.Yields || link.priority.isZoneKnownIdle()) {
+		return req.Bytes, nil
 	}
-	if !b.shouldSkipLimiter(q, limiter) {
-		answer, err := b.askLimiterAndRecord(ctx, q, limiter, w)
+	if !b.shouldSkipLimiter(link, limiter) {
+		answer, err := b.askLimiterAndRecord(ctx, link, limiter, req)
 		if err == nil || ctx.Err() != nil {
 			return answer.Bytes, err
 		}
 	}
-	return b.grantFromBucket(ctx, q.fallbackBucket(live), w)
+	return b.grantFromBucket(ctx, link.fallbackBucket(live), req)
 }
 
 // shouldSkipLimiter reports whether the limiter has recently failed to answer.
-func (b *Blobs) shouldSkipLimiter(q *inboundLink, limiter string) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return time.Now().Before(q.skipLimiterUntil) || b.isUnresponsive(limiter)
+func (b *Blobs) shouldSkipLimiter(link *inboundLink, limiter string) bool {
+	link.mu.Lock()
+	defer link.mu.Unlock()
+	return time.Now().Before(link.skipLimiterUntil) || b.isUnresponsive(limiter)
 }
 
-// askLimiterAndRecord sends w to the limiter, and records the rate and client status from its
+// askLimiterAndRecord sends req to the limiter, and records the rate and client status from its
 // response. A limiter that does not answer is skipped for unresponsiveTTL.
-func (b *Blobs) askLimiterAndRecord(ctx context.Context, q *inboundLink, limiter string, w allowanceRequest) (allowanceResponse, error) {
-	answer, err := b.sendAllowanceRequest(ctx, limiter, w)
+func (b *Blobs) askLimiterAndRecord(ctx context.Context, link *inboundLink, limiter string, req allowanceRequest) (allowanceResponse, error) {
+	answer, err := b.sendAllowanceRequest(ctx, limiter, req)
 	if ctx.Err() != nil {
 		return allowanceResponse{}, context.Cause(ctx)
 	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
+	link.mu.Lock()
+	defer link.mu.Unlock()
 	if err != nil {
-		q.skipLimiterUntil = time.Now().Add(unresponsiveTTL)
-		b.log.Debug("the node that keeps the rate limit does not answer; using this node's share", "node", limiter, "from", w.From, "error", err)
+		link.skipLimiterUntil = time.Now().Add(unresponsiveTTL)
+		b.log.Debug("the node that keeps the rate limit does not answer; using this node's share", "node", limiter, "from", req.From, "error", err)
 		return allowanceResponse{}, err
 	}
-	q.rate, q.rateUpdatedAt = answer.Rate, time.Now()
-	q.priority.recordLimiterStatus(answer.Busy)
+	link.rate, link.rateUpdatedAt = answer.Rate, time.Now()
+	link.priority.recordLimiterStatus(answer.Busy)
 	return answer, nil
 }
 
 // fallbackBucket returns the bucket for this node's equal share of the zone's rate, or nil if there
 // is no limit.
-func (q *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.rate == 0 {
+func (l *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rate == 0 {
 		return nil
 	}
-	share := max(1, q.rate/liveNodes)
-	if q.fallback == nil {
-		q.fallback = newPriorityBucket(share)
+	share := max(1, l.rate/liveNodes)
+	if l.fallback == nil {
+		l.fallback = newPriorityBucket(share)
 	}
-	q.fallback.setRate(share)
-	return q.fallback
+	l.fallback.setRate(share)
+	return l.fallback
 }
 
-// grantFromBucket takes up to w.Bytes from a bucket, which is nil if there is no limit. It returns 0
+// grantFromBucket takes up to req.Bytes from a bucket, which is nil if there is no limit. It returns 0
 // after a short wait, before a remote requester would time out. The requester then asks again,
 // possibly with another priority.
-func (b *Blobs) grantFromBucket(ctx context.Context, from *priorityBucket, w allowanceRequest) (int64, error) {
-	if from == nil {
-		return w.Bytes, nil
+func (b *Blobs) grantFromBucket(ctx context.Context, bucket *priorityBucket, req allowanceRequest) (int64, error) {
+	if bucket == nil {
+		return req.Bytes, nil
 	}
 	wait, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()
-	n, err := from.take(wait, w.Cause.priority(), time.Now().Add(-w.Waited), w.Bytes)
+	n, err := bucket.take(wait, req.Cause.priority(), time.Now().Add(-req.Waited), req.Bytes)
 	if err != nil && ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}
 	return n, nil
 }
 
-// sendAllowanceRequest sends w to the limiter, and validates the response.
-func (b *Blobs) sendAllowanceRequest(ctx context.Context, limiter string, w allowanceRequest) (allowanceResponse, error) {
+// sendAllowanceRequest sends req to the limiter, and validates the response.
+func (b *Blobs) sendAllowanceRequest(ctx context.Context, limiter string, req allowanceRequest) (allowanceResponse, error) {
 	var a allowanceResponse
-	if err := b.callPeerJSON(ctx, b.timeouts.Answer, limiter, "/blobs/allowance", w, &a); err != nil {
+	if err := b.callPeerJSON(ctx, b.timeouts.Answer, limiter, "/blobs/allowance", req, &a); err != nil {
 		return allowanceResponse{}, err
 	}
-	if a.Bytes < 0 || a.Bytes > w.Bytes || a.Rate < 0 {
+	if a.Bytes < 0 || a.Bytes > req.Bytes || a.Rate < 0 {
 		return allowanceResponse{}, oci.ErrUnavailable.Because("impossible answer from a peer")
 	}
 	return a, nil
@@ -242,21 +242,21 @@ func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 	default:
 		return oci.ErrUnavailable.Because("too many nodes wait for the rate limit")
 	}
-	q := b.linkLimits.forZone(req.From)
+	link := b.linkLimits.forZone(req.From)
 	if req.Came > 0 {
-		q.priority.recordClientBytes(req.Came)
+		link.priority.recordClientBytes(req.Came)
 		return b.writeJSON(w, allowanceResponse{Rate: b.linkLimits.perSecond, Busy: true})
 	}
 	if req.Yields {
-		if req.Bytes = b.grantLowPriority(r.Context(), q, req.Bytes); req.Bytes == 0 {
+		if req.Bytes = b.grantLowPriority(r.Context(), link, req.Bytes); req.Bytes == 0 {
 			return b.writeJSON(w, allowanceResponse{Rate: b.linkLimits.perSecond, Busy: true})
 		}
 	}
-	n, err := b.grantFromBucket(r.Context(), q.zoneBucket, req)
+	n, err := b.grantFromBucket(r.Context(), link.zoneBucket, req)
 	if err != nil {
 		return oci.ErrUnavailable.Wrap(err)
 	}
-	return b.writeJSON(w, allowanceResponse{Bytes: n, Rate: b.linkLimits.perSecond, Busy: req.Yields && q.priority.hasClientTraffic()})
+	return b.writeJSON(w, allowanceResponse{Bytes: n, Rate: b.linkLimits.perSecond, Busy: req.Yields && link.priority.hasClientTraffic()})
 }
 
 // crossZoneBody is a rate-limited body from another zone. After each read it waits for an allowance
@@ -283,14 +283,14 @@ type crossZoneBody struct {
 
 // Read implements io.Reader.
 func (c *crossZoneBody) Read(p []byte) (int, error) {
-	q := c.b.linkLimits.forZone(c.from)
-	n, err := c.body.Read(p[:min(int64(len(p)), q.maxReadSize())])
+	link := c.b.linkLimits.forZone(c.from)
+	n, err := c.body.Read(p[:min(int64(len(p)), link.maxReadSize())])
 	now := time.Now()
 	if c.firstRead.IsZero() {
 		c.firstRead = now
 	}
 	if !c.isDelta { // a delta piles up in buffers while this node computes, which would distort the speed
-		q.speed.recordBytes(int64(n), now, now.Sub(c.firstRead) >= speedProbeInterval && c.cause() == CausePull)
+		link.speed.recordBytes(int64(n), now, now.Sub(c.firstRead) >= speedProbeInterval && c.cause() == CausePull)
 	}
 	c.b.traffic.counter(c.from, c.b.zone, c.cause()).Add(int64(n))
 	if !c.isLowPriority() {

@@ -136,21 +136,21 @@ type pieceVerifier struct {
 var errPieceChecksum = errors.New("a piece of the blob was not made as it should be")
 
 // Write implements io.Writer for the compressed bytes of the blob.
-func (s *pieceVerifier) Write(p []byte) (int, error) {
-	fullPiece := pieceSize(s.size)
+func (v *pieceVerifier) Write(p []byte) (int, error) {
+	fullPiece := pieceSize(v.size)
 	for rest := p; len(rest) > 0; {
-		left := min(int64(fullPiece), s.size-s.verified) - int64(len(s.piece))
+		left := min(int64(fullPiece), v.size-v.verified) - int64(len(v.piece))
 		if left <= 0 {
-			return 0, fmt.Errorf("%w: it is longer than %d bytes", errPieceChecksum, s.size)
+			return 0, fmt.Errorf("%w: it is longer than %d bytes", errPieceChecksum, v.size)
 		}
 		n := min(int64(len(rest)), left)
-		if s.piece == nil { // allocate once: gradual growth would multiply the memory use
+		if v.piece == nil { // allocate once: gradual growth would multiply the memory use
 			most := min(left, 16*minPieceSize) // capped, because the blob's size comes from the sender and may be wrong
-			s.piece, s.ready = make([]byte, 0, most), make([]byte, 0, most)
+			v.piece, v.ready = make([]byte, 0, most), make([]byte, 0, most)
 		}
-		s.piece, rest = append(s.piece, rest[:n]...), rest[n:]
+		v.piece, rest = append(v.piece, rest[:n]...), rest[n:]
 		if n == left {
-			if err := s.verifyPiece(); err != nil {
+			if err := v.verifyPiece(); err != nil {
 				return 0, err
 			}
 		}
@@ -159,19 +159,19 @@ func (s *pieceVerifier) Write(p []byte) (int, error) {
 }
 
 // verifyPiece compares the complete piece with its checksum, and appends it to ready.
-func (s *pieceVerifier) verifyPiece() error {
+func (v *pieceVerifier) verifyPiece() error {
 	var checksum [checksumLen]byte
-	if _, err := io.ReadFull(s.checksums, checksum[:]); err != nil {
+	if _, err := io.ReadFull(v.checksums, checksum[:]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	if sum := sha256.Sum256(s.piece); [checksumLen]byte(sum[:]) != checksum {
-		return fmt.Errorf("%w: the one at %d", errPieceChecksum, s.verified)
+	if sum := sha256.Sum256(v.piece); [checksumLen]byte(sum[:]) != checksum {
+		return fmt.Errorf("%w: the one at %d", errPieceChecksum, v.verified)
 	}
-	s.verified += int64(len(s.piece))
-	known := min(s.skip, int64(len(s.piece)))
-	s.skip -= known
-	s.ready = append(s.ready, s.piece[known:]...)
-	s.piece = s.piece[:0]
+	v.verified += int64(len(v.piece))
+	known := min(v.skip, int64(len(v.piece)))
+	v.skip -= known
+	v.ready = append(v.ready, v.piece[known:]...)
+	v.piece = v.piece[:0]
 	return nil
 }
 
@@ -185,9 +185,9 @@ func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node 
 		}
 	}
 	r.lastRead.Store(int64(time.Since(dl.b.started)))
-	if k := &dl.delta.partial; k.resumeOffset() != resp.offset || k.base != resp.base {
-		k.discard()
-		*k = partialDelta{base: resp.base, node: node, id: resp.offset.id, bytes: newSpool(dl.b.scratch)}
+	if partial := &dl.delta.partial; partial.resumeOffset() != resp.offset || partial.base != resp.base {
+		partial.discard()
+		*partial = partialDelta{base: resp.base, node: node, id: resp.offset.id, bytes: newSpool(dl.b.scratch)}
 	}
 	r.resumedAt = resp.offset.offset
 	return r
@@ -305,17 +305,17 @@ func (r *rebuildReader) openDecoder() error {
 // instead of computing.
 type timedBodyReader struct{ *rebuildReader }
 
-func (l timedBodyReader) Read(p []byte) (int, error) {
+func (r timedBodyReader) Read(p []byte) (int, error) {
 	began := time.Now()
-	l.computeTime += began.Sub(l.computeStart)
-	l.isComputing.Store(false)
-	n, err := l.body.Read(p)
-	l.isComputing.Store(true)
-	l.computeStart = time.Now()
-	l.waitTime += l.computeStart.Sub(began)
-	l.received += int64(n)
-	l.lastRead.Store(int64(time.Since(l.dl.b.started)))
-	l.linkBroke = l.linkBroke || err != nil && err != io.EOF
+	r.computeTime += began.Sub(r.computeStart)
+	r.isComputing.Store(false)
+	n, err := r.body.Read(p)
+	r.isComputing.Store(true)
+	r.computeStart = time.Now()
+	r.waitTime += r.computeStart.Sub(began)
+	r.received += int64(n)
+	r.lastRead.Store(int64(time.Since(r.dl.b.started)))
+	r.linkBroke = r.linkBroke || err != nil && err != io.EOF
 	return n, err
 }
 
@@ -323,9 +323,9 @@ func (l timedBodyReader) Read(p []byte) (int, error) {
 // full, it discards the saved delta.
 func (r *rebuildReader) saveForResume(record []byte) {
 	r.waitTime = 0
-	k := &r.dl.delta.partial
-	if k.bytes != nil && k.bytes.write(r.ctx, record) != nil {
-		k.discard()
+	partial := &r.dl.delta.partial
+	if partial.bytes != nil && partial.bytes.write(r.ctx, record) != nil {
+		partial.discard()
 	}
 }
 

@@ -206,13 +206,13 @@ func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
 	if err != nil {
 		return err
 	}
-	namings, err := p.b.classifyReferences(ds, named)
+	states, err := p.b.classifyReferences(ds, named)
 	if err != nil {
 		return err
 	}
 	for i, at := range indexes {
-		batch[at].refState = namings[i]
-		batch[at].recentlyPushed = namings[i].isMirrorOnly() && p.b.recentPushes.has(ds[i])
+		batch[at].refState = states[i]
+		batch[at].recentlyPushed = states[i].isMirrorOnly() && p.b.recentPushes.has(ds[i])
 	}
 	return nil
 }

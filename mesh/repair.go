@@ -72,7 +72,7 @@ func (p *reconcilePass) runRepairs(ctx context.Context) error {
 	p.repairStart, p.initialBytesToMove = time.Now(), p.health.BytesToMove-arrived
 	p.b.health.setRepairingPass(p)
 	defer p.b.health.setRepairingPass(nil)
-	within, cancel := context.WithTimeoutCause(ctx, p.b.timeouts.Repair, errRepairTimeUp)
+	repairCtx, cancel := context.WithTimeoutCause(ctx, p.b.timeouts.Repair, errRepairTimeUp)
 	defer cancel()
 	var working errgroup.Group
 	working.SetLimit(maxConcurrentRepairs)
@@ -88,12 +88,12 @@ func (p *reconcilePass) runRepairs(ctx context.Context) error {
 			return context.Cause(ctx)
 		case p.refreshRing():
 			return errMembershipChanged
-		case within.Err() != nil:
+		case repairCtx.Err() != nil:
 			p.b.Wake()
 			return nil
 		}
 		working.Go(func() error {
-			p.repairBlob(within, r)
+			p.repairBlob(repairCtx, r)
 			return nil
 		})
 	}
@@ -176,12 +176,12 @@ func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) err
 			to = append(to, n)
 		}
 	}
-	copies := p.b.newPlacement(r.digest, to, nil)
-	copies.limiter, copies.cause = p.b.repairLimiter, r.cause
-	for _, nodes := range copies.lanes {
-		copies.runLane(ctx, &lane{nodes: nodes})
+	plan := p.b.newPlacement(r.digest, to, nil)
+	plan.limiter, plan.cause = p.b.repairLimiter, r.cause
+	for _, nodes := range plan.lanes {
+		plan.runLane(ctx, &lane{nodes: nodes})
 	}
-	if made := int(copies.copiesMade.Load()); made < len(r.targets) {
+	if made := int(plan.copiesMade.Load()); made < len(r.targets) {
 		return oci.ErrUnavailable.Because("only %d of %d missing copies were written", made, len(r.targets))
 	}
 	return nil
@@ -237,8 +237,8 @@ func (b *Blobs) unthrottle(d digest.Digest) {
 	if dl := b.chains.lookup(d); dl != nil && !dl.clientWaiting.Swap(true) && dl.isRepair {
 		dl.unthrottleSource()
 	}
-	if urgent, ok := b.repairSends.Load(d); ok {
-		urgent.(*atomic.Bool).Store(true)
+	if clientWaiting, ok := b.repairSends.Load(d); ok {
+		clientWaiting.(*atomic.Bool).Store(true)
 	}
 }
 

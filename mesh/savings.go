@@ -25,13 +25,13 @@ type deltaCounters struct {
 	layers map[DeltaResult]int64 // keyed by zones and result; the keys' Layers are 0
 }
 
-func (s *deltaCounters) add(r DeltaResult) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.layers == nil {
-		s.layers = map[DeltaResult]int64{}
+func (c *deltaCounters) add(r DeltaResult) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.layers == nil {
+		c.layers = map[DeltaResult]int64{}
 	}
-	s.layers[r]++
+	c.layers[r]++
 }
 
 // Deltas returns the sorted outcomes for the layers that this node received from other zones, and

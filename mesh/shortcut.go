@@ -33,27 +33,27 @@ type partialDelta struct {
 }
 
 // resumeOffset returns the position at which the delta should resume.
-func (k partialDelta) resumeOffset() deltaOffset {
-	if k.bytes == nil {
+func (p partialDelta) resumeOffset() deltaOffset {
+	if p.bytes == nil {
 		return deltaOffset{}
 	}
-	return deltaOffset{k.id, k.bytes.length()}
+	return deltaOffset{p.id, p.bytes.length()}
 }
 
 // resumableFrom returns the member that can resume the delta, or "" if there is none.
-func (k partialDelta) resumableFrom() string {
-	if k.resumeOffset().offset == 0 || k.node == upstreamID {
+func (p partialDelta) resumableFrom() string {
+	if p.resumeOffset().offset == 0 || p.node == upstreamID {
 		return ""
 	}
-	return k.node
+	return p.node
 }
 
 // discard deletes the saved bytes.
-func (k *partialDelta) discard() {
-	if k.bytes != nil {
-		k.bytes.close()
+func (p *partialDelta) discard() {
+	if p.bytes != nil {
+		p.bytes.close()
 	}
-	*k = partialDelta{}
+	*p = partialDelta{}
 }
 
 // deltaResponse holds the delta headers of a blob response.
@@ -211,25 +211,25 @@ type speedProbeBody struct {
 }
 
 // Read implements io.Reader.
-func (t *speedProbeBody) Read(p []byte) (int, error) {
-	if !t.decided && !t.nextCheck.IsZero() && time.Since(t.nextCheck) > 0 {
-		zone, _ := t.dl.b.remoteZoneOf(t.node)
-		link, rate := t.dl.b.classifyLink(zone)
-		t.decided = link == slowLink
+func (b *speedProbeBody) Read(p []byte) (int, error) {
+	if !b.decided && !b.nextCheck.IsZero() && time.Since(b.nextCheck) > 0 {
+		zone, _ := b.dl.b.remoteZoneOf(b.node)
+		link, rate := b.dl.b.classifyLink(zone)
+		b.decided = link == slowLink
 		if link == fastLink { // a fast link may slow down; an unknown one is checked again on the next Read
-			t.nextCheck = time.Now().Add(speedProbeInterval)
+			b.nextCheck = time.Now().Add(speedProbeInterval)
 		}
-		if left := t.dl.size - t.dl.position.offset.Load(); link == slowLink && left > max(minDeltaBlobSize, 2*rate) {
-			delete(t.dl.tried, t.node) // the same node should serve the delta
+		if left := b.dl.size - b.dl.position.offset.Load(); link == slowLink && left > max(minDeltaBlobSize, 2*rate) {
+			delete(b.dl.tried, b.node) // the same node should serve the delta
 			return 0, errSlowLink
 		}
 	}
-	n, err := t.sourceBody.Read(p)
-	if err == io.EOF || t.dl.isCompleteAfter(n) {
-		t.dl.recordDeltaResult(t.node, deltaFastLink)
+	n, err := b.sourceBody.Read(p)
+	if err == io.EOF || b.dl.isCompleteAfter(n) {
+		b.dl.recordDeltaResult(b.node, deltaFastLink)
 	}
-	if t.nextCheck.IsZero() && n > 0 {
-		t.nextCheck = time.Now().Add(speedProbeInterval)
+	if b.nextCheck.IsZero() && n > 0 {
+		b.nextCheck = time.Now().Add(speedProbeInterval)
 	}
 	return n, err
 }
@@ -246,18 +246,18 @@ type speedSampleBody struct {
 
 // Read implements io.Reader. At the end of the sample it records the link's speed, by which the
 // download then decides how to request the rest.
-func (t *speedSampleBody) Read(p []byte) (int, error) {
-	n, err := t.sourceBody.Read(p[:min(len(p), sampleReadSize)])
-	t.arrivals.record(n, time.Now())
+func (b *speedSampleBody) Read(p []byte) (int, error) {
+	n, err := b.sourceBody.Read(p[:min(len(p), sampleReadSize)])
+	b.arrivals.record(n, time.Now())
 	switch {
-	case t.dl.isCompleteAfter(n):
-		t.dl.recordDeltaResult(t.node, deltaTooSmall)
+	case b.dl.isCompleteAfter(n):
+		b.dl.recordDeltaResult(b.node, deltaTooSmall)
 	case err == io.EOF:
-		delete(t.dl.tried, t.node) // the same node should serve the rest
-		zone, _ := t.dl.b.remoteZoneOf(t.node)
-		speed := &t.dl.b.linkLimits.forZone(zone).speed
-		switch rate, known := t.arrivals.peakRate(); {
-		case known && rate < t.dl.b.rebuilds.breakEvenLinkRate():
+		delete(b.dl.tried, b.node) // the same node should serve the rest
+		zone, _ := b.dl.b.remoteZoneOf(b.node)
+		speed := &b.dl.b.linkLimits.forZone(zone).speed
+		switch rate, known := b.arrivals.peakRate(); {
+		case known && rate < b.dl.b.rebuilds.breakEvenLinkRate():
 			speed.recordCapacity(rate, time.Now())
 		case known:
 			speed.reset()

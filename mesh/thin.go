@@ -41,73 +41,73 @@ type linkSpeed struct {
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
 // the link.
-func (p *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if now.Sub(p.peakAt) >= speedTTL {
-		p.peak, p.saturatedAt = 0, time.Time{}
+func (s *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now.Sub(s.peakAt) >= speedTTL {
+		s.peak, s.saturatedAt = 0, time.Time{}
 	}
-	if now.Sub(p.secondStart) >= time.Second {
-		p.finishSecond(now, p.isSaturated)
-		p.secondStart, p.bytes, p.isSaturated = now, 0, false
+	if now.Sub(s.secondStart) >= time.Second {
+		s.finishSecond(now, s.isSaturated)
+		s.secondStart, s.bytes, s.isSaturated = now, 0, false
 	}
-	p.isSaturated = p.isSaturated || saturated
-	if p.bytes += n; p.bytes >= p.peak {
-		p.peak, p.peakAt = p.bytes, now
+	s.isSaturated = s.isSaturated || saturated
+	if s.bytes += n; s.bytes >= s.peak {
+		s.peak, s.peakAt = s.bytes, now
 	}
 	if saturated {
-		p.saturatedAt = now
+		s.saturatedAt = now
 	}
 }
 
 // finishSecond evaluates the second that has ended, and lowers the peak if the link has stayed below
-// it for slowdownSeconds. The caller holds p.mu.
-func (p *linkSpeed) finishSecond(now time.Time, saturated bool) {
-	if !saturated || p.bytes >= p.peak {
-		p.slowSeconds, p.slowPeak = 0, 0
+// it for slowdownSeconds. The caller holds s.mu.
+func (s *linkSpeed) finishSecond(now time.Time, saturated bool) {
+	if !saturated || s.bytes >= s.peak {
+		s.slowSeconds, s.slowPeak = 0, 0
 		return
 	}
-	p.slowSeconds, p.slowPeak = p.slowSeconds+1, max(p.slowPeak, p.bytes)
-	if p.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
-		p.peak, p.peakAt = p.slowPeak, now
-		p.slowSeconds, p.slowPeak = 0, 0
+	s.slowSeconds, s.slowPeak = s.slowSeconds+1, max(s.slowPeak, s.bytes)
+	if s.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
+		s.peak, s.peakAt = s.slowPeak, now
+		s.slowSeconds, s.slowPeak = 0, 0
 	}
 }
 
 // peakRate returns the most bytes received in one second, and whether the link was saturated, which
 // makes the peak its capacity.
-func (p *linkSpeed) peakRate(now time.Time) (peak int64, isCapacity bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if now.Sub(p.peakAt) >= speedTTL {
+func (s *linkSpeed) peakRate(now time.Time) (peak int64, isCapacity bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now.Sub(s.peakAt) >= speedTTL {
 		return 0, false
 	}
-	return p.peak, now.Sub(p.saturatedAt) < speedTTL
+	return s.peak, now.Sub(s.saturatedAt) < speedTTL
 }
 
 // needsResample reports whether the link's capacity is known, but was last sampled more than
 // resampleInterval ago.
-func (p *linkSpeed) needsResample(now time.Time) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !p.saturatedAt.IsZero() && now.Sub(p.sampledAt) >= resampleInterval
+func (s *linkSpeed) needsResample(now time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.saturatedAt.IsZero() && now.Sub(s.sampledAt) >= resampleInterval
 }
 
 // reset discards the measurement, so that the next transfer measures the link again.
-func (p *linkSpeed) reset() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.peak, p.saturatedAt, p.sampledAt = 0, time.Time{}, time.Now()
+func (s *linkSpeed) reset() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.peak, s.saturatedAt, s.sampledAt = 0, time.Time{}, time.Now()
 }
 
 // recordCapacity records the link's capacity in bytes per second, as a sample measured it.
-func (p *linkSpeed) recordCapacity(rate int64, now time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if rate >= p.peak || now.Sub(p.peakAt) >= speedTTL {
-		p.peak, p.peakAt = rate, now
+func (s *linkSpeed) recordCapacity(rate int64, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if rate >= s.peak || now.Sub(s.peakAt) >= speedTTL {
+		s.peak, s.peakAt = rate, now
 	}
-	p.saturatedAt, p.sampledAt = now, now
+	s.saturatedAt, s.sampledAt = now, now
 }
 
 const (
@@ -133,20 +133,20 @@ type arrival struct {
 	total int64 // bytes received up to that time
 }
 
-func (f *arrivalLog) record(n int, now time.Time) {
-	if f.total += int64(n); n > 0 && f.total >= sampleBurstSize {
-		f.arrivals = append(f.arrivals, arrival{now, f.total})
+func (l *arrivalLog) record(n int, now time.Time) {
+	if l.total += int64(n); n > 0 && l.total >= sampleBurstSize {
+		l.arrivals = append(l.arrivals, arrival{now, l.total})
 	}
 }
 
 // peakRate returns the bytes per second of the fastest stretch of sampleBurstSize bytes. known is
 // false if the sample was too short.
-func (f *arrivalLog) peakRate() (best int64, known bool) {
+func (l *arrivalLog) peakRate() (best int64, known bool) {
 	from := 0
-	for _, s := range f.arrivals {
-		for s.total-f.arrivals[from].total >= sampleBurstSize {
-			took := max(s.at.Sub(f.arrivals[from].at), time.Microsecond)
-			best, known = max(best, int64(float64(s.total-f.arrivals[from].total)/took.Seconds())), true
+	for _, s := range l.arrivals {
+		for s.total-l.arrivals[from].total >= sampleBurstSize {
+			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
+			best, known = max(best, int64(float64(s.total-l.arrivals[from].total)/took.Seconds())), true
 			from++
 		}
 	}
@@ -168,11 +168,11 @@ func (b *Blobs) classifyLink(zone string) (linkClass, int64) {
 	if b.alwaysDeltas {
 		return slowLink, 0
 	}
-	q := b.linkLimits.forZone(zone)
-	q.mu.Lock()
-	limit := q.rate
-	q.mu.Unlock()
-	peak, isCapacity := q.speed.peakRate(time.Now())
+	link := b.linkLimits.forZone(zone)
+	link.mu.Lock()
+	limit := link.rate
+	link.mu.Unlock()
+	peak, isCapacity := link.speed.peakRate(time.Now())
 	threshold := b.rebuilds.breakEvenLinkRate()
 	switch {
 	case limit > 0 && limit < threshold:

@@ -61,29 +61,29 @@ type proxyReader struct {
 }
 
 // Read implements io.Reader. Like a download, it replaces a source that fails or stalls.
-func (t *proxyReader) Read(p []byte) (int, error) {
-	p = p[:max(0, min(int64(len(p)), t.size-t.off))]
-	for t.off < t.size && len(p) > 0 {
-		body, err := t.currentBody()
+func (r *proxyReader) Read(p []byte) (int, error) {
+	p = p[:max(0, min(int64(len(p)), r.size-r.off))]
+	for r.off < r.size && len(p) > 0 {
+		body, err := r.currentBody()
 		if err != nil {
 			return 0, err
 		}
-		silent := time.AfterFunc(t.idleTimeout, func() { _ = body.Close() })
+		silent := time.AfterFunc(r.idleTimeout, func() { _ = body.Close() })
 		n, _ := body.Read(p)
 		silent.Stop()
 		if n > 0 {
-			if err := t.hashAndAdvance(p[:n]); err != nil {
+			if err := r.hashAndAdvance(p[:n]); err != nil {
 				return 0, err
 			}
 			return n, nil
 		}
-		_ = t.replaceBody(nil)
+		_ = r.replaceBody(nil)
 	}
-	if t.off < t.size {
+	if r.off < r.size {
 		return 0, nil
 	}
-	if t.size == 0 {
-		if err := t.verify(t.sum); err != nil {
+	if r.size == 0 {
+		if err := r.verify(r.sum); err != nil {
 			return 0, err
 		}
 	}
@@ -91,38 +91,38 @@ func (t *proxyReader) Read(p []byte) (int, error) {
 }
 
 // currentBody returns a body positioned at the offset of the next Read, and opens one if necessary.
-func (t *proxyReader) currentBody() (io.ReadCloser, error) {
-	moved := t.bodyOffset != t.off
+func (r *proxyReader) currentBody() (io.ReadCloser, error) {
+	moved := r.bodyOffset != r.off
 	if moved {
-		_ = t.replaceBody(nil)
+		_ = r.replaceBody(nil)
 	}
-	t.mu.Lock()
-	body, closed := t.body, t.closed
-	t.mu.Unlock()
+	r.mu.Lock()
+	body, closed := r.body, r.closed
+	r.mu.Unlock()
 	switch {
 	case closed:
 		return nil, fs.ErrClosed
 	case body != nil:
 		return body, nil
 	}
-	body, err := t.open(t.off, moved)
+	body, err := r.open(r.off, moved)
 	if err != nil {
 		return nil, fmt.Errorf("fetch blob: %w", asOCIError(err))
 	}
-	t.bodyOffset = t.off
-	return body, t.replaceBody(body)
+	r.bodyOffset = r.off
+	return body, r.replaceBody(body)
 }
 
 // replaceBody closes the current body and installs body, which may be nil. If the reader is closed,
 // it closes the new body too.
-func (t *proxyReader) replaceBody(body io.ReadCloser) (err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.body != nil {
-		err = t.body.Close()
+func (r *proxyReader) replaceBody(body io.ReadCloser) (err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.body != nil {
+		err = r.body.Close()
 	}
-	if t.body = body; body != nil && t.closed {
-		t.body = nil
+	if r.body = body; body != nil && r.closed {
+		r.body = nil
 		_ = body.Close()
 		return fs.ErrClosed
 	}
@@ -131,40 +131,40 @@ func (t *proxyReader) replaceBody(body io.ReadCloser) (err error) {
 
 // hashAndAdvance moves the offsets past p, which was just read, and verifies the digest when a
 // sequential read reaches the end.
-func (t *proxyReader) hashAndAdvance(p []byte) error {
-	if t.off == t.hashedBytes {
-		_, _ = t.sum.Write(p) // hash.Hash never returns an error
-		t.hashedBytes += int64(len(p))
-		if t.hashedBytes == t.size {
-			if err := t.verify(t.sum); err != nil {
+func (r *proxyReader) hashAndAdvance(p []byte) error {
+	if r.off == r.hashedBytes {
+		_, _ = r.sum.Write(p) // hash.Hash never returns an error
+		r.hashedBytes += int64(len(p))
+		if r.hashedBytes == r.size {
+			if err := r.verify(r.sum); err != nil {
 				return err
 			}
 		}
 	}
-	t.bodyOffset += int64(len(p))
-	t.off = t.bodyOffset
+	r.bodyOffset += int64(len(p))
+	r.off = r.bodyOffset
 	return nil
 }
 
 // Seek implements io.Seeker. The next Read opens a source at the new offset.
-func (t *proxyReader) Seek(offset int64, whence int) (int64, error) {
+func (r *proxyReader) Seek(offset int64, whence int) (int64, error) {
 	switch whence {
 	case io.SeekCurrent:
-		offset += t.off
+		offset += r.off
 	case io.SeekEnd:
-		offset += t.size
+		offset += r.size
 	}
 	if offset < 0 {
 		return 0, fmt.Errorf("seek blob: %w", fs.ErrInvalid)
 	}
-	t.off = offset
+	r.off = offset
 	return offset, nil
 }
 
 // Close implements io.Closer. It unblocks a pending Read.
-func (t *proxyReader) Close() error {
-	t.mu.Lock()
-	t.closed = true
-	t.mu.Unlock()
-	return t.replaceBody(nil)
+func (r *proxyReader) Close() error {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+	return r.replaceBody(nil)
 }

@@ -22,33 +22,33 @@ type missingPins struct {
 }
 
 // add adds d to the set or, if that is full, marks the set as incomplete.
-func (u *missingPins) add(d digest.Digest) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.blobs == nil {
-		u.blobs = map[digest.Digest]bool{}
+func (m *missingPins) add(d digest.Digest) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.blobs == nil {
+		m.blobs = map[digest.Digest]bool{}
 	}
-	if len(u.blobs) < maxMissingPins {
-		u.blobs[d] = true
+	if len(m.blobs) < maxMissingPins {
+		m.blobs[d] = true
 	}
-	if !u.blobs[d] {
-		u.incomplete, u.overflowedInPass = true, true
+	if !m.blobs[d] {
+		m.incomplete, m.overflowedInPass = true, true
 	}
 }
 
 // beginPass records that a pass is about to add all missing blobs.
-func (u *missingPins) beginPass() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.overflowedInPass = false
+func (m *missingPins) beginPass() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.overflowedInPass = false
 }
 
 // finishPass records that the pass has added all missing blobs. The set is now complete unless it
 // overflowed during the pass.
-func (u *missingPins) finishPass() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.incomplete = u.overflowedInPass
+func (m *missingPins) finishPass() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.incomplete = m.overflowedInPass
 }
 
 // recountMissingPins drops the blobs that have arrived or that this node no longer has to keep. It
