@@ -8,10 +8,7 @@ import (
 	"io"
 	"net/http"
 	"runtime/debug"
-	"slices"
 	"strconv"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -21,32 +18,9 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// Delta results say how a layer was sent as a delta, or why it was sent whole. They appear in
-// headers and metrics.
-const (
-	deltaMade           = "made"
-	deltaReused         = "reused"          // the delta was cached from an earlier request
-	deltaFastLink       = "fast"            // the link is fast enough without a delta
-	deltaProbing        = "trial"           // the link's speed is still being measured
-	deltaTooSmall       = "small"           // the layer is too small
-	deltaNoBase         = "no_base"         // the two sides share no earlier version
-	deltaUnknownEncoder = "unknown_encoder" // the layer's compression cannot be reproduced
-	deltaBusy           = "busy"
-	deltaNotWorthIt     = "not_worth_it" // the delta is not much smaller, or the layer expands too much
-	deltaBroken         = "broken"
-	deltaDiskFull       = "disk_full"
-	deltaUnsupported    = "unsupported" // one of the nodes is too old, or has deltas disabled
-)
-
 const (
 	// minDeltaBlobSize is the size of the smallest layer that is sent as a delta.
 	minDeltaBlobSize = 256 << 10
-	// maxDeltaCacheBytes limits the total size of the cached deltas. maxDeltaCacheEntries limits
-	// their number, including cached failures.
-	maxDeltaCacheBytes   = 1 << 30
-	maxDeltaCacheEntries = 1024
-	// deltaCacheTTL is how long an unused delta, or a failure to make one, stays in the cache.
-	deltaCacheTTL = time.Hour
 	// maxQueuedEncodes limits the deltas that wait to be encoded. A queue is acceptable because
 	// encoding is much faster than sending a layer over a slow link.
 	maxQueuedEncodes = 16
@@ -55,130 +29,6 @@ const (
 	// encoded.
 	deltaKeepAliveInterval = time.Second
 )
-
-// deltaResultHeader carries the delta result in a response. oci.SizeHeader carries the size of the
-// target blob. The headers A-IM, IM, If-None-Match and Delta-Base follow RFC 3229.
-const deltaResultHeader = "Flotilla-Delta"
-
-const (
-	// deltaMinSizeHeader carries the smallest remaining size for which the requester accepts a
-	// delta.
-	deltaMinSizeHeader = "Flotilla-Least"
-	// deltaOffsetHeader carries a deltaOffset: in a request, where to resume; in a response, where
-	// the body starts.
-	deltaOffsetHeader = "Flotilla-Delta-Mark"
-)
-
-// deltaOffset is a position in one particular encoding of a delta. The ID is needed because another
-// node may encode the same pair of layers differently.
-type deltaOffset struct {
-	id     string
-	offset int64
-}
-
-func (o deltaOffset) String() string { return fmt.Sprint(o.id, " ", o.offset) }
-
-// parseDeltaOffset parses the result of String. It returns the zero value for empty or invalid
-// input.
-func parseDeltaOffset(s string) (m deltaOffset) {
-	id, at, _ := strings.Cut(s, " ")
-	n, err := strconv.ParseInt(at, 10, 64)
-	if err != nil || n < 0 || len(id) > 64 {
-		return deltaOffset{}
-	}
-	return deltaOffset{id, n}
-}
-
-// setDeltaHeaders adds the headers that offer q.bases to a request. Without bases it adds none.
-func (q blobRequest) setDeltaHeaders(h http.Header) {
-	if len(q.bases) == 0 {
-		return
-	}
-	h.Set("A-IM", deltaEncoding)
-	h.Set(deltaMinSizeHeader, strconv.FormatInt(q.minDeltaSize, 10))
-	if q.resumeAt.offset > 0 {
-		h.Set(deltaOffsetHeader, q.resumeAt.String())
-	}
-	for _, d := range q.bases {
-		h.Add("If-None-Match", strconv.Quote(d.String()))
-	}
-}
-
-// parseDeltaRequest parses the headers of setDeltaHeaders. A request for an unknown delta encoding,
-// as from a newer node, counts as having no bases.
-func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, err error) {
-	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaEncoding {
-		return nil, 0, nil
-	}
-	for _, s := range r.Header.Values("If-None-Match") {
-		d, err := oci.ParseDigest(strings.Trim(s, `"`))
-		if err != nil {
-			return nil, 0, err
-		}
-		if bases = append(bases, d); len(bases) > maxBases {
-			return nil, 0, oci.ErrUnsupported.Because("more than %d bases of a delta", maxBases)
-		}
-	}
-	minSize, err = strconv.ParseInt(r.Header.Get(deltaMinSizeHeader), 10, 64)
-	if err != nil {
-		return nil, 0, oci.ErrUnsupported.Because("deltas of %.40q bytes", r.Header.Get(deltaMinSizeHeader))
-	}
-	return bases, minSize, nil
-}
-
-// parseDeltaResponse parses the delta headers of a response. It fails if the response is a delta in
-// another encoding, or from a base that was not offered.
-func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (deltaResponse, error) {
-	result := h.Get(deltaResultHeader)
-	if result == "" {
-		result = deltaUnsupported
-	}
-	resp := deltaResponse{result: sanitizeDeltaResult(result)}
-	if !isDelta {
-		return resp, nil
-	}
-	resp.offset = parseDeltaOffset(h.Get(deltaOffsetHeader))
-	resp.base = digest.Digest(strings.Trim(h.Get("Delta-Base"), `"`))
-	if h.Get("IM") != deltaEncoding || !slices.Contains(bases, resp.base) {
-		return deltaResponse{}, fmt.Errorf("the answer is a delta %.40q from %.80q", h.Get("IM"), resp.base)
-	}
-	return resp, nil
-}
-
-// deltaCache holds the deltas that this node is encoding or has encoded, one per pair of blob and
-// base. Each is encoded once, however many nodes request it, and they read it while it grows.
-type deltaCache struct {
-	selectSlot chan struct{} // semaphore: one base selection at a time
-	encodeSlot chan struct{} // semaphore: one encoding at a time
-	indexes    sync.Pool     // reuses *delta.Index values, which are large
-
-	mu      sync.Mutex
-	entries map[deltaKey]*cachedDelta
-	closed  bool
-}
-
-type deltaKey struct{ blob, base digest.Digest }
-
-// cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
-type cachedDelta struct {
-	deltaKey
-	id            string
-	spool         *spool
-	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
-
-	// deltaCache.mu guards the fields below.
-	failure  string // the delta result that says why encoding failed, or ""
-	done     bool
-	users    int
-	lastUsed time.Time
-}
-
-func newDeltaCache() deltaCache {
-	return deltaCache{
-		selectSlot: make(chan struct{}, 1), encodeSlot: make(chan struct{}, 1), entries: map[deltaKey]*cachedDelta{},
-		indexes: sync.Pool{New: func() any { return new(delta.Index) }},
-	}
-}
 
 // openDelta returns a delta for q, which the caller must release, and the delta result. It prefers a
 // cached delta from any of q.bases, and otherwise starts one from the most similar base. The delta
@@ -231,100 +81,6 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 		return m, result
 	}
 	return b.startDelta(ctx, q.digest, size, b.mostSimilarBase(selectCtx, q.digest, bases))
-}
-
-// acquire looks for a cached delta of blob from any of bases. It returns a delta, which the caller
-// must release, or the reason for a cached failure, or neither on a cache miss.
-func (c *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.removeExpired(time.Now())
-	refused := ""
-	for _, d := range bases {
-		m := c.entries[deltaKey{blob, d}]
-		switch {
-		case m == nil:
-		case m.failure == "":
-			m.users++
-			m.lastUsed = time.Now()
-			return m, deltaReused
-		case refused == "" && m.failure != deltaNotWorthIt: // deltaNotWorthIt applies only to this base
-			refused = m.failure
-		}
-	}
-	return nil, refused
-}
-
-// removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds c.mu.
-func (c *deltaCache) removeExpired(now time.Time) {
-	for _, m := range c.entries {
-		if m.done && m.users == 0 && now.Sub(m.lastUsed) >= deltaCacheTTL {
-			c.remove(m)
-		}
-	}
-}
-
-// remove deletes an unused entry and its files. The caller holds c.mu.
-func (c *deltaCache) remove(m *cachedDelta) {
-	delete(c.entries, m.deltaKey)
-	m.spool.close()
-}
-
-// freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
-// caller holds c.mu.
-func (c *deltaCache) freeIfUseless(m *cachedDelta) {
-	if m.done && m.users == 0 && (m.failure != "" || c.entries[m.deltaKey] != m) {
-		m.spool.close()
-	}
-}
-
-// makeRoom evicts the least recently used deltas until n more bytes fit. It returns false if the
-// deltas in use leave too little room.
-func (c *deltaCache) makeRoom(n int64) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for {
-		var sum int64
-		var oldest *cachedDelta
-		for _, m := range c.entries {
-			sum += m.spool.length()
-			if m.done && m.users == 0 && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
-				oldest = m
-			}
-		}
-		if sum+n <= maxDeltaCacheBytes && len(c.entries) <= maxDeltaCacheEntries {
-			return true
-		}
-		if oldest == nil {
-			return false
-		}
-		c.remove(oldest)
-	}
-}
-
-// release ends the use of a delta from acquire or startDelta.
-func (c *deltaCache) release(m *cachedDelta) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	m.users--
-	m.lastUsed = time.Now()
-	c.freeIfUseless(m)
-}
-
-func (c *deltaCache) failureOf(m *cachedDelta) string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return m.failure
-}
-
-// close deletes all deltas. The encoding goroutines must have ended.
-func (c *deltaCache) close() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
-	for _, m := range c.entries {
-		m.spool.close()
-	}
 }
 
 // startDelta starts encoding the delta from a base to d in the background, unless it is cached. The
@@ -404,24 +160,6 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 		}
 	}
 	b.deltas.markDone(m, failure)
-}
-
-// markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
-// are removed, so that the next request retries.
-func (c *deltaCache) markDone(m *cachedDelta, failure string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	m.failure, m.done, m.lastUsed = failure, true, time.Now()
-	m.spool.markEnded()
-	select {
-	case <-m.recipeChecked:
-	default:
-		close(m.recipeChecked)
-	}
-	if failure != "" && failure != deltaUnknownEncoder && failure != deltaNotWorthIt {
-		delete(c.entries, m.deltaKey)
-	}
-	c.freeIfUseless(m)
 }
 
 // writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the

@@ -217,6 +217,39 @@ func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
 	return nil
 }
 
+// classifyReferences returns the refState of each of ds, none of which is refWanted. named tells for
+// each whether the metadata references it at all.
+func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
+	all := make([]refState, len(ds))
+	var lookup []digest.Digest
+	var indexes []int // index in ds of each element of lookup
+	for i, d := range ds {
+		switch {
+		case named[i]:
+			all[i] = refReferenced
+			lookup, indexes = append(lookup, d), append(indexes, i)
+		case b.upstreams != nil && b.upstreams.IsLoose(d):
+			all[i] = refCached
+		}
+	}
+	if b.upstreams == nil || len(lookup) == 0 {
+		return all, nil
+	}
+	onlyMirrored, refetchable, err := b.upstreams.Mirrored(lookup)
+	if err != nil {
+		return nil, fmt.Errorf("what is mirrored: %w", err)
+	}
+	for i, at := range indexes {
+		switch {
+		case onlyMirrored[i] && refetchable[i]:
+			all[at] = refCached
+		case onlyMirrored[i]:
+			all[at] = refOrphaned
+		}
+	}
+	return all, nil
+}
+
 // findOwners sets the owners of each blob in batch, including this zone's keeper if the blob is
 // pinned.
 func (p *reconcilePass) findOwners(batch []blobState) error {

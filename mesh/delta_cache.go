@@ -1,0 +1,166 @@
+package mesh
+
+import (
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+)
+
+const (
+	// maxDeltaCacheBytes limits the total size of the cached deltas. maxDeltaCacheEntries limits
+	// their number, including cached failures.
+	maxDeltaCacheBytes   = 1 << 30
+	maxDeltaCacheEntries = 1024
+	// deltaCacheTTL is how long an unused delta, or a failure to make one, stays in the cache.
+	deltaCacheTTL = time.Hour
+)
+
+// deltaCache holds the deltas that this node is encoding or has encoded, one per pair of blob and
+// base. Each is encoded once, however many nodes request it, and they read it while it grows.
+type deltaCache struct {
+	selectSlot chan struct{} // semaphore: one base selection at a time
+	encodeSlot chan struct{} // semaphore: one encoding at a time
+	indexes    sync.Pool     // reuses *delta.Index values, which are large
+
+	mu      sync.Mutex
+	entries map[deltaKey]*cachedDelta
+	closed  bool
+}
+
+type deltaKey struct{ blob, base digest.Digest }
+
+// cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
+type cachedDelta struct {
+	deltaKey
+	id            string
+	spool         *spool
+	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
+
+	// deltaCache.mu guards the fields below.
+	failure  string // the delta result that says why encoding failed, or ""
+	done     bool
+	users    int
+	lastUsed time.Time
+}
+
+func newDeltaCache() deltaCache {
+	return deltaCache{
+		selectSlot: make(chan struct{}, 1), encodeSlot: make(chan struct{}, 1), entries: map[deltaKey]*cachedDelta{},
+		indexes: sync.Pool{New: func() any { return new(delta.Index) }},
+	}
+}
+
+// acquire looks for a cached delta of blob from any of bases. It returns a delta, which the caller
+// must release, or the reason for a cached failure, or neither on a cache miss.
+func (c *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.removeExpired(time.Now())
+	refused := ""
+	for _, d := range bases {
+		m := c.entries[deltaKey{blob, d}]
+		switch {
+		case m == nil:
+		case m.failure == "":
+			m.users++
+			m.lastUsed = time.Now()
+			return m, deltaReused
+		case refused == "" && m.failure != deltaNotWorthIt: // deltaNotWorthIt applies only to this base
+			refused = m.failure
+		}
+	}
+	return nil, refused
+}
+
+// removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds c.mu.
+func (c *deltaCache) removeExpired(now time.Time) {
+	for _, m := range c.entries {
+		if m.done && m.users == 0 && now.Sub(m.lastUsed) >= deltaCacheTTL {
+			c.remove(m)
+		}
+	}
+}
+
+// remove deletes an unused entry and its files. The caller holds c.mu.
+func (c *deltaCache) remove(m *cachedDelta) {
+	delete(c.entries, m.deltaKey)
+	m.spool.close()
+}
+
+// freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
+// caller holds c.mu.
+func (c *deltaCache) freeIfUseless(m *cachedDelta) {
+	if m.done && m.users == 0 && (m.failure != "" || c.entries[m.deltaKey] != m) {
+		m.spool.close()
+	}
+}
+
+// makeRoom evicts the least recently used deltas until n more bytes fit. It returns false if the
+// deltas in use leave too little room.
+func (c *deltaCache) makeRoom(n int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for {
+		var sum int64
+		var oldest *cachedDelta
+		for _, m := range c.entries {
+			sum += m.spool.length()
+			if m.done && m.users == 0 && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
+				oldest = m
+			}
+		}
+		if sum+n <= maxDeltaCacheBytes && len(c.entries) <= maxDeltaCacheEntries {
+			return true
+		}
+		if oldest == nil {
+			return false
+		}
+		c.remove(oldest)
+	}
+}
+
+// release ends the use of a delta from acquire or startDelta.
+func (c *deltaCache) release(m *cachedDelta) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m.users--
+	m.lastUsed = time.Now()
+	c.freeIfUseless(m)
+}
+
+func (c *deltaCache) failureOf(m *cachedDelta) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return m.failure
+}
+
+// close deletes all deltas. The encoding goroutines must have ended.
+func (c *deltaCache) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, m := range c.entries {
+		m.spool.close()
+	}
+}
+
+// markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
+// are removed, so that the next request retries.
+func (c *deltaCache) markDone(m *cachedDelta, failure string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m.failure, m.done, m.lastUsed = failure, true, time.Now()
+	m.spool.markEnded()
+	select {
+	case <-m.recipeChecked:
+	default:
+		close(m.recipeChecked)
+	}
+	if failure != "" && failure != deltaUnknownEncoder && failure != deltaNotWorthIt {
+		delete(c.entries, m.deltaKey)
+	}
+	c.freeIfUseless(m)
+}
