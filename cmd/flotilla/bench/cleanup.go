@@ -13,54 +13,53 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// ledger holds what may exist on a target because of us, by repository. Entries
-// are made before the request that creates the thing: one that was interrupted
-// may have been carried out.
+// ledger records, by repository, what the benchmark may have created on a target. An entry is added
+// before the request is sent, because an interrupted request may still take effect.
 type ledger struct {
 	mu    sync.Mutex
-	repos map[string]*holdings
+	repos map[string]*ledgerEntry
 }
 
-type holdings struct {
+type ledgerEntry struct {
 	uploads          []*url.URL
 	tags             []string
 	manifests, blobs []digest.Digest
 }
 
-func newLedger() *ledger { return &ledger{repos: map[string]*holdings{}} }
+func newLedger() *ledger { return &ledger{repos: map[string]*ledgerEntry{}} }
 
-func (l *ledger) enter(repo string, add func(*holdings)) {
+func (l *ledger) update(repo string, add func(*ledgerEntry)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.repos[repo]
 	if h == nil {
-		h = &holdings{}
+		h = &ledgerEntry{}
 		l.repos[repo] = h
 	}
 	add(h)
 }
 
-func (l *ledger) upload(repo string, at *url.URL) {
-	l.enter(repo, func(h *holdings) { h.uploads = append(h.uploads, at) })
+func (l *ledger) recordUpload(repo string, at *url.URL) {
+	l.update(repo, func(h *ledgerEntry) { h.uploads = append(h.uploads, at) })
 }
 
-func (l *ledger) tag(repo, tag string) {
-	l.enter(repo, func(h *holdings) { h.tags = append(h.tags, tag) })
+func (l *ledger) recordTag(repo, tag string) {
+	l.update(repo, func(h *ledgerEntry) { h.tags = append(h.tags, tag) })
 }
 
-func (l *ledger) manifest(repo string, d digest.Digest) {
-	l.enter(repo, func(h *holdings) { h.manifests = append(h.manifests, d) })
+func (l *ledger) recordManifest(repo string, d digest.Digest) {
+	l.update(repo, func(h *ledgerEntry) { h.manifests = append(h.manifests, d) })
 }
 
-func (l *ledger) blob(repo string, d digest.Digest) {
-	l.enter(repo, func(h *holdings) { h.blobs = append(h.blobs, d) })
+func (l *ledger) recordBlob(repo string, d digest.Digest) {
+	l.update(repo, func(h *ledgerEntry) { h.blobs = append(h.blobs, d) })
 }
 
-// take removes and returns the holdings of all repositories but the kept ones.
-func (l *ledger) take(keep func(repo string) bool) map[string]*holdings {
+// drain removes and returns the entries of all repositories for which keep returns false.
+func (l *ledger) drain(keep func(repo string) bool) map[string]*ledgerEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	taken := map[string]*holdings{}
+	taken := map[string]*ledgerEntry{}
 	for repo, h := range l.repos {
 		if !keep(repo) {
 			taken[repo] = h
@@ -70,24 +69,24 @@ func (l *ledger) take(keep func(repo string) bool) map[string]*holdings {
 	return taken
 }
 
-// Remains says what cleaning up could not remove, and why. Tags without their
-// manifests do not count: they went with them.
+// Remains counts what the cleanup could not delete, and says why. Tags are not counted if their
+// manifests were deleted, because a registry deletes them together.
 type Remains struct {
 	Uploads   int      `json:"uploads,omitempty"`
 	Tags      int      `json:"tags,omitempty"`
 	Manifests int      `json:"manifests,omitempty"`
 	Blobs     int      `json:"blobs,omitempty"`
-	Reasons   []string `json:"reasons"` // the first of each kind
+	Reasons   []string `json:"reasons"` // the first error for each kind of object
 }
 
-func (r *Remains) none() bool { return r.Uploads+r.Tags+r.Manifests+r.Blobs == 0 }
+func (r *Remains) isEmpty() bool { return r.Uploads+r.Tags+r.Manifests+r.Blobs == 0 }
 
-// clean deletes, in the order that no registry can object to: what names first,
-// what is named after it. Tags go before manifests also because some registries
-// search all tags of the repository for each manifest they delete.
-func (st *stage) clean(ctx context.Context, keep func(repo string) bool) {
+// cleanUp deletes the objects in the ledger, references before their targets, so that no registry
+// refuses. Tags also go before manifests because some registries scan all tags of the repository for
+// each manifest that they delete.
+func (st *targetState) cleanUp(ctx context.Context, keep func(repo string) bool) {
 	st.disconnect()
-	for name, h := range st.ledger.take(keep) {
+	for name, h := range st.ledger.drain(keep) {
 		r := repository{name, st.ledger}
 		at := func(kind string) func(*session, string) *url.URL {
 			return func(s *session, reference string) *url.URL { return r.url(s, kind, reference) }
@@ -100,19 +99,19 @@ func (st *stage) clean(ctx context.Context, keep func(repo string) bool) {
 			uploads[u.String()] = u
 			keys = append(keys, u.String())
 		}
-		st.remains.Uploads += st.remove(ctx, "an upload", keys, func(_ *session, key string) *url.URL { return uploads[key] })
-		tags := st.remove(ctx, "a tag", h.tags, at("manifests"))
-		manifests := st.remove(ctx, "a manifest", texts(slices.Compact(h.manifests)), at("manifests"))
+		st.remains.Uploads += st.deleteAll(ctx, "an upload", keys, func(_ *session, key string) *url.URL { return uploads[key] })
+		tags := st.deleteAll(ctx, "a tag", h.tags, at("manifests"))
+		manifests := st.deleteAll(ctx, "a manifest", digestStrings(slices.Compact(h.manifests)), at("manifests"))
 		if manifests > 0 {
 			st.remains.Tags += tags
 			st.remains.Manifests += manifests
 		}
-		st.remains.Blobs += st.remove(ctx, "a blob", texts(slices.Compact(h.blobs)), at("blobs"))
+		st.remains.Blobs += st.deleteAll(ctx, "a blob", digestStrings(slices.Compact(h.blobs)), at("blobs"))
 	}
 	st.disconnect()
 }
 
-func texts(list []digest.Digest) []string {
+func digestStrings(list []digest.Digest) []string {
 	out := make([]string, len(list))
 	for i, d := range list {
 		out[i] = d.String()
@@ -120,52 +119,52 @@ func texts(list []digest.Digest) []string {
 	return out
 }
 
-// remove deletes things of one kind and returns how many are left. A registry
-// that does not allow it is asked once.
-func (st *stage) remove(ctx context.Context, kind string, names []string, at func(*session, string) *url.URL) (left int) {
+// deleteAll deletes objects of one kind, and returns how many are left. If the registry refuses the
+// first deletion, no more of that kind are attempted.
+func (st *targetState) deleteAll(ctx context.Context, kind string, names []string, urlFor func(*session, string) *url.URL) (left int) {
 	if len(names) == 0 {
 		return 0
 	}
-	if st.refused[kind] {
+	if st.deleteRefused[kind] {
 		return len(names)
 	}
 	var gone atomic.Int64
 	attempt := func(ctx context.Context, s *session, i int) error {
-		err := st.delete(ctx, s, at(s, names[i]))
+		err := st.deleteURL(ctx, s, urlFor(s, names[i]))
 		if err == nil {
 			gone.Add(1)
 		}
 		return err
 	}
 	err := attempt(ctx, st.sessions[0], 0)
-	st.note(kind, err)
+	st.recordDeleteError(kind, err)
 	var status *statusError
 	if errors.As(err, &status) && status.status != http.StatusTooManyRequests && status.status < 500 {
-		st.refused[kind] = true
+		st.deleteRefused[kind] = true
 		return len(names)
 	}
 	var mu sync.Mutex
-	err = st.spread(ctx, len(names)-1, st.opts.Workers, func(ctx context.Context, s *session, i int) error {
+	err = st.forEachParallel(ctx, len(names)-1, st.opts.Workers, func(ctx context.Context, s *session, i int) error {
 		err := attempt(ctx, s, i+1)
 		mu.Lock()
 		defer mu.Unlock()
-		st.note(kind, err)
-		return ctx.Err() // after any other failure, the rest may still go
+		st.recordDeleteError(kind, err)
+		return ctx.Err() // only cancellation stops the other deletions
 	})
-	st.note(kind, err)
+	st.recordDeleteError(kind, err)
 	return len(names) - int(gone.Load())
 }
 
-func (st *stage) note(kind string, err error) {
-	if err != nil && !st.noted[kind] {
-		st.noted[kind] = true
+func (st *targetState) recordDeleteError(kind string, err error) {
+	if err != nil && !st.reasonRecorded[kind] {
+		st.reasonRecorded[kind] = true
 		st.remains.Reasons = append(st.remains.Reasons, fmt.Sprintf("cannot delete %s: %v", kind, err))
 	}
 }
 
-// delete takes any 2xx for done, and 404 for gone already.
-func (st *stage) delete(ctx context.Context, s *session, u *url.URL) error {
-	_, err := s.do(ctx, request{method: http.MethodDelete, url: u, want: http.StatusAccepted})
+// deleteURL sends a DELETE. Any 2xx status counts as success, and so does 404.
+func (st *targetState) deleteURL(ctx context.Context, s *session, u *url.URL) error {
+	_, err := s.do(ctx, request{method: http.MethodDelete, url: u, wantStatus: http.StatusAccepted})
 	var status *statusError
 	if errors.As(err, &status) && (status.status/100 == 2 || status.status == http.StatusNotFound) {
 		return nil

@@ -17,54 +17,54 @@ import (
 )
 
 const (
-	readBuffer = 128 << 10 // holds the whole answer of a small range
-	bodyBuffer = 512 << 10 // larger reads go from the socket to here directly
-	// A body up to joinBody leaves in one write with its head.
-	joinBody    = 32 << 10
-	writeBuffer = joinBody + 8<<10
+	readBuffer = 128 << 10 // holds the whole response to a small range request
+	bodyBuffer = 512 << 10 // larger than readBuffer, so body reads bypass that buffer
+	// A request body of up to maxInlineBody bytes is sent in one write with its headers.
+	maxInlineBody = 32 << 10
+	writeBuffer   = maxInlineBody + 8<<10
 
 	dialTimeout = 10 * time.Second
-	// grace is what a request has to end in when its context has: so cleaning up
-	// knows of the upload that it began, and does not overtake it.
-	grace = 2 * time.Second
+	// cancelGraceTimeout is how long a request may continue after its context ends. The cleanup then
+	// learns of an upload that the request started, and does not overtake it.
+	cancelGraceTimeout = 2 * time.Second
 
 	maxRedirects = 5
 	maxErrorText = 512
 )
 
-// A session is one worker's client: it keeps one connection to each host that it
-// speaks to and is used by one goroutine at a time.
+// session is the HTTP client of one worker. It keeps one connection to each host, and is not safe
+// for concurrent use.
 type session struct {
 	base  *url.URL
 	tls   *tls.Config
-	links map[string]*link // by scheme and host
+	conns map[string]*bufferedConn // keyed by scheme and host
 	buf   []byte
 }
 
-type link struct {
+type bufferedConn struct {
 	net.Conn
 	r *bufio.Reader
 	w *bufio.Writer
 }
 
 type request struct {
-	method string
-	url    *url.URL
-	want   int
-	header []string // whole lines, "Name: value"
-	body   []byte
-	sink   io.Writer // gets the answer's body; nil: only counted
+	method     string
+	url        *url.URL
+	wantStatus int
+	header     []string // complete lines, "Name: value"
+	body       []byte
+	sink       io.Writer // receives the response body; if nil, the bytes are only counted
 }
 
-type answer struct {
+type response struct {
 	status int
 	header http.Header
-	url    *url.URL // what was asked last
-	size   int64    // of the body, as received
-	text   string   // the beginning of the body, if the status was not wanted
+	url    *url.URL // URL of the last request, after redirects
+	size   int64    // bytes of the body that were received
+	text   string   // start of the body, if the status was unexpected
 }
 
-// statusError says that a registry answered, but not what it should.
+// statusError reports a response with an unexpected status.
 type statusError struct {
 	method, path string
 	status       int
@@ -80,24 +80,24 @@ func (e *statusError) Error() string {
 }
 
 func newSession(base *url.URL, conf *tls.Config) *session {
-	return &session{base: base, tls: conf, links: map[string]*link{}, buf: make([]byte, bodyBuffer)}
+	return &session{base: base, tls: conf, conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
 }
 
-// do sends a request and reads the whole answer; any status but the wanted one is
-// an error. GET and HEAD follow redirects, as to the storage behind a registry.
-func (s *session) do(ctx context.Context, rq request) (answer, error) {
+// do sends a request and reads the whole response. Any status other than the expected one is an
+// error. GET and HEAD follow redirects, such as those to a registry's object storage.
+func (s *session) do(ctx context.Context, rq request) (response, error) {
 	for hops := 0; ; hops++ {
 		if ctx.Err() != nil {
-			return answer{}, context.Cause(ctx)
+			return response{}, context.Cause(ctx)
 		}
-		a, err := s.exchange(ctx, rq)
+		a, err := s.roundTrip(ctx, rq)
 		if err != nil {
 			if ctx.Err() != nil {
 				err = context.Cause(ctx)
 			}
 			return a, fmt.Errorf("%s %s: %w", rq.method, rq.url.Path, err)
 		}
-		if a.status == rq.want {
+		if a.status == rq.wantStatus {
 			return a, nil
 		}
 		moved := a.status == 301 || a.status == 302 || a.status == 307 || a.status == 308
@@ -111,7 +111,7 @@ func (s *session) do(ctx context.Context, rq request) (answer, error) {
 	}
 }
 
-func (a answer) location() (*url.URL, error) {
+func (a response) location() (*url.URL, error) {
 	l := a.header.Get("Location")
 	u, err := a.url.Parse(l)
 	if l == "" || err != nil || u.Host == "" {
@@ -120,24 +120,24 @@ func (a answer) location() (*url.URL, error) {
 	return u, nil
 }
 
-// exchange is one request and its answer. The connection stays for the next one
-// unless something went wrong or the server will close it.
-func (s *session) exchange(ctx context.Context, rq request) (answer, error) {
-	l, err := s.link(ctx, rq.url)
+// roundTrip sends one request and reads its response. The connection is kept for the next request,
+// unless an error occurred or the server will close it.
+func (s *session) roundTrip(ctx context.Context, rq request) (response, error) {
+	l, err := s.connFor(ctx, rq.url)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
-	stop := context.AfterFunc(ctx, func() { l.SetDeadline(time.Now().Add(grace)) })
-	a, keep, err := s.talk(l, rq)
+	stop := context.AfterFunc(ctx, func() { l.SetDeadline(time.Now().Add(cancelGraceTimeout)) })
+	a, keep, err := s.roundTripOn(l, rq)
 	if !stop() || err != nil || !keep {
-		s.drop(rq.url)
+		s.closeConn(rq.url)
 	}
 	return a, err
 }
 
-func (s *session) talk(l *link, rq request) (a answer, keep bool, err error) {
-	writeErr := s.send(l, rq)
-	// A server may refuse a body before it has read it: its answer says why.
+func (s *session) roundTripOn(l *bufferedConn, rq request) (a response, keep bool, err error) {
+	writeErr := s.writeRequest(l, rq)
+	// A server may refuse a body before reading it, so the response explains a write error.
 	resp, err := readResponse(l.r, rq.method)
 	if err != nil {
 		if writeErr != nil {
@@ -148,14 +148,14 @@ func (s *session) talk(l *link, rq request) (a answer, keep bool, err error) {
 		}
 		return a, false, err
 	}
-	a = answer{status: resp.StatusCode, header: resp.Header, url: rq.url}
-	if a.status != rq.want {
+	a = response{status: resp.StatusCode, header: resp.Header, url: rq.url}
+	if a.status != rq.wantStatus {
 		text, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorText))
 		a.text = strings.Join(strings.Fields(string(text)), " ")
 		whole := err == nil && len(text) < maxErrorText
 		return a, whole && writeErr == nil && !resp.Close, nil
 	}
-	a.size, err = s.receive(rq.sink, resp.Body)
+	a.size, err = s.copyBody(rq.sink, resp.Body)
 	return a, writeErr == nil && !resp.Close, err
 }
 
@@ -168,9 +168,9 @@ func readResponse(r *bufio.Reader, method string) (*http.Response, error) {
 	}
 }
 
-// receive is io.CopyBuffer without a writer's ReadFrom, which would bring its
-// own, smaller buffer.
-func (s *session) receive(sink io.Writer, body io.Reader) (size int64, err error) {
+// copyBody works like io.CopyBuffer, but never uses the writer's ReadFrom, which would use a smaller
+// buffer of its own.
+func (s *session) copyBody(sink io.Writer, body io.Reader) (size int64, err error) {
 	for {
 		n, err := body.Read(s.buf)
 		size += int64(n)
@@ -188,8 +188,8 @@ func (s *session) receive(sink io.Writer, body io.Reader) (size int64, err error
 	}
 }
 
-func (s *session) send(l *link, rq request) error {
-	w := l.w // errors stay with it until Flush
+func (s *session) writeRequest(l *bufferedConn, rq request) error {
+	w := l.w // a bufio.Writer keeps its first error, and Flush returns it
 	w.WriteString(rq.method)
 	w.WriteByte(' ')
 	w.WriteString(rq.url.RequestURI())
@@ -212,7 +212,7 @@ func (s *session) send(l *link, rq request) error {
 		w.WriteString("\r\n")
 	}
 	w.WriteString("\r\n")
-	if len(rq.body) <= joinBody {
+	if len(rq.body) <= maxInlineBody {
 		w.Write(rq.body)
 		return w.Flush()
 	}
@@ -223,10 +223,10 @@ func (s *session) send(l *link, rq request) error {
 	return err
 }
 
-func linkKey(u *url.URL) string { return u.Scheme + "://" + u.Host }
+func connKey(u *url.URL) string { return u.Scheme + "://" + u.Host }
 
-func (s *session) link(ctx context.Context, u *url.URL) (*link, error) {
-	if l := s.links[linkKey(u)]; l != nil {
+func (s *session) connFor(ctx context.Context, u *url.URL) (*bufferedConn, error) {
+	if l := s.conns[connKey(u)]; l != nil {
 		return l, nil
 	}
 	port := u.Port()
@@ -239,16 +239,16 @@ func (s *session) link(ctx context.Context, u *url.URL) (*link, error) {
 		return nil, err
 	}
 	if u.Scheme == "https" {
-		if conn, err = s.encrypt(ctx, conn, u.Hostname()); err != nil {
+		if conn, err = s.startTLS(ctx, conn, u.Hostname()); err != nil {
 			return nil, err
 		}
 	}
-	l := &link{conn, bufio.NewReaderSize(conn, readBuffer), bufio.NewWriterSize(conn, writeBuffer)}
-	s.links[linkKey(u)] = l
+	l := &bufferedConn{conn, bufio.NewReaderSize(conn, readBuffer), bufio.NewWriterSize(conn, writeBuffer)}
+	s.conns[connKey(u)] = l
 	return l, nil
 }
 
-func (s *session) encrypt(ctx context.Context, conn net.Conn, host string) (net.Conn, error) {
+func (s *session) startTLS(ctx context.Context, conn net.Conn, host string) (net.Conn, error) {
 	conf := s.tls.Clone()
 	conf.ServerName = host
 	secure := tls.Client(conn, conf)
@@ -261,17 +261,17 @@ func (s *session) encrypt(ctx context.Context, conn net.Conn, host string) (net.
 	return secure, nil
 }
 
-func (s *session) drop(u *url.URL) {
-	if l := s.links[linkKey(u)]; l != nil {
+func (s *session) closeConn(u *url.URL) {
+	if l := s.conns[connKey(u)]; l != nil {
 		l.Close()
-		delete(s.links, linkKey(u))
+		delete(s.conns, connKey(u))
 	}
 }
 
-// close ends all connections; the next request opens new ones.
+// close closes all connections. The next request opens a new one.
 func (s *session) close() {
-	for key, l := range s.links {
+	for key, l := range s.conns {
 		l.Close()
-		delete(s.links, key)
+		delete(s.conns, key)
 	}
 }

@@ -14,39 +14,39 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// blob is content and its name. The data is valid until the next call of
-// content.fresh; digest and size stay.
+// blob is generated content with its digest. The data is valid only until the next call of
+// blobGenerator.generate; digest and size stay valid.
 type blob struct {
 	digest digest.Digest
 	size   int64
 	data   []byte
 }
 
-// content makes random bytes in one memory area that is used again and again,
-// so that the garbage collector has nothing to do while the clock runs.
-type content struct {
-	rnd  *rand.PCG
-	area []byte
+// blobGenerator makes random blobs in one reused buffer, so that the garbage collector is idle
+// during a measurement.
+type blobGenerator struct {
+	rnd *rand.PCG
+	buf []byte
 }
 
-func newContent() *content {
+func newBlobGenerator() *blobGenerator {
 	var seed [16]byte
 	crand.Read(seed[:])
-	return &content{rnd: rand.NewPCG(binary.LittleEndian.Uint64(seed[:8]), binary.LittleEndian.Uint64(seed[8:]))}
+	return &blobGenerator{rnd: rand.NewPCG(binary.LittleEndian.Uint64(seed[:8]), binary.LittleEndian.Uint64(seed[8:]))}
 }
 
-// fresh returns blobs of the given sizes with bytes that no other has.
-func (c *content) fresh(sizes ...int64) []blob {
+// generate returns blobs of the given sizes with unique random contents.
+func (c *blobGenerator) generate(sizes ...int64) []blob {
 	var total int64
 	for _, size := range sizes {
 		total += size
 	}
-	if int64(len(c.area)) < total {
-		c.area = make([]byte, total)
+	if int64(len(c.buf)) < total {
+		c.buf = make([]byte, total)
 	}
-	c.fill(c.area[:total])
+	c.fillRandom(c.buf[:total])
 	blobs := make([]blob, len(sizes))
-	rest := c.area[:total]
+	rest := c.buf[:total]
 	for i, size := range sizes {
 		data := rest[:size:size]
 		rest = rest[size:]
@@ -55,9 +55,9 @@ func (c *content) fresh(sizes ...int64) []blob {
 	return blobs
 }
 
-// fill writes eight bytes a step: as incompressible as those of a cipher, and
+// fillRandom fills p eight bytes at a time. PCG output is as incompressible as that of a cipher, and
 // several times faster.
-func (c *content) fill(p []byte) {
+func (c *blobGenerator) fillRandom(p []byte) {
 	for len(p) >= 8 {
 		binary.LittleEndian.PutUint64(p, c.rnd.Uint64())
 		p = p[8:]
@@ -67,7 +67,7 @@ func (c *content) fill(p []byte) {
 	copy(p, last[:])
 }
 
-func repeat(size Size, n int) []int64 { return slices.Repeat([]int64{int64(size)}, n) }
+func repeatSize(size Size, n int) []int64 { return slices.Repeat([]int64{int64(size)}, n) }
 
 func totalSize(blobs []blob) (n int64) {
 	for _, b := range blobs {
@@ -76,11 +76,11 @@ func totalSize(blobs []blob) (n int64) {
 	return n
 }
 
-// manifestTemplate makes manifests that differ in one number of fixed width, so
-// that a new one costs a copy of half a KiB.
+// manifestTemplate makes manifests that differ in one fixed-width number, so that a new manifest
+// costs only a copy of half a KiB.
 type manifestTemplate struct {
-	body   []byte
-	number int // where the digits begin
+	body         []byte
+	numberOffset int // position of the number in body
 }
 
 const (
@@ -88,8 +88,8 @@ const (
 	numberKey    = "org.flotilla.bench.number"
 )
 
-// newTemplate describes an image: the first blob is its config, the others are layers.
-func newTemplate(blobs []blob) (manifestTemplate, error) {
+// newManifestTemplate describes an image. The first blob is its config, and the others are layers.
+func newManifestTemplate(blobs []blob) (manifestTemplate, error) {
 	descriptor := func(mediaType string, b blob) v1.Descriptor {
 		return v1.Descriptor{MediaType: mediaType, Digest: b.digest, Size: b.size}
 	}
@@ -110,12 +110,12 @@ func newTemplate(blobs []blob) (manifestTemplate, error) {
 	return manifestTemplate{body, bytes.LastIndex(body, digits)}, nil
 }
 
-// numbered is the manifest with number n.
-func (t manifestTemplate) numbered(n uint64) []byte {
+// withNumber returns a copy of the manifest that contains the number n.
+func (t manifestTemplate) withNumber(n uint64) []byte {
 	body := slices.Clone(t.body)
 	const digits = "0123456789abcdef"
 	for i := numberDigits - 1; i >= 0; i-- {
-		body[t.number+i] = digits[n&15]
+		body[t.numberOffset+i] = digits[n&15]
 		n >>= 4
 	}
 	return body

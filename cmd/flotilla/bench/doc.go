@@ -1,27 +1,23 @@
-// Package bench measures container registries: any that speak the OCI
-// distribution API, side by side, from one client.
+// Package bench measures registries that speak the OCI distribution API, side by side, from one
+// client.
 //
-// A measurement is a table of workloads by targets, and each cell of it holds
-// one sample a round. Within a round the targets are measured one after the
-// other, and every round starts with another of them: what else the machine
-// does, and what one target leaves behind for the next, falls on all alike. The
-// ratio of a target to the first is taken within each round and the median of
-// these is shown, so that noise which both shared is gone from it. A round that
-// does not count comes first.
+// A run fills a table of workloads by targets. Each cell gets one sample per round. Within a round
+// the targets are measured one after the other, and each round starts with a different target.
+// Background load, and any effect of one target on the next, thus hits all targets alike. The ratio
+// of a target to the first target is computed within each round, and the report shows the median of
+// these ratios, which cancels shared noise. An unmeasured warm-up round comes first.
 //
-// The client must never be what is measured. It speaks HTTP/1.1 on connections
-// of its own (conn.go): a worker writes a request and reads the answer with no
-// goroutine between, which costs less than half of what net/http's Transport
-// does. Content (content.go) is random, made and hashed before the clock starts,
-// and new for each round and target, so that nothing can be compressed or
-// answered from what the registry has already. Only workloads that say so check
-// digests of what they pull. One answer with the wrong status fails its cell for
-// good, and Run then returns an error.
+// The client must not be the bottleneck. It speaks HTTP/1.1 on its own connections (conn.go): a
+// worker writes a request and reads the response in the same goroutine, at less than half the cost
+// of net/http's Transport. Content (content.go) is random, and is generated and hashed before the
+// clock starts. It is new for each round and target, so a registry can neither compress nor
+// deduplicate it. Pulled digests are verified only where a workload says so. One response with a
+// wrong status fails its cell permanently, and Run then returns an error.
 //
-// A workload (workload.go) is three nested functions: the first prepares a
-// target, the second a round, the third is timed. What is pushed is entered in
-// the target's ledger before the request is sent, and cleaning up (cleanup.go)
-// works from that, also after an interrupt, for a bounded time. Repositories
-// carry a random name; a registry without a way to delete repositories may go
-// on listing them empty, and most free the bytes only when they collect garbage.
+// A workload (workload.go) is three nested functions: the first sets up a target, the second
+// prepares a round, and the third is timed. Everything that is pushed is recorded in the target's
+// ledger before the request is sent. The cleanup (cleanup.go) works from the ledger, also after an
+// interrupt, within a time limit. Repositories have random names. A registry that cannot delete
+// repositories may keep listing them as empty, and most registries free the bytes only at their next
+// garbage collection.
 package bench

@@ -10,49 +10,48 @@ import (
 	"time"
 )
 
-// Options say what is measured and how. The zero value of a field stands for its
-// default: Defaults lists them, and QuickDefaults those that Quick selects.
+// Options configure a run. A zero field means its default; see Defaults and QuickDefaults.
 type Options struct {
-	// Targets are the registries: [NAME=]URL[,URL...]. Several URLs of one target
-	// are nodes of one registry, and the workers spread over them. A URL may hold
-	// user:password, and a path, which then leads the names of the repositories.
+	// Targets are the registries, each as [NAME=]URL[,URL...]. Several URLs in one target are nodes
+	// of one registry, and the workers are spread over them. A URL may contain user:password, and a
+	// path that is prefixed to the repository names.
 	Targets []string
-	// PIDs holds, by position in Targets, the target's server processes on this
-	// machine: "12", "12,13", or "" for none.
+	// PIDs lists the local server processes of each target, in the order of Targets: "12", "12,13",
+	// or "" for none.
 	PIDs        []string
 	InsecureTLS bool // accept any certificate
 
-	Workloads []string // names, see Workloads; empty: all
-	Quick     bool     // small sizes: shows that all works, and little else
+	Workloads []string // names from Workloads(); empty means all
+	Quick     bool     // use small sizes, which only show that everything works
 
 	Settings
 
-	JSON     bool     // write the Report as JSON instead of the table
-	Progress *os.File // shows how far it is, if it is a terminal; may be nil
+	JSON     bool     // write the Report as JSON instead of a table
+	Progress *os.File // gets a progress bar if it is a terminal; may be nil
 }
 
-// Settings are the numbers and sizes of a run.
+// Settings are the counts, sizes and durations of a run.
 type Settings struct {
 	Rounds   int           `json:"rounds"`      // measured rounds of each workload
-	Duration time.Duration `json:"duration_ns"` // length of a round where requests are counted
-	Requests int           `json:"requests"`    // end such a round earlier, after so many
-	Workers  int           `json:"workers"`     // concurrent clients, where the workload has several
+	Duration time.Duration `json:"duration_ns"` // length of a round in workloads that count requests
+	Requests int           `json:"requests"`    // maximum number of requests in such a round
+	Workers  int           `json:"workers"`     // concurrent clients, in workloads that have several
 
-	Size      Size `json:"size"`       // the blob of the monolithic, chunked and whole workloads
-	Chunk     Size `json:"chunk"`      // one PATCH of a chunked push
-	Parts     int  `json:"parts"`      // blobs of the parallel workloads
-	PartSize  Size `json:"part_size"`  // one of these
-	Range     Size `json:"range"`      // one range GET
-	Tags      int  `json:"tags"`       // of the repository with many
-	Page      int  `json:"page"`       // tags asked for in one request
-	Layers    int  `json:"layers"`     // of the image
-	LayerSize Size `json:"layer_size"` // one of these
-	Transfers int  `json:"transfers"`  // layers under way at once
+	Size      Size `json:"size"`       // blob size in the single-blob push and pull workloads
+	Chunk     Size `json:"chunk"`      // size of one PATCH in a chunked push
+	Parts     int  `json:"parts"`      // number of blobs in the parallel workloads
+	PartSize  Size `json:"part_size"`  // blob size in the parallel workloads
+	Range     Size `json:"range"`      // size of one range request
+	Tags      int  `json:"tags"`       // number of tags in the repository with many tags
+	Page      int  `json:"page"`       // page size of the tag list
+	Layers    int  `json:"layers"`     // number of layers in the test image
+	LayerSize Size `json:"layer_size"` // size of each layer
+	Transfers int  `json:"transfers"`  // layers that are transferred at the same time
 
-	Limit time.Duration `json:"limit_ns"` // the longest that a cell may prepare, or run, a round
+	Limit time.Duration `json:"limit_ns"` // timeout for the setup of a cell, and for each of its rounds
 }
 
-// Defaults are the settings of a full run.
+// Defaults returns the settings of a full run.
 func Defaults() Settings {
 	return Settings{
 		Rounds: 5, Duration: 2 * time.Second, Requests: 50_000, Workers: 8,
@@ -62,7 +61,7 @@ func Defaults() Settings {
 	}
 }
 
-// QuickDefaults are the settings of a quick run.
+// QuickDefaults returns the settings of a run with Options.Quick.
 func QuickDefaults() Settings {
 	o := Defaults()
 	o.Rounds, o.Duration, o.Requests = 3, 250*time.Millisecond, 2000
@@ -71,8 +70,8 @@ func QuickDefaults() Settings {
 	return o
 }
 
-// filled returns o with defaults in place of zero values.
-func (o Options) filled() Options {
+// withDefaults returns o with each zero setting replaced by its default.
+func (o Options) withDefaults() Options {
 	d := Defaults()
 	if o.Quick {
 		d = QuickDefaults()
@@ -100,9 +99,9 @@ func (o Options) filled() Options {
 	return o
 }
 
-// Check reports the first thing that is wrong with the options themselves.
+// Check validates the options without contacting a registry, and returns the first error.
 func (o Options) Check() error {
-	o = o.filled()
+	o = o.withDefaults()
 	if len(o.Targets) == 0 {
 		return errors.New("no registry to measure: give at least one URL")
 	}
@@ -126,14 +125,14 @@ func (o Options) Check() error {
 	if o.Range > o.PartSize {
 		return fmt.Errorf("range of %s in a blob of %s: make the part size larger", o.Range, o.PartSize)
 	}
-	if _, err := pick(o.Workloads); err != nil {
+	if _, err := selectWorkloads(o.Workloads); err != nil {
 		return err
 	}
 	_, err := parseTargets(o)
 	return err
 }
 
-// Size is a number of bytes. Its methods make it a flag value.
+// Size is a number of bytes. It implements pflag.Value.
 type Size int64
 
 const (
@@ -142,7 +141,7 @@ const (
 	gib Size = 1 << 30
 )
 
-// String is the size in the largest unit that divides it.
+// String formats the size in the largest unit that divides it.
 func (s Size) String() string {
 	switch {
 	case s >= gib && s%gib == 0:
@@ -156,7 +155,7 @@ func (s Size) String() string {
 	}
 }
 
-// Set reads a size: bytes, or a number with KiB, MiB or GiB (K, M, G for short).
+// Set parses a number of bytes, or a number with KiB, MiB or GiB (or K, M, G).
 func (s *Size) Set(text string) error {
 	digits := strings.TrimRight(strings.ToLower(text), "kmgib")
 	n, err := strconv.ParseInt(digits, 10, 64)
@@ -174,23 +173,23 @@ func (s *Size) Set(text string) error {
 	return nil
 }
 
-// Type is what a flag's help calls the value.
+// Type returns the name of the value in a flag's help.
 func (s *Size) Type() string { return "size" }
 
-// Workload describes one row of the table.
+// Workload describes one workload, which is one row of the report.
 type Workload struct{ Name, Unit, About string }
 
-// Workloads lists what can be measured, in the order it is.
+// Workloads lists all workloads in the order in which they run.
 func Workloads() []Workload {
 	var list []Workload
 	for _, w := range workloads() {
-		list = append(list, Workload{w.name, string(w.unit), w.about})
+		list = append(list, Workload{w.name, string(w.unit), w.description})
 	}
 	return list
 }
 
-// pick returns the named workloads in the order of the table; all if none is.
-func pick(names []string) ([]workload, error) {
+// selectWorkloads returns the named workloads in run order, or all if names is empty.
+func selectWorkloads(names []string) ([]workload, error) {
 	all := workloads()
 	if len(names) == 0 {
 		return all, nil

@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// seesProcesses tells whether CPU time and memory of other processes can be read.
-const seesProcesses = true
+// canInspectProcesses reports whether the CPU time and memory of other processes can be read.
+const canInspectProcesses = true
 
-// jiffy is the unit of /proc/PID/stat: USER_HZ is 100 on every Linux (proc(5)).
+// jiffy is the time unit of /proc/PID/stat. USER_HZ is 100 on every Linux (proc(5)).
 const jiffy = 10 * time.Millisecond
 
-// cpuTime is what the processes have used so far, in user and system mode.
+// cpuTime returns the total user and system time that the processes have used.
 func cpuTime(pids []int) (time.Duration, error) {
 	var sum time.Duration
 	for _, pid := range pids {
@@ -24,9 +24,9 @@ func cpuTime(pids []int) (time.Duration, error) {
 		if err != nil {
 			return 0, fmt.Errorf("no process %d", pid)
 		}
-		// The command's name, the second field, may hold blanks and parentheses.
+		// The second field, the command name, may contain spaces and parentheses.
 		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-		const utime, stime = 11, 12 // counted from the third field, the state
+		const utime, stime = 11, 12 // indexes relative to the third field
 		if len(fields) <= stime {
 			return 0, fmt.Errorf("process %d: short stat", pid)
 		}
@@ -41,12 +41,12 @@ func cpuTime(pids []int) (time.Duration, error) {
 	return sum, nil
 }
 
-// resetPeak lets the peak of resident memory begin anew. It needs the right to
-// write to the process; without, the peak is that since the process started.
-func resetPeak(pids []int) bool {
+// resetPeakMemory resets the peak resident memory of the processes, and reports whether that
+// succeeded. It needs write access to them; without it, the peak covers their whole lifetime.
+func resetPeakMemory(pids []int) bool {
 	done := true
 	for _, pid := range pids {
-		const peakOnly = "5" // proc_pid_clear_refs(5)
+		const peakOnly = "5" // see proc_pid_clear_refs(5)
 		if os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte(peakOnly), 0) != nil {
 			done = false
 		}
@@ -54,7 +54,7 @@ func resetPeak(pids []int) bool {
 	return done
 }
 
-// peakMemory is the sum of the processes' peaks of resident memory.
+// peakMemory returns the sum of the processes' peak resident memory, in bytes.
 func peakMemory(pids []int) (sum int64, err error) {
 	for _, pid := range pids {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -75,6 +75,6 @@ func peakMemory(pids []int) (sum int64, err error) {
 	return sum, nil
 }
 
-// flushDisks writes out what earlier rounds left in the page cache, so that the
-// next target does not pay for it.
+// flushDisks writes out the dirty pages of earlier rounds, so that the next target does not pay for
+// them.
 func flushDisks() { syscall.Sync() }

@@ -23,7 +23,7 @@ func TestProcess(t *testing.T) {
 			break
 		}
 	}
-	resetPeak(self)
+	resetPeakMemory(self)
 	one, err := peakMemory(self)
 	if err != nil || one < 1<<20 {
 		t.Errorf("peak of %d bytes, error %v", one, err)

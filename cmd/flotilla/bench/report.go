@@ -9,19 +9,18 @@ import (
 	"unicode/utf8"
 )
 
-// Report is the outcome of a run; its JSON is the machine form. Fields are only
-// ever added.
+// Report is the result of a run. Programs read its JSON, so fields may only be added.
 type Report struct {
 	Started  time.Time `json:"started"`
-	Seconds  float64   `json:"seconds"` // the whole run, cleaning up included
+	Seconds  float64   `json:"seconds"` // duration of the whole run, including the cleanup
 	Machine  Machine   `json:"machine"`
-	Settings Settings  `json:"settings"` // those in force
-	Targets  []Target  `json:"targets"`  // in the order given; ratios are to the first
-	Results  []Result  `json:"results"`  // by workload, then by target
+	Settings Settings  `json:"settings"` // with the defaults filled in
+	Targets  []Target  `json:"targets"`  // in the order given; ratios are relative to the first
+	Results  []Result  `json:"results"`  // ordered by workload, then by target
 	Notes    []string  `json:"notes,omitempty"`
 }
 
-// Machine is where the client ran.
+// Machine describes the machine that ran the client.
 type Machine struct {
 	OS   string `json:"os"`
 	Arch string `json:"arch"`
@@ -29,53 +28,53 @@ type Machine struct {
 	Go   string `json:"go"`
 }
 
-// Target is one registry.
+// Target describes one measured registry.
 type Target struct {
 	Name         string   `json:"name"`
 	URLs         []string `json:"urls"` // without credentials
 	PIDs         []int    `json:"pids,omitempty"`
-	Repositories string   `json:"repositories"` // what the names of all its repositories began with
+	Repositories string   `json:"repositories"` // common prefix of the repositories that the run created
 	Remains      *Remains `json:"remains,omitempty"`
 }
 
-// Result is one cell: a workload on a target.
+// Result is the measurement of one workload on one target.
 type Result struct {
 	Workload string   `json:"workload"`
 	Target   string   `json:"target"`
-	Unit     string   `json:"unit"`             // of the values: MiB/s, req/s, or ms per operation
-	Failed   string   `json:"failed,omitempty"` // why there are no figures
-	Samples  []Sample `json:"samples"`          // one a round
+	Unit     string   `json:"unit"`             // MiB/s, req/s, or ms per operation
+	Failed   string   `json:"failed,omitempty"` // error message; if set, there are no figures
+	Samples  []Sample `json:"samples"`          // one per round
 
-	Median float64 `json:"median"`          // of the samples' values
-	Spread float64 `json:"spread_percent"`  // half their range, in percent of the median
-	Ratio  float64 `json:"ratio,omitempty"` // median of the rounds' ratios to the first target; above 1 is better, for times too
+	Median float64 `json:"median"`          // median of the sample values
+	Spread float64 `json:"spread_percent"`  // half the range of the sample values, in percent of the median
+	Ratio  float64 `json:"ratio,omitempty"` // median of the per-round ratios to the first target; above 1 is better, also for times
 	P50    float64 `json:"p50_ms,omitempty"`
-	P99    float64 `json:"p99_ms,omitempty"` // medians of the rounds' percentiles, where requests are counted
-	Server *Server `json:"server,omitempty"` // if process ids were given
+	P99    float64 `json:"p99_ms,omitempty"` // P50 and P99 are medians of the per-round latency percentiles, in workloads that count requests
+	Server *Server `json:"server,omitempty"` // set only if process IDs were given
 }
 
-// Server is what the target's processes used, over all rounds.
+// Server is the resource usage of a target's processes over all rounds.
 type Server struct {
 	CPU            float64 `json:"cpu"`
-	CPUUnit        string  `json:"cpu_unit"` // s/GiB where bytes are what counts, else µs/op
+	CPUUnit        string  `json:"cpu_unit"` // s/GiB in workloads that move content, otherwise µs/op
 	PeakBytes      int64   `json:"peak_resident_bytes"`
-	PeakSinceStart bool    `json:"peak_since_start,omitempty"` // of the process, as the peak could not be reset
+	PeakSinceStart bool    `json:"peak_since_start,omitempty"` // the peak could not be reset, and covers the lifetime of the process
 }
 
-// Sample is one round.
+// Sample is the measurement of one round.
 type Sample struct {
 	Value      float64 `json:"value"`
 	Seconds    float64 `json:"seconds"`
 	Operations int     `json:"operations"`
-	Bytes      int64   `json:"bytes,omitempty"` // of content moved, where that is what counts
+	Bytes      int64   `json:"bytes,omitempty"` // bytes of content transferred, in workloads that move content
 	P50        float64 `json:"p50_ms,omitempty"`
 	P99        float64 `json:"p99_ms,omitempty"`
 	CPUSeconds float64 `json:"server_cpu_seconds,omitempty"`
 	PeakBytes  int64   `json:"server_peak_bytes,omitempty"`
 }
 
-// summarize fills in what follows from the samples.
-func (r *Result) summarize(u unit, first []Sample) {
+// summarize computes the statistics from the samples. baseline holds the first target's samples.
+func (r *Result) summarize(u unit, baseline []Sample) {
 	if r.Failed != "" {
 		return
 	}
@@ -84,9 +83,9 @@ func (r *Result) summarize(u unit, first []Sample) {
 		values = append(values, s.Value)
 		p50, p99 = append(p50, s.P50), append(p99, s.P99)
 	}
-	r.Median, r.Spread = median(values), spread(values)
+	r.Median, r.Spread = median(values), spreadPercent(values)
 	r.P50, r.P99 = median(p50), median(p99)
-	r.Ratio = pairedRatio(u, r.Samples, first)
+	r.Ratio = pairedRatio(u, r.Samples, baseline)
 	if r.Server != nil {
 		r.Server.summarize(u, r.Samples)
 	}
@@ -115,10 +114,10 @@ func (r *Report) write(out io.Writer, asJSON bool) error {
 		enc.SetIndent("", "  ")
 		return enc.Encode(r)
 	}
-	return r.table(out)
+	return r.writeTable(out)
 }
 
-func (r *Report) table(out io.Writer) error {
+func (r *Report) writeTable(out io.Writer) error {
 	head := []string{"WORKLOAD", "REGISTRY", "MEDIAN", "SPREAD", "RATIO", "P50 ms", "P99 ms"}
 	processes, sinceStart := false, false
 	for _, res := range r.Results {
@@ -136,9 +135,9 @@ func (r *Report) table(out io.Writer) error {
 			name = ""
 		}
 		last = res.Workload
-		rows = append(rows, append([]string{name, res.Target}, res.cells(len(head)-2)...))
+		rows = append(rows, append([]string{name, res.Target}, res.tableCells(len(head)-2)...))
 	}
-	text := aligned(rows) + fmt.Sprintf("\nSPREAD: half the range of the rounds. RATIO: to %s, median of the rounds' own ratios, above 1 is better.\n", r.Targets[0].Name)
+	text := alignColumns(rows) + fmt.Sprintf("\nSPREAD: half the range of the rounds. RATIO: to %s, median of the rounds' own ratios, above 1 is better.\n", r.Targets[0].Name)
 	if sinceStart {
 		text += "PEAK MEMORY with *: since the process started; resetting it was not permitted.\n"
 	}
@@ -149,22 +148,22 @@ func (r *Report) table(out io.Writer) error {
 	return err
 }
 
-// cells are those after the names; a failure is one for all.
-func (r *Result) cells(n int) []string {
+// tableCells returns the n cells that follow the two name columns, or one cell with the error.
+func (r *Result) tableCells(n int) []string {
 	if r.Failed != "" {
 		return []string{"failed: " + r.Failed}
 	}
 	cells := make([]string, n)
-	cells[0], cells[1], cells[2] = figure(r.Median)+" "+r.Unit, fmt.Sprintf("±%.0f%%", r.Spread), "-"
+	cells[0], cells[1], cells[2] = formatFigure(r.Median)+" "+r.Unit, fmt.Sprintf("±%.0f%%", r.Spread), "-"
 	if r.Ratio > 0 {
 		cells[2] = fmt.Sprintf("%.2f", r.Ratio)
 	}
 	if r.P50 > 0 {
-		cells[3], cells[4] = figure(r.P50), figure(r.P99)
+		cells[3], cells[4] = formatFigure(r.P50), formatFigure(r.P99)
 	}
 	if s := r.Server; s != nil {
-		cells[5] = figure(s.CPU) + " " + s.CPUUnit
-		cells[6] = figure(float64(s.PeakBytes)/float64(mib)) + " MiB"
+		cells[5] = formatFigure(s.CPU) + " " + s.CPUUnit
+		cells[6] = formatFigure(float64(s.PeakBytes)/float64(mib)) + " MiB"
 		if s.PeakSinceStart {
 			cells[6] += " *"
 		}
@@ -172,9 +171,9 @@ func (r *Result) cells(n int) []string {
 	return cells
 }
 
-// aligned lays out rows in columns, names to the left and figures to the right.
-// The last cell of a row that is shorter than the first one takes no part.
-func aligned(rows [][]string) string {
+// alignColumns formats rows as a table, with names aligned left and figures right. The last cell of
+// a short row is an error message, and does not affect the column widths.
+func alignColumns(rows [][]string) string {
 	const names = 2
 	widths := make([]int, len(rows[0]))
 	for _, row := range rows {
@@ -203,10 +202,10 @@ func aligned(rows [][]string) string {
 	return text.String()
 }
 
-// figure shows three digits that count.
-func figure(v float64) string {
+// formatFigure formats v with at least three significant digits.
+func formatFigure(v float64) string {
 	switch {
-	case v >= 99.95: // prints as 100
+	case v >= 99.95: // would round to 100.0
 		return fmt.Sprintf("%.0f", v)
 	case v >= 9.995:
 		return fmt.Sprintf("%.1f", v)

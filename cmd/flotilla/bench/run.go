@@ -16,15 +16,15 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
-// Cleaning up is bounded, and more tightly when someone waits for a prompt.
+// The cleanup has a time limit, which is shorter after an interrupt because the user is waiting.
 const (
-	cleanLimit       = 10 * time.Minute
-	interruptedLimit = time.Minute
+	cleanupTimeout            = 10 * time.Minute
+	interruptedCleanupTimeout = time.Minute
 )
 
-// Run measures, cleans up and writes the table, or the JSON, to out. It returns
-// an error if any measurement failed, after writing all others. When ctx ends it
-// still cleans up, and shows what it has.
+// Run measures, cleans up, and writes the table or the JSON to out. If a measurement failed, Run
+// still writes all others and then returns an error. If ctx ends, Run still cleans up and writes the
+// results so far.
 func Run(ctx context.Context, o Options, out io.Writer) error {
 	if err := o.Check(); err != nil {
 		return err
@@ -34,42 +34,42 @@ func Run(ctx context.Context, o Options, out io.Writer) error {
 		return err
 	}
 	defer r.disconnect()
-	if err := r.greet(ctx); err != nil {
+	if err := r.checkTargets(ctx); err != nil {
 		return err
 	}
 	started := time.Now()
-	for _, w := range r.picked {
+	for _, w := range r.workloads {
 		if ctx.Err() != nil {
 			break
 		}
 		r.measure(ctx, w)
-		if ctx.Err() == nil { // else once is enough
-			r.clean(ctx, func(repo string) bool { return strings.HasSuffix(repo, "-"+manyTagsName) })
+		if ctx.Err() == nil { // after an interrupt, the final cleanup below is enough
+			r.cleanUp(ctx, func(repo string) bool { return strings.HasSuffix(repo, "-"+manyTagsName) })
 		}
 	}
-	r.clean(ctx, func(string) bool { return false })
+	r.cleanUp(ctx, func(string) bool { return false })
 	r.bar.End()
-	report := r.report(started)
+	report := r.buildReport(started)
 	if err := report.write(out, o.JSON); err != nil {
 		return fmt.Errorf("write report: %w", err)
 	}
-	return r.verdict(ctx)
+	return r.finalError(ctx)
 }
 
-// run is one call of Run.
+// run holds the state of one call of Run.
 type run struct {
-	opts    *Options
-	picked  []workload
-	stages  []*stage
-	bar     *progress.Bar
-	turns   int64 // that rounds take; each target has one in each
-	done    int64 // of these
-	results []Result
+	opts       *Options
+	workloads  []workload
+	targets    []*targetState
+	bar        *progress.Bar
+	totalSteps int64 // for the progress bar: one step per workload, target and round
+	doneSteps  int64 // steps that are finished
+	results    []Result
 }
 
 func newRun(o Options) (*run, error) {
-	o = o.filled()
-	picked, err := pick(o.Workloads)
+	o = o.withDefaults()
+	picked, err := selectWorkloads(o.Workloads)
 	if err != nil {
 		return nil, err
 	}
@@ -77,27 +77,28 @@ func newRun(o Options) (*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &run{opts: &o, picked: picked, bar: progress.On(o.Progress), turns: int64(len(picked) * len(targets) * (o.Rounds + 1))}
-	c := newContent() // used by one target at a time
+	r := &run{opts: &o, workloads: picked, bar: progress.On(o.Progress), totalSteps: int64(len(picked) * len(targets) * (o.Rounds + 1))}
+	c := newBlobGenerator() // shared, because only one target is measured at a time
 	for _, t := range targets {
-		var id [5]byte // of each target: two may be the same registry
+		var id [5]byte // per target, because two targets may be the same registry
 		rand.Read(id[:])
-		r.stages = append(r.stages, newStage(&o, t, "flotilla-bench-"+hex.EncodeToString(id[:]), c))
+		r.targets = append(r.targets, newTargetState(&o, t, "flotilla-bench-"+hex.EncodeToString(id[:]), c))
 	}
 	return r, nil
 }
 
-func (r *run) show(doing string) { r.bar.Show(r.done, r.turns, doing) }
+func (r *run) showProgress(text string) { r.bar.Show(r.doneSteps, r.totalSteps, text) }
 
 func (r *run) disconnect() {
-	for _, st := range r.stages {
+	for _, st := range r.targets {
 		st.disconnect()
 	}
 }
 
-// greet sees that every registry and process is there before anything is measured.
-func (r *run) greet(ctx context.Context) error {
-	for _, st := range r.stages {
+// checkTargets verifies that every registry answers and every process exists, before anything is
+// measured.
+func (r *run) checkTargets(ctx context.Context) error {
+	for _, st := range r.targets {
 		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
 		err := st.connect(bounded)
 		cancel()
@@ -111,34 +112,34 @@ func (r *run) greet(ctx context.Context) error {
 	return nil
 }
 
-// cell is a workload on one target.
+// cell is the state of one workload on one target.
 type cell struct {
 	workload
-	*stage
-	prepare prepare
-	result  Result
-	fixed   bool // the peak of memory cannot be reset
+	*targetState
+	prepare        prepareFunc
+	result         Result
+	peakSinceStart bool // the peak memory could not be reset
 }
 
 // measure runs all rounds of a workload on all targets.
 func (r *run) measure(ctx context.Context, w workload) {
 	var cells []*cell
-	for _, st := range r.stages {
-		c := &cell{workload: w, stage: st}
+	for _, st := range r.targets {
+		c := &cell{workload: w, targetState: st}
 		c.result = Result{Workload: w.name, Target: st.target.name, Unit: string(w.unit)}
 		cells = append(cells, c)
-		r.show(w.name + ": preparing " + st.target.name)
-		c.attempt(ctx, func(ctx context.Context) (err error) {
+		r.showProgress(w.name + ": preparing " + st.target.name)
+		c.runStep(ctx, func(ctx context.Context) (err error) {
 			c.disconnect()
-			c.prepare, err = w.ready(ctx, st)
+			c.prepare, err = w.setup(ctx, st)
 			return err
 		})
 	}
-	for round := range r.opts.Rounds + 1 { // number 0 warms up
-		for _, c := range turn(cells, round) {
-			r.show(fmt.Sprintf("%s: round %d of %d, %s", w.name, round, r.opts.Rounds, c.target.name))
-			c.attempt(ctx, func(ctx context.Context) error { return c.round(ctx, round) })
-			r.done++
+	for round := range r.opts.Rounds + 1 { // round 0 is the warm-up
+		for _, c := range rotateCells(cells, round) {
+			r.showProgress(fmt.Sprintf("%s: round %d of %d, %s", w.name, round, r.opts.Rounds, c.target.name))
+			c.runStep(ctx, func(ctx context.Context) error { return c.runRound(ctx, round) })
+			r.doneSteps++
 		}
 	}
 	var first []Sample
@@ -146,22 +147,23 @@ func (r *run) measure(ctx context.Context, w workload) {
 		first = cells[0].result.Samples
 	}
 	for _, c := range cells {
-		if len(c.target.pids) > 0 && seesProcesses {
-			c.result.Server = &Server{PeakSinceStart: c.fixed}
+		if len(c.target.pids) > 0 && canInspectProcesses {
+			c.result.Server = &Server{PeakSinceStart: c.peakSinceStart}
 		}
 		c.result.summarize(w.unit, first)
 		r.results = append(r.results, c.result)
 	}
 }
 
-// turn is the order of a round: each begins with another target.
-func turn(cells []*cell, round int) []*cell {
+// rotateCells returns the order of the cells in a round. Each round starts with the next target.
+func rotateCells(cells []*cell, round int) []*cell {
 	first := round % len(cells)
 	return append(slices.Clone(cells[first:]), cells[:first]...)
 }
 
-// attempt runs one step of a cell for a bounded time; a cell that failed has no more.
-func (c *cell) attempt(ctx context.Context, step func(context.Context) error) {
+// runStep runs one step of a cell with a timeout, and records its error. A cell that has failed runs
+// no more steps.
+func (c *cell) runStep(ctx context.Context, step func(context.Context) error) {
 	if c.result.Failed != "" {
 		return
 	}
@@ -173,15 +175,15 @@ func (c *cell) attempt(ctx context.Context, step func(context.Context) error) {
 	}
 }
 
-// round does one round. The connections are opened just before the clock
-// starts: while content was made, a server may have closed them.
-func (c *cell) round(ctx context.Context, round int) error {
+// runRound prepares and measures one round. Connections are opened just before the clock starts,
+// because a server may have closed idle ones while the content was generated.
+func (c *cell) runRound(ctx context.Context, round int) error {
 	c.disconnect()
 	timed, err := c.prepare(ctx, round)
 	if err != nil {
 		return err
 	}
-	if len(c.opts.PIDs) > 0 { // so servers share this machine
+	if len(c.opts.PIDs) > 0 { // the servers run on this machine
 		flushDisks()
 	}
 	runtime.GC()
@@ -193,17 +195,17 @@ func (c *cell) round(ctx context.Context, round int) error {
 	if round == 0 {
 		span = max(span/4, time.Millisecond)
 	}
-	s, err := c.sample(ctx, timed, span)
+	s, err := c.takeSample(ctx, timed, span)
 	if err == nil && round > 0 {
 		c.result.Samples = append(c.result.Samples, s)
 	}
 	return err
 }
 
-func (c *cell) sample(ctx context.Context, timed timed, span time.Duration) (Sample, error) {
+func (c *cell) takeSample(ctx context.Context, timed timedFunc, span time.Duration) (Sample, error) {
 	pids := c.target.pids
-	if !resetPeak(pids) {
-		c.fixed = true
+	if !resetPeakMemory(pids) {
+		c.peakSinceStart = true
 	}
 	before, err := cpuTime(pids)
 	if err != nil {
@@ -222,45 +224,46 @@ func (c *cell) sample(ctx context.Context, timed timed, span time.Duration) (Sam
 	peak, err := peakMemory(pids)
 	return Sample{
 		Value: c.unit.value(w, took), Seconds: took.Seconds(), Operations: w.ops, Bytes: w.bytes,
-		P50: percentile(w.latencies, 50), P99: percentile(w.latencies, 99),
+		P50: percentileMillis(w.latencies, 50), P99: percentileMillis(w.latencies, 99),
 		CPUSeconds: (after - before).Seconds(), PeakBytes: peak,
 	}, err
 }
 
-// clean removes what the targets hold, all of them at once: nothing is measured now.
-func (r *run) clean(ctx context.Context, keep func(repo string) bool) {
+// cleanUp deletes the benchmark's data from all targets concurrently, since nothing is being
+// measured. It continues after ctx ends, within interruptedCleanupTimeout.
+func (r *run) cleanUp(ctx context.Context, keep func(repo string) bool) {
 	bounded, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	limit := time.AfterFunc(cleanLimit, func() { cancel(errors.New("cleaning up took too long")) })
-	hurry := context.AfterFunc(ctx, func() { limit.Reset(interruptedLimit) })
+	limit := time.AfterFunc(cleanupTimeout, func() { cancel(errors.New("cleaning up took too long")) })
+	stopShortening := context.AfterFunc(ctx, func() { limit.Reset(interruptedCleanupTimeout) })
 	defer func() {
-		hurry()
+		stopShortening()
 		limit.Stop()
 		cancel(nil)
 	}()
-	r.show("cleaning up")
+	r.showProgress("cleaning up")
 	var all sync.WaitGroup
-	for _, st := range r.stages {
-		all.Go(func() { st.clean(bounded, keep) })
+	for _, st := range r.targets {
+		all.Go(func() { st.cleanUp(bounded, keep) })
 	}
 	all.Wait()
 }
 
-func (r *run) report(started time.Time) *Report {
+func (r *run) buildReport(started time.Time) *Report {
 	report := &Report{
 		Started: started, Seconds: time.Since(started).Seconds(), Results: r.results,
 		Machine:  Machine{runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version()},
 		Settings: r.opts.Settings,
 	}
-	for _, st := range r.stages {
+	for _, st := range r.targets {
 		t := Target{Name: st.target.name, PIDs: st.target.pids, Repositories: st.prefix}
-		for _, base := range st.target.bases {
+		for _, base := range st.target.baseURLs {
 			t.URLs = append(t.URLs, base.Scheme+"://"+base.Host)
 		}
-		if !st.remains.none() {
+		if !st.remains.isEmpty() {
 			t.Remains = &st.remains
-			report.Notes = append(report.Notes, st.remainder())
+			report.Notes = append(report.Notes, st.describeRemains())
 		}
-		if len(st.target.pids) > 0 && !seesProcesses {
+		if len(st.target.pids) > 0 && !canInspectProcesses {
 			report.Notes = append(report.Notes, st.target.name+": CPU time and memory of a server can be read on Linux only.")
 		}
 		report.Targets = append(report.Targets, t)
@@ -268,8 +271,8 @@ func (r *run) report(started time.Time) *Report {
 	return report
 }
 
-// remainder says in a line what is left on the target.
-func (st *stage) remainder() string {
+// describeRemains returns one line that says what is left on the target.
+func (st *targetState) describeRemains() string {
 	var parts []string
 	for _, k := range []struct {
 		n    int
@@ -286,8 +289,8 @@ func (st *stage) remainder() string {
 		st.target.name, st.prefix, strings.Join(parts, ", "), strings.Join(st.remains.Reasons, "; "))
 }
 
-// verdict is what Run returns.
-func (r *run) verdict(ctx context.Context) error {
+// finalError returns the error of Run: an interrupt, or the number of failed measurements.
+func (r *run) finalError(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("interrupted: %w", context.Cause(ctx))
 	}

@@ -271,7 +271,7 @@ func TestDeletesRefused(t *testing.T) {
 			if got.Tags != test.remains.Tags || got.Manifests != test.remains.Manifests || got.Blobs != test.remains.Blobs || got.Uploads != 0 {
 				t.Errorf("remains %+v, want %+v", got, test.remains)
 			}
-			if got.none() != (len(report.Notes) == 0) || !got.none() && !strings.Contains(report.Notes[0], "405 Method Not Allowed: deletes are off") {
+			if got.isEmpty() != (len(report.Notes) == 0) || !got.isEmpty() && !strings.Contains(report.Notes[0], "405 Method Not Allowed: deletes are off") {
 				t.Errorf("notes %q", report.Notes)
 			}
 			for kind, n := range test.deletes {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// median is 0 for no values.
+// median returns the median of values, or 0 if there are none.
 func median(values []float64) float64 {
 	if len(values) == 0 {
 		return 0
@@ -18,8 +18,8 @@ func median(values []float64) float64 {
 	return (sorted[half-1] + sorted[half]) / 2
 }
 
-// spread is half the range in percent of the median.
-func spread(values []float64) float64 {
+// spreadPercent returns half the range of values, in percent of their median.
+func spreadPercent(values []float64) float64 {
 	m := median(values)
 	if m == 0 {
 		return 0
@@ -27,12 +27,12 @@ func spread(values []float64) float64 {
 	return (slices.Max(values) - slices.Min(values)) / 2 / m * 100
 }
 
-// pairedRatio is the median over the rounds of how many times better a target
-// did than the first one in the same round.
-func pairedRatio(u unit, samples, first []Sample) float64 {
+// pairedRatio returns the median, over all rounds, of how many times better a target did than the
+// baseline in the same round.
+func pairedRatio(u unit, samples, baseline []Sample) float64 {
 	var ratios []float64
-	for i := range min(len(samples), len(first)) {
-		a, b := samples[i].Value, first[i].Value
+	for i := range min(len(samples), len(baseline)) {
+		a, b := samples[i].Value, baseline[i].Value
 		if u.lowerIsBetter() {
 			a, b = b, a
 		}
@@ -43,8 +43,9 @@ func pairedRatio(u unit, samples, first []Sample) float64 {
 	return median(ratios)
 }
 
-// percentile of durations in milliseconds, by the nearest rank; it sorts them.
-func percentile(d []time.Duration, p int) float64 {
+// percentileMillis returns the p-th percentile of d in milliseconds, by the nearest rank. It sorts d
+// in place.
+func percentileMillis(d []time.Duration, p int) float64 {
 	if len(d) == 0 {
 		return 0
 	}

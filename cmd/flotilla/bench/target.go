@@ -11,13 +11,14 @@ import (
 
 // target is one registry under test.
 type target struct {
-	name  string
-	bases []*url.URL // scheme, host and credentials alone
-	space string     // leads the names of its repositories; "" or "a/b/"
-	pids  []int
+	name      string
+	baseURLs  []*url.URL // one per node; only scheme, host and credentials
+	namespace string     // prefix of the repository names: "" or a path such as "a/b/"
+	pids      []int
 }
 
-// A name must not look like the scheme of a URL that holds a "=".
+// namePattern matches NAME=URL. A name has no colon or slash, so a URL that contains "=" does not
+// match.
 func namePattern() *regexp.Regexp { return regexp.MustCompile(`^([A-Za-z0-9._-]+)=(.+)$`) }
 
 func parseTargets(o Options) ([]*target, error) {
@@ -34,7 +35,7 @@ func parseTargets(o Options) ([]*target, error) {
 			}
 		}
 		if seen[t.name] {
-			// Measuring one registry against itself shows the noise.
+			// The same registry may be listed twice, to measure the noise.
 			t.name = fmt.Sprintf("%s#%d", t.name, i+1)
 		}
 		seen[t.name] = true
@@ -52,7 +53,7 @@ func parseTarget(text string) (*target, error) {
 	for part := range strings.SplitSeq(urls, ",") {
 		u, err := url.Parse(part)
 		if err != nil {
-			// The error of url.Parse would print a password.
+			// The error of url.Parse would show a password.
 			return nil, errors.New("a registry's URL cannot be parsed; it looks like http://host:5000")
 		}
 		if u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
@@ -62,14 +63,14 @@ func parseTarget(text string) (*target, error) {
 		if space != "" {
 			space += "/"
 		}
-		if len(t.bases) > 0 && space != t.space {
+		if len(t.baseURLs) > 0 && space != t.namespace {
 			return nil, fmt.Errorf("%s: all URLs of one target need the same path", u.Redacted())
 		}
-		t.space = space
-		t.bases = append(t.bases, &url.URL{Scheme: u.Scheme, Host: u.Host, User: u.User})
+		t.namespace = space
+		t.baseURLs = append(t.baseURLs, &url.URL{Scheme: u.Scheme, Host: u.Host, User: u.User})
 	}
 	if t.name == "" {
-		t.name = t.bases[0].Host
+		t.name = t.baseURLs[0].Host
 	}
 	return t, nil
 }

@@ -28,7 +28,7 @@ func TestStatistics(t *testing.T) {
 		{"even", []float64{4, 1, 3, 2}, 2.5, 60},
 		{"outlier", []float64{10, 10, 10, 10, 110}, 10, 500},
 	} {
-		if m, s := median(test.values), spread(test.values); m != test.median || math.Abs(s-test.spread) > 1e-9 {
+		if m, s := median(test.values), spreadPercent(test.values); m != test.median || math.Abs(s-test.spread) > 1e-9 {
 			t.Errorf("%s: median %v, spread %v", test.name, m, s)
 		}
 	}
@@ -65,11 +65,11 @@ func TestPercentile(t *testing.T) {
 		d = append(d, time.Duration(200-i)*time.Millisecond)
 	}
 	for p, want := range map[int]float64{1: 2, 50: 100, 99: 198, 100: 200} {
-		if got := percentile(d, p); got != want {
+		if got := percentileMillis(d, p); got != want {
 			t.Errorf("p%d is %v, want %v", p, got, want)
 		}
 	}
-	if got := percentile(d[:1], 99); got != 1 {
+	if got := percentileMillis(d[:1], 99); got != 1 {
 		t.Errorf("p99 of one is %v", got)
 	}
 }
@@ -133,11 +133,11 @@ func TestParseTarget(t *testing.T) {
 			continue
 		}
 		var bases []string
-		for _, b := range got.bases {
+		for _, b := range got.baseURLs {
 			bases = append(bases, b.String())
 		}
-		if got.name != test.name || got.space != test.space || strings.Join(bases, " ") != test.bases {
-			t.Errorf("%q: name %s, space %q, bases %v", test.text, got.name, got.space, bases)
+		if got.name != test.name || got.namespace != test.space || strings.Join(bases, " ") != test.bases {
+			t.Errorf("%q: name %s, space %q, bases %v", test.text, got.name, got.namespace, bases)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestCheck(t *testing.T) {
 }
 
 func TestPickKeepsTheOrder(t *testing.T) {
-	picked, err := pick([]string{"image-pull", "pull"})
+	picked, err := selectWorkloads([]string{"image-pull", "pull"})
 	if err != nil || len(picked) != 2 || picked[0].name != "pull" || picked[1].name != "image-pull" {
 		t.Errorf("picked %v, error %v", picked, err)
 	}
@@ -180,10 +180,10 @@ func TestSameTargetTwice(t *testing.T) {
 }
 
 func TestContent(t *testing.T) {
-	c := newContent()
+	c := newBlobGenerator()
 	var seen []string
 	for _, sizes := range [][]int64{{1, 7, 8}, {1000, 1}, {100_000}, {100_000, 12}} {
-		blobs := c.fresh(sizes...)
+		blobs := c.generate(sizes...)
 		for i, b := range blobs {
 			if int64(len(b.data)) != sizes[i] || b.size != sizes[i] || digest.FromBytes(b.data) != b.digest {
 				t.Errorf("blob of %d: %d bytes, size %d, digest %s", sizes[i], len(b.data), b.size, b.digest)
@@ -200,13 +200,13 @@ func TestContent(t *testing.T) {
 }
 
 func TestManifestTemplate(t *testing.T) {
-	blobs := newContent().fresh(10, 20, 30)
-	template, err := newTemplate(blobs)
+	blobs := newBlobGenerator().generate(10, 20, 30)
+	template, err := newManifestTemplate(blobs)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for n, want := range map[uint64]string{0: "0000000000000000", 0xbeef: "000000000000beef", math.MaxUint64: "ffffffffffffffff"} {
-		body := template.numbered(n)
+		body := template.withNumber(n)
 		var m v1.Manifest
 		if err := json.Unmarshal(body, &m); err != nil || m.Annotations[numberKey] != want {
 			t.Errorf("number %x: %v, %s", n, err, body)
@@ -243,8 +243,8 @@ func TestRedirect(t *testing.T) {
 	}
 	s := newSession(base, nil)
 	defer s.close()
-	get := func(method, path string) (answer, error) {
-		return s.do(context.Background(), request{method: method, url: &url.URL{Scheme: "http", Host: base.Host, Path: path}, want: 200})
+	get := func(method, path string) (response, error) {
+		return s.do(context.Background(), request{method: method, url: &url.URL{Scheme: "http", Host: base.Host, Path: path}, wantStatus: 200})
 	}
 	if a, err := get("GET", "/x"); err != nil || a.size != int64(len("bytes of /x")) || password {
 		t.Errorf("%+v, error %v, password sent on: %v", a, err, password)
@@ -271,7 +271,7 @@ func TestEarlyRefusal(t *testing.T) {
 	s := newSession(base, nil)
 	defer s.close()
 	for range 3 {
-		_, err = s.do(t.Context(), request{method: "PUT", url: base, want: 201, body: make([]byte, 200_000)})
+		_, err = s.do(t.Context(), request{method: "PUT", url: base, wantStatus: 201, body: make([]byte, 200_000)})
 		if err == nil || !strings.Contains(err.Error(), "413 Request Entity Too Large: too large") {
 			t.Errorf("error %v", err)
 		}

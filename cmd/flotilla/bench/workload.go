@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// unit is what a workload's values count.
+// unit is the unit of a workload's values.
 type unit string
 
 const (
@@ -20,11 +20,11 @@ const (
 	latency    unit = "ms"
 )
 
-// lowerIsBetter holds for times alone.
+// lowerIsBetter reports whether the unit is a time.
 func (u unit) lowerIsBetter() bool { return u == latency }
 
-// value is what work in the given time amounts to.
-func (u unit) value(w work, took time.Duration) float64 {
+// value converts an amount of work and its duration to the unit.
+func (u unit) value(w workDone, took time.Duration) float64 {
 	switch u {
 	case throughput:
 		return float64(w.bytes) / float64(mib) / took.Seconds()
@@ -35,88 +35,87 @@ func (u unit) value(w work, took time.Duration) float64 {
 	}
 }
 
-// A workload is a row of the table.
+// workload is one kind of measurement, and one row of the report.
 type workload struct {
-	name  string
-	unit  unit
-	about string
-	ready ready
+	name        string
+	unit        unit
+	description string
+	setup       setupFunc
 }
 
-// ready brings a target into the state that the workload needs, once.
-type ready func(ctx context.Context, st *stage) (prepare, error)
+// setupFunc runs once per target, and creates the data that the workload needs.
+type setupFunc func(ctx context.Context, st *targetState) (prepareFunc, error)
 
-// prepare does what comes before a round, with the clock still stopped. The
-// round before the first, for warming up, is number 0.
-type prepare func(ctx context.Context, round int) (timed, error)
+// prepareFunc runs before each round, and is not timed. Round 0 is the warm-up.
+type prepareFunc func(ctx context.Context, round int) (timedFunc, error)
 
-// timed is what is measured. One that counts requests does so for span.
-type timed func(ctx context.Context, span time.Duration) (work, error)
+// timedFunc is the measured part of a round. A workload that counts requests runs for span.
+type timedFunc func(ctx context.Context, span time.Duration) (workDone, error)
 
-// work is what a timed function did.
-type work struct {
+// workDone is the amount of work that a timedFunc did.
+type workDone struct {
 	ops       int
 	bytes     int64
-	latencies []time.Duration // of each operation, where they are counted
+	latencies []time.Duration // one per operation, in workloads that count requests
 }
 
 func workloads() []workload {
 	return []workload{
-		{"push-monolithic", throughput, "one large blob, POST and PUT", pushMonolithic},
-		{"push-chunked", throughput, "one large blob, POST, a PATCH for each chunk, PUT", pushChunked},
-		{"push-parallel", throughput, "several blobs at once, POST and PUT", pushParallel},
-		{"pull", throughput, "one large blob, digest checked while it arrives", pullOne(true)},
-		{"pull-raw", throughput, "one large blob, not checked", pullOne(false)},
-		{"pull-parallel", throughput, "several blobs at once, digests checked", pullParallel},
-		{"range-get", rate, "small ranges at random places of one blob", rangeGet},
-		{"manifest-put", rate, "new manifests under new tags", manifestPut},
-		{"manifest-get", rate, "manifests by tag", manifestRead("GET")},
-		{"manifest-head", rate, "HEAD of manifests by tag", manifestRead("HEAD")},
-		{"blob-head", rate, "HEAD of one blob", blobHead},
-		{"tag-list", latency, "all tags of a repository with many, page by page", tagList},
-		{"tag-put", rate, "new manifests under the tags of a repository with many", tagPut},
-		{"image-push", latency, "image: HEAD, POST and PUT for config and layers, then the manifest", imagePush},
-		{"image-pull", latency, "image: manifest by tag, config and layers, digests checked", imagePull},
+		{"push-monolithic", throughput, "one large blob, POST and PUT", setupMonolithicPush},
+		{"push-chunked", throughput, "one large blob, POST, a PATCH for each chunk, PUT", setupChunkedPush},
+		{"push-parallel", throughput, "several blobs at once, POST and PUT", setupParallelPush},
+		{"pull", throughput, "one large blob, digest checked while it arrives", singlePullSetup(true)},
+		{"pull-raw", throughput, "one large blob, not checked", singlePullSetup(false)},
+		{"pull-parallel", throughput, "several blobs at once, digests checked", setupParallelPull},
+		{"range-get", rate, "small ranges at random places of one blob", setupRangeGet},
+		{"manifest-put", rate, "new manifests under new tags", setupManifestPut},
+		{"manifest-get", rate, "manifests by tag", manifestReadSetup("GET")},
+		{"manifest-head", rate, "HEAD of manifests by tag", manifestReadSetup("HEAD")},
+		{"blob-head", rate, "HEAD of one blob", setupBlobHead},
+		{"tag-list", latency, "all tags of a repository with many, page by page", setupTagList},
+		{"tag-put", rate, "new manifests under the tags of a repository with many", setupTagPut},
+		{"image-push", latency, "image: HEAD, POST and PUT for config and layers, then the manifest", setupImagePush},
+		{"image-pull", latency, "image: manifest by tag, config and layers, digests checked", setupImagePull},
 	}
 }
 
-// stage is a target with all that we hold for it.
-type stage struct {
-	opts     *Options
-	target   *target
-	prefix   string // of its repositories' names
-	content  *content
-	sessions []*session // one for each worker
-	ledger   *ledger
+// targetState holds the sessions, the ledger and the cleanup results of one target.
+type targetState struct {
+	opts      *Options
+	target    *target
+	prefix    string // common prefix of the repository names
+	generator *blobGenerator
+	sessions  []*session // one per worker
+	ledger    *ledger
 
-	manyTags    *manyTags
+	manyTags    *manyTagsRepo
 	manyTagsErr error
 
-	remains Remains
-	refused map[string]bool // kinds that it does not let us delete
-	noted   map[string]bool // kinds that remains gives a reason for
+	remains        Remains
+	deleteRefused  map[string]bool // kinds of objects that the registry refuses to delete
+	reasonRecorded map[string]bool // kinds of objects that already have a reason in remains
 }
 
-func newStage(o *Options, t *target, prefix string, c *content) *stage {
-	st := &stage{
-		opts: o, target: t, prefix: t.space + prefix, content: c, ledger: newLedger(),
-		refused: map[string]bool{}, noted: map[string]bool{},
+func newTargetState(o *Options, t *target, prefix string, c *blobGenerator) *targetState {
+	st := &targetState{
+		opts: o, target: t, prefix: t.namespace + prefix, generator: c, ledger: newLedger(),
+		deleteRefused: map[string]bool{}, reasonRecorded: map[string]bool{},
 	}
-	// ServerName is set for each connection.
+	// startTLS sets ServerName for each connection.
 	conf := &tls.Config{InsecureSkipVerify: o.InsecureTLS, NextProtos: []string{"http/1.1"}}
 	for i := range max(o.Workers, o.Transfers) {
-		st.sessions = append(st.sessions, newSession(t.bases[i%len(t.bases)], conf))
+		st.sessions = append(st.sessions, newSession(t.baseURLs[i%len(t.baseURLs)], conf))
 	}
 	return st
 }
 
-func (st *stage) repository(name string) repository {
+func (st *targetState) repository(name string) repository {
 	return repository{st.prefix + "-" + name, st.ledger}
 }
 
-// connect opens the connections of all workers, so that no measured request has
-// to, and sees that the registry answers.
-func (st *stage) connect(ctx context.Context) error {
+// connect opens the connections of all workers, so that no measured request has to dial, and checks
+// that the registry answers.
+func (st *targetState) connect(ctx context.Context) error {
 	for _, s := range st.sessions {
 		if err := ping(ctx, s); err != nil {
 			return err
@@ -125,15 +124,16 @@ func (st *stage) connect(ctx context.Context) error {
 	return nil
 }
 
-// disconnect comes before a pause: servers close connections that idle.
-func (st *stage) disconnect() {
+// disconnect closes all connections. Call it before a pause, because servers close idle ones.
+func (st *targetState) disconnect() {
 	for _, s := range st.sessions {
 		s.close()
 	}
 }
 
-// spread calls do for 0 to n-1 from so many workers; the first error ends it.
-func (st *stage) spread(ctx context.Context, n, workers int, do func(ctx context.Context, s *session, i int) error) error {
+// forEachParallel calls do for each i from 0 to n-1, from the given number of workers. The first
+// error stops it.
+func (st *targetState) forEachParallel(ctx context.Context, n, workers int, do func(ctx context.Context, s *session, i int) error) error {
 	var next atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
 	for _, s := range st.sessions[:min(workers, len(st.sessions))] {
@@ -152,9 +152,9 @@ func (st *stage) spread(ctx context.Context, n, workers int, do func(ctx context
 	return group.Wait()
 }
 
-// count calls do from so many workers, with a number that no other call gets,
-// until span is over or Options.Requests were made.
-func (st *stage) count(ctx context.Context, span time.Duration, workers int, do func(ctx context.Context, s *session, i int) error) (work, error) {
+// repeatFor calls do repeatedly from the given number of workers, with a unique i each time, until
+// span has passed or Options.Requests calls were made.
+func (st *targetState) repeatFor(ctx context.Context, span time.Duration, workers int, do func(ctx context.Context, s *session, i int) error) (workDone, error) {
 	took := make([][]time.Duration, workers)
 	var next atomic.Int64
 	end := time.Now().Add(span)
@@ -181,5 +181,5 @@ func (st *stage) count(ctx context.Context, span time.Duration, workers int, do 
 	if err == nil && len(all) == 0 {
 		err = fmt.Errorf("no request within %s", span)
 	}
-	return work{ops: len(all), latencies: all}, err
+	return workDone{ops: len(all), latencies: all}, err
 }
