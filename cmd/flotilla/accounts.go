@@ -33,11 +33,11 @@ func robotCommand() *cobra.Command {
 of such an account and shows it once. The account may expire.`, robotAddCommand())
 }
 
-// accountCommands are what users and robots have in common.
+// accountCommands builds the user or robot command, with the subcommands that both share.
 func accountCommands(kind admin.AccountKind, short, long string, add *cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(add, accountListCommand(kind), rotateCommand(kind), accountRemoveCommand(kind))
+	c.AddCommand(add, accountListCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
 	return c
 }
 
@@ -62,14 +62,14 @@ func userAddCommand() *cobra.Command {
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
-	passwordFlag(c, &stdin)
+	addPasswordStdinFlag(c, &stdin)
 	return c
 }
 
-var errNoDuration = errors.New("--expires must be a duration such as 720h or 90d")
+var errInvalidExpiry = errors.New("--expires must be a duration such as 720h or 90d")
 
 func robotAddCommand() *cobra.Command {
 	var r remote
@@ -82,7 +82,7 @@ func robotAddCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, args []string) error {
 			in := admin.NewAccount{Name: args[0], Kind: admin.RobotAccount, Admin: isAdmin}
 			if expires < 0 {
-				return usageError{errNoDuration}
+				return usageError{errInvalidExpiry}
 			}
 			if expires > 0 {
 				in.Expires = time.Now().Add(expires)
@@ -92,9 +92,9 @@ func robotAddCommand() *cobra.Command {
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	c.Flags().Var((*days)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: it does not expire)")
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: it does not expire)")
 	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
 	return c
 }
@@ -111,23 +111,24 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 				return err
 			}
 			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool {
-				// Those of a htpasswd file, and what this node cannot read, stand among the users.
+				// Accounts from an htpasswd file, and accounts of an unknown kind, are listed as
+				// users.
 				return a.Kind != kind && (kind != admin.UserAccount || a.Kind == admin.RobotAccount)
 			})
-			if err := show(c, asJSON, list, printAccounts); err != nil {
+			if err := printResult(c, asJSON, list, printAccounts); err != nil {
 				return err
 			}
 			for _, a := range list.Accounts {
 				if a.Kind == kind && a.Ending(time.Now()) {
-					fmt.Fprintf(c.ErrOrStderr(), "%s %s; flotilla robot rotate %s gives it a new secret and renews it for the same time\n", a.Name, ends(a.Expires), a.Name)
+					fmt.Fprintf(c.ErrOrStderr(), "%s %s; flotilla robot rotate %s gives it a new secret and renews it for the same time\n", a.Name, formatExpiry(a.Expires), a.Name)
 				}
 			}
 			return nil
 		},
 		Args: noArguments,
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -135,44 +136,44 @@ func printAccounts(out io.Writer, list admin.AccountList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tADMIN\tCREATED\tEXPIRES")
 	for _, a := range list.Accounts {
-		fmt.Fprintf(w, "%s\t%t\t%s\t%s\n", a.Name, a.Admin, date(a.Made), date(a.Expires))
+		fmt.Fprintf(w, "%s\t%t\t%s\t%s\n", a.Name, a.Admin, formatTimestamp(a.Made), formatTimestamp(a.Expires))
 	}
 	return w.Flush()
 }
 
-func date(t time.Time) string {
+func formatTimestamp(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
 	return t.Format(time.RFC3339)
 }
 
-// ends says when an account ends.
-func ends(at time.Time) string {
+// formatExpiry returns a phrase such as "expires at TIME".
+func formatExpiry(at time.Time) string {
 	switch {
 	case at.IsZero():
 		return "does not expire"
 	case at.Before(time.Now()):
-		return "expired at " + date(at)
+		return "expired at " + formatTimestamp(at)
 	}
-	return "expires at " + date(at)
+	return "expires at " + formatTimestamp(at)
 }
 
-// secretOf says what accounts of the kind log in with.
-func secretOf(kind admin.AccountKind) string {
+// credentialNoun returns "password" for users and "secret" for robots.
+func credentialNoun(kind admin.AccountKind) string {
 	if kind == admin.UserAccount {
 		return "password"
 	}
 	return "secret"
 }
 
-func rotateCommand(kind admin.AccountKind) *cobra.Command {
+func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var stdin, asJSON bool
 	var expires time.Duration
 	c := &cobra.Command{
 		Use:   "rotate NAME",
-		Short: "Give a " + string(kind) + " a new " + secretOf(kind) + "; the old one and its tokens stop working at once",
+		Short: "Give a " + string(kind) + " a new " + credentialNoun(kind) + "; the old one and its tokens stop working at once",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			in := admin.NewSecret{}
@@ -182,13 +183,13 @@ func rotateCommand(kind admin.AccountKind) *cobra.Command {
 					return err
 				}
 			}
-			said := c.Flags().Changed("expires")
+			expiresGiven := c.Flags().Changed("expires")
 			switch {
 			case expires < 0:
-				return usageError{errNoDuration}
+				return usageError{errInvalidExpiry}
 			case expires > 0:
 				in.Expires = time.Now().Add(expires)
-			case said:
+			case expiresGiven:
 				in.Forever = true
 			}
 			made, err := r.client().RotateSecret(c.Context(), args[0], in)
@@ -201,19 +202,19 @@ func rotateCommand(kind admin.AccountKind) *cobra.Command {
 				}
 				fmt.Fprintln(c.OutOrStdout(), made.Secret)
 				if made.Account.Name != "" {
-					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], ends(made.Account.Expires))
-				} else if said {
+					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
+				} else if expiresGiven {
 					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier release, which ignores --expires here\n", args[0])
 				}
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	if kind == admin.UserAccount {
-		passwordFlag(c, &stdin)
+		addPasswordStdinFlag(c, &stdin)
 	} else {
-		c.Flags().Var((*days)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 if it does not expire (default: as long as with the old secret)")
+		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 if it does not expire (default: as long as with the old secret)")
 	}
 	return c
 }
@@ -223,7 +224,7 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	var yes, asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NAME",
-		Short: "Remove a " + string(kind) + "; its " + secretOf(kind) + " and tokens stop working at once",
+		Short: "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working at once",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if r.login != nil && r.login.Account == args[0] && !yes {
@@ -239,60 +240,60 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 			return reportDone(c, asJSON, done)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&yes, "yes", false, "remove even the last account, after which anyone may do everything")
 	return c
 }
 
-// addAccount adds an account and reports the result.
-func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, tell func(admin.MadeAccount)) error {
+func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, printText func(admin.MadeAccount)) error {
 	made, err := r.client().AddAccount(c.Context(), in)
 	if err != nil {
 		return err
 	}
-	return reportAccount(c, asJSON, made, tell)
+	return reportAccount(c, asJSON, made, printText)
 }
 
-// reportAccount prints an account that was added or given a new secret. tell prints the text form.
-func reportAccount(c *cobra.Command, asJSON bool, made admin.MadeAccount, tell func(admin.MadeAccount)) error {
-	err := show(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { tell(made); return nil })
+// reportAccount prints an account that was added or given a new secret. printText prints the form
+// without --json.
+func reportAccount(c *cobra.Command, asJSON bool, made admin.MadeAccount, printText func(admin.MadeAccount)) error {
+	err := printResult(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { printText(made); return nil })
 	if err != nil {
 		return err
 	}
-	tellAll(c, "this existing rule applies to the account: ", made.Rules)
-	return behind(made.Everywhere)
+	printNotes(c, "this existing rule applies to the account: ", made.Rules)
+	return checkAppliedEverywhere(made.Everywhere)
 }
 
 // reportDone prints the result of removing an account or revoking tokens.
 func reportDone(c *cobra.Command, asJSON bool, done admin.Done) error {
-	if err := show(c, asJSON, done, quiet); err != nil {
+	if err := printResult(c, asJSON, done, printNothing); err != nil {
 		return err
 	}
-	tellAll(c, "this rule still names the account, and will apply to a new account of that name: ", done.Rules)
-	return behind(done.Everywhere)
+	printNotes(c, "this rule still names the account, and will apply to a new account of that name: ", done.Rules)
+	return checkAppliedEverywhere(done.Everywhere)
 }
 
-// tellAll writes each text to standard error, in a line of its own.
-func tellAll(c *cobra.Command, before string, texts []string) {
+// printNotes writes each text to standard error on its own line, after prefix.
+func printNotes(c *cobra.Command, prefix string, texts []string) {
 	for _, text := range texts {
-		fmt.Fprintln(c.ErrOrStderr(), before+text)
+		fmt.Fprintln(c.ErrOrStderr(), prefix+text)
 	}
 }
 
-// behind is the error of a change that not all live nodes know of.
-func behind(everywhere bool) error {
+// checkAppliedEverywhere returns an error if a committed change has not reached all live nodes.
+func checkAppliedEverywhere(everywhere bool) error {
 	if everywhere {
 		return nil
 	}
 	return errors.New("done, but not yet applied on every node")
 }
 
-func passwordFlag(c *cobra.Command, stdin *bool) {
+func addPasswordStdinFlag(c *cobra.Command, stdin *bool) {
 	c.Flags().BoolVar(stdin, "password-stdin", false, "read the password from standard input")
 }
 
-// readPassword takes one line from standard input, or asks on a terminal, twice.
+// readPassword reads one line from standard input, or prompts twice on a terminal.
 func readPassword(c *cobra.Command, stdin bool) (string, error) {
 	if stdin {
 		return textfile.FirstLine(io.LimitReader(c.InOrStdin(), 1024))
@@ -300,26 +301,26 @@ func readPassword(c *cobra.Command, stdin bool) (string, error) {
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
 		return "", usageError{errors.New("no terminal to ask for the password; use --password-stdin")}
 	}
-	var said [2]string
+	var entered [2]string
 	for i, prompt := range []string{"Password: ", "Again: "} {
 		fmt.Fprint(c.ErrOrStderr(), prompt)
-		line, err := readHidden(c.Context(), int(os.Stdin.Fd()))
+		line, err := readWithoutEcho(c.Context(), int(os.Stdin.Fd()))
 		fmt.Fprintln(c.ErrOrStderr())
 		if err != nil {
 			return "", err
 		}
-		said[i] = line
+		entered[i] = line
 	}
-	if said[0] != said[1] {
+	if entered[0] != entered[1] {
 		return "", usageError{errors.New("the passwords do not match")}
 	}
-	return said[0], nil
+	return entered[0], nil
 }
 
-// readHidden reads a line from a terminal that does not show it. When ctx ends,
-// the terminal is given back as it was; nothing can end the read itself, which
-// goes with the process.
-func readHidden(ctx context.Context, fd int) (string, error) {
+// readWithoutEcho reads a line from a terminal with echo turned off. If ctx ends, it restores the
+// terminal and returns. The read cannot be interrupted, so its goroutine lives until the process
+// exits.
+func readWithoutEcho(ctx context.Context, fd int) (string, error) {
 	before, err := term.GetState(fd)
 	if err != nil {
 		return "", err

@@ -52,7 +52,7 @@ Workloads:` + about.String(),
 	f.IntVar(&o.Layers, "layers", 0, fmt.Sprintf("number of layers in the image (default %d)", d.Layers))
 	f.Var(&o.LayerSize, "layer-size", fmt.Sprintf("size of each layer (default %s)", d.LayerSize))
 	for _, name := range []string{"size", "chunk", "part-size", "layer-size"} {
-		f.Lookup(name).DefValue = "" // the text says it; the zero of a Size means the default
+		f.Lookup(name).DefValue = "" // the usage text states the default, which a zero Size selects
 	}
 	return c
 }

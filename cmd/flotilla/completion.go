@@ -6,9 +6,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// bashAlone follows the library's completion for bash, which needs a function of the
-// package bash-completion. A shell without it would answer the first Tab with an error.
-const bashAlone = `
+// bashFallback is appended to cobra's bash completion, which needs a function of the package
+// bash-completion. Without that package, the first Tab would print an error.
+const bashFallback = `
 if ! declare -F _init_completion _get_comp_words_by_ref >/dev/null; then
     __flotilla_init_completion()
     {
@@ -21,14 +21,14 @@ if ! declare -F _init_completion _get_comp_words_by_ref >/dev/null; then
 fi
 `
 
-// completionCommand changes the library's command where that falls short.
-func completionCommand(root *cobra.Command) {
+// addCompletionCommand adds cobra's completion command, with argument checks and bashFallback.
+func addCompletionCommand(root *cobra.Command) {
 	root.InitDefaultCompletionCmd()
 	c, _, err := root.Find([]string{"completion"})
 	if err != nil {
 		return
 	}
-	c.Args, c.RunE = noArguments, root.RunE // the library's own takes any word
+	c.Args, c.RunE = noArguments, root.RunE // cobra's own command accepts any argument
 	for _, sub := range c.Commands() {
 		if sub.Name() != "bash" {
 			continue
@@ -38,7 +38,7 @@ func completionCommand(root *cobra.Command) {
 			if err := generate(c, args); err != nil {
 				return err
 			}
-			_, err := io.WriteString(c.OutOrStdout(), bashAlone)
+			_, err := io.WriteString(c.OutOrStdout(), bashFallback)
 			return err
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node"
 )
 
-// devMesh is what `flotilla dev` was asked for.
+// devMesh holds the flags of `flotilla dev`.
 type devMesh struct {
 	nodes  int
 	data   string
@@ -37,8 +37,8 @@ func devCommand() *cobra.Command {
 	return c
 }
 
-// run starts the nodes one after the other, tells the newcomer what to try,
-// and stops them in reverse when ctx ends.
+// run starts the nodes one after the other, prints the first steps to try, and stops the nodes in
+// reverse order when ctx ends.
 func (d devMesh) run(ctx context.Context, out io.Writer) error {
 	if d.nodes < 1 || d.nodes > 9 {
 		return usageError{fmt.Errorf("--nodes %d: must be from 1 to 9", d.nodes)}
@@ -58,7 +58,7 @@ func (d devMesh) run(ctx context.Context, out io.Writer) error {
 		}
 	}()
 	for i := range d.nodes {
-		cfg, err := d.config(i, started)
+		cfg, err := d.nodeConfig(i, started)
 		if err != nil {
 			return err
 		}
@@ -74,13 +74,12 @@ func (d devMesh) run(ctx context.Context, out io.Writer) error {
 			return fmt.Errorf("node%d: %w", i+1, err)
 		}
 	}
-	d.welcome(out, started)
-	return waitAll(ctx, out, started)
+	d.printWelcome(out, started)
+	return waitForNodes(ctx, out, started)
 }
 
-// config is node i's: ports of its own, the first node's secret, and the first
-// node as the one to join.
-func (d devMesh) config(i int, started []*node.Node) (node.Config, error) {
+// nodeConfig returns the configuration of node i. Later nodes join the first one, with its secret.
+func (d devMesh) nodeConfig(i int, started []*node.Node) (node.Config, error) {
 	host, port, err := net.SplitHostPort(d.listen)
 	if err != nil {
 		return node.Config{}, usageError{fmt.Errorf("--listen %q: must be HOST:PORT", d.listen)}
@@ -104,17 +103,17 @@ func (d devMesh) config(i int, started []*node.Node) (node.Config, error) {
 	}
 	if len(started) > 0 {
 		cfg.Join = []string{started[0].GossipAddr()}
-		cfg.SecretFile = d.secret()
+		cfg.SecretFile = d.secretFile()
 	}
 	return cfg, nil
 }
 
-// secret is the file where the first node, which founds the mesh, puts its secret.
-func (d devMesh) secret() string { return filepath.Join(d.data, "node1", "mesh.secret") }
+// secretFile returns the file in which the first node stores the mesh's secret.
+func (d devMesh) secretFile() string { return filepath.Join(d.data, "node1", "mesh.secret") }
 
-// waitAll returns when ctx ends, or when no node is left. A node that ends by
-// itself, since it was drained for one, leaves the others alone.
-func waitAll(ctx context.Context, out io.Writer, nodes []*node.Node) error {
+// waitForNodes returns when ctx ends or all nodes have stopped. A node that stops by itself, for
+// example after a drain, does not stop the others.
+func waitForNodes(ctx context.Context, out io.Writer, nodes []*node.Node) error {
 	type end struct {
 		node string
 		err  error
@@ -141,7 +140,7 @@ func waitAll(ctx context.Context, out io.Writer, nodes []*node.Node) error {
 	return errors.Join(errs...)
 }
 
-func (d devMesh) welcome(out io.Writer, nodes []*node.Node) {
+func (d devMesh) printWelcome(out io.Writer, nodes []*node.Node) {
 	fmt.Fprintf(out, "\nA mesh of %d nodes is running. Push to one node, pull from any other:\n\n", len(nodes))
 	for i, n := range nodes {
 		fmt.Fprintf(out, "  node%d  http://%s/v2/\n", i+1, n.Addr())
@@ -161,5 +160,5 @@ For the other flotilla commands, set these variables in another terminal:
   %[4]s user add ann
 
 The data is in %[5]s. Press Ctrl-C to stop.
-`, a, b, d.secret(), os.Args[0], d.data)
+`, a, b, d.secretFile(), os.Args[0], d.data)
 }

@@ -1,45 +1,51 @@
 // Command flotilla runs and manages the nodes of a flotilla mesh, a decentralised
-// container registry. Flags and environment become a node.Config, or requests to a
-// node's public port. A few commands work on local files.
+// container registry. It turns flags and environment variables into a node.Config, or
+// into calls of package api/client. A few commands work on local files.
 //
-//	main.go           the list of commands, and exit codes; begin here
-//	remote.go         requests to a node, with the secret or an account
-//	warnings.go       what a node warns of
-//	remote_hints.go   what to do about a connection that failed
-//	print.go          output for people, and as JSON
-//	days.go           durations in days
+//	main.go               the list of commands, and exit codes; start here
+//	arguments.go          checks of positional arguments
+//	suggest.go            "did you mean" for mistyped commands and settings
+//	output.go             text and JSON output, and shared formatting
+//	duration_flag.go      duration flags that accept days
+//	remote.go             connection flags and credentials; builds the API client
+//	remote_hints.go       advice that is added to connection errors
+//	remote_warnings.go    warnings that a node sends with a response
 //
-//	serve.go          serve, with every flag of a node
-//	run.go            a node's process: signals and crashes
-//	logging.go        the format and level of its log
-//	settings.go       settings from a file; environment.go those from variables
-//	config.go         config validate
-//	dev.go            a mesh on one machine
-//	status.go         status
-//	meshsettings.go   settings of the whole mesh
-//	members.go        drain and remove
+//	serve.go              serve, with every flag of a node
+//	serve_settings.go     settings from a YAML file, and unknown settings
+//	serve_environment.go  settings from environment variables
+//	serve_logging.go      log level and format
+//	serve_process.go      signals, panics and Go's garbage collector
+//	config_validate.go    config validate
+//	dev.go                dev: several nodes in one process
+//	status.go             status
+//	mesh_settings.go      settings: those that all nodes share
+//	members.go            drain and remove
 //
-//	imagename.go      names of images on the command line
-//	imagehost.go      whether the host in such a name is this mesh
-//	images.go         images, tags, history and tag
-//	rm.go             rm: what goes with an image, and in which order
-//	where.go          where; wherewait.go waits until a zone has an image
-//	pins.go           pin
-//	gc.go             gc
+//	image_name.go         parsing of image references
+//	image_host.go         the check that a reference's host is this mesh
+//	images.go             images, tags, history and tag
+//	rm.go                 rm: what is deleted with an image, and in which order
+//	where.go              where
+//	where_wait.go         where --zone, --wait and --fetch
+//	pins.go               pin
+//	gc.go                 gc
 //
-//	login.go          login and logout
-//	accounts.go       user and robot
-//	policy.go         policy and token
+//	login.go              login, logout, and the file of saved logins
+//	accounts.go           user and robot
+//	policy.go             policy and token
 //
-//	upstreams.go      upstream
-//	syncs.go          sync
-//	mirror.go         mirror config; package runtimeconfig has the clients' files
+//	upstreams.go          upstream
+//	syncs.go              sync
+//	mirror_config.go      mirror config; package runtimeconfig writes the files
 //
-//	archive.go        backup and restore; transfer.go shows their progress
-//	recover.go        recover; owner_*.go run it as the owner of the data folder
+//	backup.go             backup and restore
+//	backup_progress.go    their progress bar
+//	recover.go            recover
+//	recover_*.go          switching to the owner of the data directory
 //
-//	bench.go          the flags of package bench
-//	version.go        version
-//	manual.go         man pages
-//	completion.go     completion for shells
+//	bench.go              bench: the flags for package bench
+//	version.go            version
+//	manual.go             man pages
+//	completion.go         shell completion
 package main

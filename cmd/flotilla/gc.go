@@ -37,23 +37,23 @@ kept. Without --yes, --keep-untagged only says what would change.`,
 			case deleted && (dryRun || keep != ""):
 				return usageError{errors.New("--deleted cannot be used together with --dry-run or --keep-untagged")}
 			case deleted:
-				return r.dropDeleted(c, yes, asJSON)
+				return r.purgeDeleted(c, yes, asJSON)
 			case keep != "" && dryRun:
 				return usageError{errors.New("--dry-run and --keep-untagged cannot be used together")}
 			case keep != "":
-				return r.keepUntagged(c, keep, yes, asJSON)
+				return r.setUntaggedRetention(c, keep, yes, asJSON)
 			case dryRun:
 				g, err := r.client().Garbage(c.Context(), client.NoLimit)
 				if err != nil {
 					return err
 				}
-				return show(c, asJSON, g, printGarbage)
+				return printResult(c, asJSON, g, printGarbage)
 			}
-			return r.collect(c, asJSON)
+			return r.collectGarbage(c, asJSON)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be deleted and why, and delete nothing")
 	c.Flags().StringVar(&keep, "keep-untagged", "", "how long the whole mesh keeps manifests without a tag, such as 720h, or forever")
 	c.Flags().BoolVar(&deleted, "deleted", false, "delete the contents of deleted images a day earlier than usual")
@@ -61,19 +61,19 @@ kept. Without --yes, --keep-untagged only says what would change.`,
 	return c
 }
 
-// collect starts a round, and says what goes now and what later.
-func (r *remote) collect(c *cobra.Command, asJSON bool) error {
-	g, listed := r.client().Garbage(c.Context(), client.NoLimit) // what goes is gone later
+// collectGarbage starts a round of garbage collection, and prints what it deletes now and later.
+func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
+	g, listErr := r.client().Garbage(c.Context(), client.NoLimit) // list first: afterwards the entries are gone
 	if err := r.client().CollectGarbage(c.Context()); err != nil {
 		return err
 	}
-	if listed != nil {
-		fmt.Fprintf(aside(c, asJSON), "started; what is deleted is not known: %v\n", listed)
+	if listErr != nil {
+		fmt.Fprintf(messageWriter(c, asJSON), "started; what is deleted is not known: %v\n", listErr)
 		if !asJSON {
 			return nil
 		}
 	}
-	return show(c, asJSON, g, printCollected)
+	return printResult(c, asJSON, g, printCollected)
 }
 
 func printCollected(out io.Writer, g admin.Garbage) error {
@@ -89,50 +89,50 @@ func printCollected(out io.Writer, g admin.Garbage) error {
 	if g.More {
 		least = "at least "
 	}
-	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, count(copies, "stored blob"), size(bytes), count(names, "name"))
-	printLater(out, g)
+	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, pluralize(copies, "stored blob"), formatSize(bytes), pluralize(names, "name"))
+	printPendingGarbage(out, g)
 	if g.LaterBytes > 0 {
 		fmt.Fprintln(out, "to delete them now, use flotilla gc --deleted")
 	}
 	return nil
 }
 
-// dropDeleted deletes what deleted images leave, now.
-func (r *remote) dropDeleted(c *cobra.Command, yes, asJSON bool) error {
+// purgeDeleted implements gc --deleted. Without yes it only prints how much would be freed.
+func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
 	if !yes {
 		g, err := r.client().Garbage(c.Context(), 0)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(aside(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Pushes that run now may fail,\nand must be repeated.\n", size(g.LaterBytes))
-		return errNotSaid
+		fmt.Fprintf(messageWriter(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Pushes that run now may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
+		return errNotConfirmed
 	}
 	done, err := r.client().PurgeDeleted(c.Context())
 	if err != nil {
 		return err
 	}
-	return show(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
-		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks together\n", count(done.Links, "blob"), size(done.Bytes))
+	return printResult(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
+		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks together\n", pluralize(done.Links, "blob"), formatSize(done.Bytes))
 		if len(done.Unfinished) > 0 {
-			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", listed(done.Unfinished))
+			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", formatShortList(done.Unfinished))
 		}
 		return err
 	})
 }
 
-// printLater says what goes later.
-func printLater(out io.Writer, g admin.Garbage) {
+// printPendingGarbage prints how much will be deleted after the grace period.
+func printPendingGarbage(out io.Writer, g admin.Garbage) {
 	if g.LaterBytes > 0 {
-		fmt.Fprintf(out, "up to %s of deleted images and unfinished pushes will be deleted after %s\n", size(g.LaterBytes), g.LaterAfter.Local().Format("2 Jan 15:04"))
+		fmt.Fprintf(out, "up to %s of deleted images and unfinished pushes will be deleted after %s\n", formatSize(g.LaterBytes), g.LaterAfter.Local().Format("2 Jan 15:04"))
 	}
 }
 
-// keepUntagged sets how long manifests without a tag are kept. Any value but forever
-// deletes manifests, and needs yes.
-func (r *remote) keepUntagged(c *cobra.Command, keep string, yes, asJSON bool) error {
+// setUntaggedRetention implements gc --keep-untagged. Any value other than "forever" deletes
+// manifests, and therefore needs yes.
+func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, yes, asJSON bool) error {
 	d := time.Duration(0)
 	if keep != "forever" {
-		if err := (*days)(&d).Set(keep); err != nil || d < 0 {
+		if err := (*dayDuration)(&d).Set(keep); err != nil || d < 0 {
 			return usageError{fmt.Errorf("--keep-untagged %q: must be a duration such as 720h, or forever", keep)}
 		}
 	}
@@ -145,18 +145,18 @@ func (r *remote) keepUntagged(c *cobra.Command, keep string, yes, asJSON bool) e
 		if s.Cluster.UntaggedAfter > 0 {
 			now = "they are kept for " + s.Cluster.UntaggedAfter.String()
 		}
-		fmt.Fprintf(aside(c, asJSON), "Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
+		fmt.Fprintf(messageWriter(c, asJSON), "Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
 			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted at once, and could not be pulled by digest any more. Today %s.\n", r.at(), d, now)
-		return errNotSaid
+			"past that age would be deleted at once, and could not be pulled by digest any more. Today %s.\n", r.displayServer(), d, now)
+		return errNotConfirmed
 	}
 	if err := r.client().SetUntaggedRetention(c.Context(), d); err != nil {
 		return err
 	}
-	return show(c, asJSON, kept{d}, printKept)
+	return printResult(c, asJSON, retentionResult{d}, printRetention)
 }
 
-func printKept(out io.Writer, k kept) error {
+func printRetention(out io.Writer, k retentionResult) error {
 	span := "forever"
 	if k.UntaggedAfter > 0 {
 		span = "for " + k.UntaggedAfter.String()
@@ -165,9 +165,9 @@ func printKept(out io.Writer, k kept) error {
 	return err
 }
 
-// kept is how long manifests without a tag are kept from now on, as status has it: in
-// nanoseconds, and 0 forever.
-type kept struct {
+// retentionResult is the JSON output of gc --keep-untagged. As in the status, the duration is in
+// nanoseconds, and 0 means forever.
+type retentionResult struct {
 	UntaggedAfter time.Duration `json:"untaggedAfter"`
 }
 
@@ -179,7 +179,7 @@ func printGarbage(out io.Writer, g admin.Garbage) error {
 		fmt.Fprintln(w, "nothing to delete now")
 	}
 	for _, e := range g.Entries {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", e.Kind, e.Where, e.Digest, size(e.Size), e.Since.Format(time.RFC3339), e.Why)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", e.Kind, e.Where, e.Digest, formatSize(e.Size), e.Since.Format(time.RFC3339), e.Why)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -190,6 +190,6 @@ func printGarbage(out io.Writer, g admin.Garbage) error {
 	if g.More {
 		fmt.Fprintln(out, "the list is not complete: there is more")
 	}
-	printLater(out, g)
+	printPendingGarbage(out, g)
 	return nil
 }

@@ -31,41 +31,42 @@ pattern: * matches within a path component, ** any number of components. With :T
 @DIGEST after it, only that tag or image is shown.`,
 		Example: `  flotilla images
   flotilla images 'team/**'`,
-		Args: atMostOne("pattern"),
+		Args: atMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
-			only, err := r.imageFilter(args)
+			filter, err := r.parseImageFilter(args)
 			if err != nil {
 				return err
 			}
-			all, err := r.client().Images(c.Context(), only.repo)
+			all, err := r.client().Images(c.Context(), filter.repo)
 			if err != nil {
 				return err
 			}
-			if only.said {
-				if all.Images, err = r.narrow(c.Context(), all.Images, only); err != nil {
+			if filter.hasRef {
+				if all.Images, err = r.filterImagesByRef(c.Context(), all.Images, filter); err != nil {
 					return err
 				}
 			}
 			if len(all.Images) == 0 && len(args) > 0 && !asJSON {
 				return fmt.Errorf("no image matches %s", args[0])
 			}
-			return show(c, asJSON, all, printImages)
+			return printResult(c, asJSON, all, printImages)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// narrow keeps the images that have a tag or a digest, each with the newest such tag.
-func (r *remote) narrow(ctx context.Context, all []admin.ImageSummary, only imageName) ([]admin.ImageSummary, error) {
+// filterImagesByRef keeps the repositories that have the filter's tag or digest, and sets Newest to
+// the newest matching tag.
+func (r *remote) filterImagesByRef(ctx context.Context, all []admin.ImageSummary, filter imageName) ([]admin.ImageSummary, error) {
 	kept := []admin.ImageSummary{}
 	for _, image := range all {
-		list, err := r.tags(ctx, image.Repository)
+		list, err := r.fetchTagsNewestFirst(ctx, image.Repository)
 		if err != nil {
 			return nil, err
 		}
-		if n := slices.IndexFunc(list.Tags, only.matches); n >= 0 {
+		if n := slices.IndexFunc(list.Tags, filter.matchesTag); n >= 0 {
 			image.Newest = &list.Tags[n]
 			kept = append(kept, image)
 		}
@@ -73,30 +74,20 @@ func (r *remote) narrow(ctx context.Context, all []admin.ImageSummary, only imag
 	return kept, nil
 }
 
-// atMostOne is the rule of commands that act on one thing, or on all.
-func atMostOne(what string) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) error {
-		if len(args) > 1 {
-			return usageError{fmt.Errorf("%s takes one %s at most, but got %d; quote a pattern", c.CommandPath(), what, len(args))}
-		}
-		return nil
-	}
-}
-
-// since is a time as people read it in a table.
-func since(t time.Time) string {
+// formatLocalTime formats t for a table, or returns "-" for the zero time.
+func formatLocalTime(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
 	return t.Local().Format("2006-01-02 15:04")
 }
 
-// sizeOf is the size of an image, which is not known for a manifest that is too large.
-func sizeOf(t admin.TagInfo) string {
+// formatImageSize returns "-" if the size is unknown because the manifest is too large.
+func formatImageSize(t admin.TagInfo) string {
 	if t.Size == 0 {
 		return "-"
 	}
-	return size(t.Size)
+	return formatSize(t.Size)
 }
 
 func printImages(out io.Writer, list admin.ImageList) error {
@@ -112,12 +103,12 @@ func printImages(out io.Writer, list admin.ImageList) error {
 			continue
 		}
 		t := *i.Newest
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", i.Repository, i.Tags, t.Tag, sizeOf(t), platforms(t), since(t.Set), cmp.Or(t.Account, "-"))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", i.Repository, i.Tags, t.Tag, formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-"))
 	}
 	return w.Flush()
 }
 
-func platforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
+func formatPlatforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
 
 func tagsCommand() *cobra.Command {
 	var r remote
@@ -127,25 +118,25 @@ func tagsCommand() *cobra.Command {
 		Short: "List the tags of an image, newest first",
 		Args:  oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			i, err := r.shortImage(args[0])
+			i, err := r.parseImageArg(args[0])
 			if err != nil {
 				return err
 			}
-			all, err := r.tags(c.Context(), i.repo)
+			all, err := r.fetchTagsNewestFirst(c.Context(), i.repo)
 			if err != nil {
-				return r.explain(c.Context(), err, i)
+				return r.explainMissingTag(c.Context(), err, i)
 			}
-			if i.said { // one of them, or those of a digest
-				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return !i.matches(t) })
+			if i.hasRef { // keep only the given tag, or the tags of the given digest
+				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return !i.matchesTag(t) })
 			}
-			if i.said && len(all.Tags) == 0 {
-				return r.explain(c.Context(), errNoTag, i)
+			if i.hasRef && len(all.Tags) == 0 {
+				return r.explainMissingTag(c.Context(), errNoTag, i)
 			}
-			return show(c, asJSON, all, printTags)
+			return printResult(c, asJSON, all, printTags)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -155,7 +146,7 @@ func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tPUSHED\tBY")
 	for _, t := range list.Tags {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, short(t.Digest), sizeOf(t), platforms(t), since(t.Set), cmp.Or(t.Account, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-"))
 	}
 	return w.Flush()
 }
@@ -171,33 +162,33 @@ func historyCommand() *cobra.Command {
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the changes of
 30 days, and at least the newest 5,000. For tags that were moved or removed, the command
 prints the line that sets them back.`,
-		Args: atMostOne("image"),
+		Args: atMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
 				return usageError{errors.New("--last must be 1 or more")}
 			}
-			only, err := r.imageFilter(args)
+			filter, err := r.parseImageFilter(args)
 			if err != nil {
 				return err
 			}
-			list, err := r.history(c.Context(), only, n)
+			list, err := r.fetchHistory(c.Context(), filter, n)
 			if err != nil {
 				return err
 			}
-			return show(c, asJSON, list, printHistory)
+			return printResult(c, asJSON, list, printHistory)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().IntVar(&n, "last", 50, "how many changes to show, 10000 at most")
 	return c
 }
 
-// history returns the newest n changes. Nodes select by repository and tag; changes of a
-// digest are picked from their pages here.
-func (r *remote) history(ctx context.Context, only imageName, n int) (list admin.HistoryList, err error) {
-	query := client.HistoryQuery{Repo: only.repo, Tag: only.ref.Tag, Limit: n}
-	if only.ref.Digest == "" {
+// fetchHistory returns the newest n changes that match the filter. Nodes filter by repository and
+// tag only, so a digest is matched here, page by page.
+func (r *remote) fetchHistory(ctx context.Context, filter imageName, n int) (list admin.HistoryList, err error) {
+	query := client.HistoryQuery{Repo: filter.repo, Tag: filter.ref.Tag, Limit: n}
+	if filter.ref.Digest == "" {
 		return r.client().History(ctx, query)
 	}
 	query.Limit = 5000
@@ -208,7 +199,7 @@ func (r *remote) history(ctx context.Context, only imageName, n int) (list admin
 			return list, err
 		}
 		for _, c := range page.Changes {
-			if only.hasDigest(c.Digest) || only.hasDigest(c.Before) {
+			if filter.matchesDigest(c.Digest) || filter.matchesDigest(c.Before) {
 				found = append(found, c)
 			}
 			query.Before = c.Number
@@ -226,7 +217,7 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TIME\tBY\tCHANGE\tIMAGE\tBEFORE\tNOW")
 	for _, c := range list.Changes {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", since(c.Time), cmp.Or(c.Account, "-"), c.Change, changed(c), short(c.Before), short(c.Digest))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatLocalTime(c.Time), cmp.Or(c.Account, "-"), c.Change, formatChangedImage(c), shortDigest(c.Before), shortDigest(c.Digest))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -234,7 +225,7 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	if list.More {
 		fmt.Fprintln(out, "there are older changes; --last shows more")
 	}
-	lines := undoLines(list.Changes)
+	lines := undoCommands(list.Changes)
 	if len(lines) > 0 {
 		fmt.Fprintln(out, "\nTo undo:")
 	}
@@ -244,8 +235,8 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	return nil
 }
 
-// changed names what a change was about.
-func changed(c admin.TagChange) string {
+// formatChangedImage returns the repository and tags that a change affected.
+func formatChangedImage(c admin.TagChange) string {
 	if c.Change != admin.ChangeDeleted {
 		return c.Repository + ":" + strings.Join(c.Tags, ",")
 	}
@@ -259,9 +250,9 @@ func changed(c admin.TagChange) string {
 	return name
 }
 
-// undoLines returns the commands that set tags back to what they named before their last
-// change, for the first few tags that were moved or removed.
-func undoLines(changes []admin.TagChange) (lines []string) {
+// undoCommands returns the commands that restore the previous target of a tag, for the first few
+// tags whose last change was a move or a removal.
+func undoCommands(changes []admin.TagChange) (lines []string) {
 	const most = 5
 	seen, deleted := map[string]bool{}, map[string]bool{}
 	for _, c := range changes {
@@ -298,50 +289,50 @@ This also undoes a push that overwrote a tag: flotilla history prints the line t
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			i, err := r.imageToChange(c.Context(), args[0])
+			i, err := r.parseImageToChange(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			set := taggedImage{Repository: i.repo}
-			if set.Tag, err = r.newTag(c.Context(), i.repo, args[1]); err != nil {
+			set := tagResult{Repository: i.repo}
+			if set.Tag, err = r.parseNewTag(c.Context(), i.repo, args[1]); err != nil {
 				return err
 			}
-			if i, err = r.wholeDigest(c.Context(), i); err != nil {
+			if i, err = r.expandShortDigest(c.Context(), i); err != nil {
 				return err
 			}
 			if set.Digest, err = r.client().SetTag(c.Context(), i.repo, i.ref.String(), set.Tag); err != nil {
-				return r.explain(c.Context(), err, i)
+				return r.explainMissingTag(c.Context(), err, i)
 			}
-			return show(c, asJSON, set, func(out io.Writer, set taggedImage) error {
+			return printResult(c, asJSON, set, func(out io.Writer, set tagResult) error {
 				_, err := fmt.Fprintf(out, "%s:%s is now %s\n", set.Repository, set.Tag, set.Digest)
 				return err
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// newTag reads a tag, alone or after the name of its repository.
-func (r *remote) newTag(ctx context.Context, repo, text string) (string, error) {
+// parseNewTag parses the second argument of `flotilla tag`: TAG, or NAME:TAG where NAME is repo.
+func (r *remote) parseNewTag(ctx context.Context, repo, text string) (string, error) {
 	if !strings.ContainsAny(text, ":/") {
 		return text, nil
 	}
-	to, err := r.imageToChange(ctx, text)
+	to, err := r.parseImageToChange(ctx, text)
 	switch {
 	case err != nil:
 		return "", err
 	case to.repo != repo:
 		return "", usageError{fmt.Errorf("the tag must be in %s too; copy the image to %s with docker, crane or skopeo", repo, to.repo)}
-	case !to.said || to.ref.Tag == "":
+	case !to.hasRef || to.ref.Tag == "":
 		return "", usageError{fmt.Errorf("say which tag to set, such as %s:latest", repo)}
 	}
 	return to.ref.Tag, nil
 }
 
-// taggedImage is what came of setting a tag.
-type taggedImage struct {
+// tagResult is the JSON output of `flotilla tag`.
+type tagResult struct {
 	Repository string        `json:"repository"`
 	Tag        string        `json:"tag"`
 	Digest     digest.Digest `json:"digest"`

@@ -175,7 +175,7 @@ func TestLoginMovesNoScript(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", dir)
 	t.Setenv("HOME", dir)
 	const here, elsewhere = "http://127.0.0.1:5000", "https://registry.example"
-	if err := (logins{Server: elsewhere, Logins: map[string]login{elsewhere: {Account: "ann"}}}).write(); err != nil {
+	if err := (savedLogins{Server: elsewhere, Logins: map[string]savedLogin{elsewhere: {Account: "ann"}}}).write(); err != nil {
 		t.Fatal(err)
 	}
 	secret := filepath.Join(dir, "mesh.secret")
@@ -186,8 +186,8 @@ func TestLoginMovesNoScript(t *testing.T) {
 			}
 		}
 		var said strings.Builder
-		r := remote{server: here, secretFile: secret, warnings: &warnings{to: &said}}
-		err := r.useLogin(func(string) bool { return false })
+		r := remote{server: here, secretFile: secret, warnings: &warningPrinter{out: &said}}
+		err := r.applySavedLogin(func(string) bool { return false })
 		if strings.Contains(said.String(), "your login to "+elsewhere+" is not used") != there {
 			t.Errorf("with a secret: %v; it says %q", there, said.String())
 		}
@@ -226,7 +226,7 @@ func TestPrivate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := (&remote{plaintext: row.plaintext}).private(u); (err == nil) != row.good {
+		if err := (&remote{plaintext: row.plaintext}).checkPasswordTransport(u); (err == nil) != row.good {
 			t.Errorf("%+v: %v", row, err)
 		}
 	}
@@ -237,7 +237,7 @@ func TestLoginUsesTLS(t *testing.T) {
 	for server, want := range map[string]string{
 		"registry.example:5000": "https://registry.example:5000", "localhost:5000": "localhost:5000", "http://registry.example": "http://registry.example",
 	} {
-		if got := (&remote{server: server}).secured(); got != want {
+		if got := (&remote{server: server}).serverWithDefaultTLS(); got != want {
 			t.Errorf("%s is asked as %s", server, got)
 		}
 	}

@@ -18,18 +18,18 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// login is an account of a mesh, with what it takes to reach it.
-type login struct {
+// savedLogin is an account of a mesh, with the connection flags that were given at login.
+type savedLogin struct {
 	Account   string `json:"account"`
 	Password  string `json:"password"`
 	CA        string `json:"ca,omitempty"`
 	Plaintext bool   `json:"plaintext,omitempty"`
 }
 
-// logins is what `flotilla login` has stored, in a file that only its user can read.
-type logins struct {
-	Server string           `json:"server"` // the last one, which commands ask by default
-	Logins map[string]login `json:"logins"` // by server, as origin returns it
+// savedLogins is the file that `flotilla login` writes. Only its owner can read it.
+type savedLogins struct {
+	Server string                `json:"server"` // the most recent login, which is the default server
+	Logins map[string]savedLogin `json:"logins"` // keyed by serverOrigin
 }
 
 func loginsFile() (string, error) {
@@ -37,11 +37,11 @@ func loginsFile() (string, error) {
 	return filepath.Join(dir, "flotilla", "logins.json"), err
 }
 
-// readLogins returns no logins where there is no file, or no place for one.
-func readLogins() (l logins, err error) {
-	l.Logins = map[string]login{}
+// readLogins returns an empty set if the file or the user's config directory does not exist.
+func readLogins() (l savedLogins, err error) {
+	l.Logins = map[string]savedLogin{}
 	name, err := loginsFile()
-	if err != nil { // a service has no home
+	if err != nil { // a service may have no home directory
 		return l, nil
 	}
 	b, err := os.ReadFile(name)
@@ -55,12 +55,12 @@ func readLogins() (l logins, err error) {
 		return l, fmt.Errorf("read %s: %w; delete the file and log in again", name, err)
 	}
 	if l.Logins == nil {
-		l.Logins = map[string]login{}
+		l.Logins = map[string]savedLogin{}
 	}
 	return l, nil
 }
 
-func (l logins) write() error {
+func (l savedLogins) write() error {
 	name, err := loginsFile()
 	if err != nil {
 		return err
@@ -72,11 +72,11 @@ func (l logins) write() error {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return err
 	}
-	return durable.WriteFile(name, b) // which makes it with mode 0600
+	return durable.WriteFile(name, b) // creates the file with mode 0600
 }
 
-// origin is a server's scheme, host and port, by which logins are found.
-func origin(server string) string {
+// serverOrigin returns the scheme, host and port of a server, which is the key of its saved login.
+func serverOrigin(server string) string {
 	u, err := url.Parse(withScheme(server))
 	if err != nil {
 		return server
@@ -84,35 +84,34 @@ func origin(server string) string {
 	return u.Scheme + "://" + strings.ToLower(u.Host)
 }
 
-// useLogin has r ask the server that was logged in to, unless the command line or the
-// environment name another, and with that account. Where the mesh's secret is, nothing
-// changes: a script there must not ask another mesh, nor lose a right, since its user
-// has logged in somewhere.
-func (r *remote) useLogin(said func(flag string) bool) error {
+// applySavedLogin selects the saved server, unless a flag or variable names another, and the saved
+// account for it. It does nothing on a machine that has the mesh's secret: a script there must not
+// reach another mesh, or lose permissions, because its user has logged in somewhere.
+func (r *remote) applySavedLogin(isFlagSet func(flag string) bool) error {
 	all, err := readLogins()
-	if r.operator = said("secret-file") || readable(r.secretFile); r.operator {
-		if err == nil && all.Server != "" && origin(all.Server) != origin(r.server) && !said("server") && !said("secret-file") {
-			r.warnings.say(fmt.Sprintf("asking the node on this machine, because %s is here; your login to %s is not used", r.secretFile, origin(all.Server)))
+	if r.hasSecret = isFlagSet("secret-file") || isReadable(r.secretFile); r.hasSecret {
+		if err == nil && all.Server != "" && serverOrigin(all.Server) != serverOrigin(r.server) && !isFlagSet("server") && !isFlagSet("secret-file") {
+			r.warnings.print(fmt.Sprintf("asking the node on this machine, because %s is here; your login to %s is not used", r.secretFile, serverOrigin(all.Server)))
 		}
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if !said("server") && all.Server != "" {
+	if !isFlagSet("server") && all.Server != "" {
 		r.server = all.Server
 	}
-	if l, ok := all.Logins[origin(r.server)]; ok {
+	if l, ok := all.Logins[serverOrigin(r.server)]; ok {
 		r.login = &l
 		r.plaintext = r.plaintext || l.Plaintext
-		if !said("ca") {
+		if !isFlagSet("ca") {
 			r.ca = l.CA
 		}
 	}
 	return nil
 }
 
-func readable(file string) bool {
+func isReadable(file string) bool {
 	f, err := os.Open(file)
 	if err != nil {
 		return false
@@ -121,11 +120,11 @@ func readable(file string) bool {
 	return true
 }
 
-// secured returns the server as docker login takes it: without a scheme, it uses TLS, unless a
-// password may be shown to it without.
-func (r *remote) secured() string {
+// serverWithDefaultTLS adds https:// to a server that has no scheme, as docker login does, unless a
+// password may be sent to it over plain HTTP.
+func (r *remote) serverWithDefaultTLS() string {
 	u, err := url.Parse(withScheme(r.server))
-	if err != nil || strings.Contains(r.server, "://") || r.private(u) == nil {
+	if err != nil || strings.Contains(r.server, "://") || r.checkPasswordTransport(u) == nil {
 		return r.server
 	}
 	return "https://" + r.server
@@ -143,7 +142,7 @@ server, and do what the account may do: an administrator needs no copy of the me
 secret. The account and its password are stored in a file that only you can read, until
 flotilla logout.`,
 		Example: `  flotilla login https://registry.example --user ann`,
-		Args:    atMostOne("server"),
+		Args:    atMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				r.server = args[0]
@@ -151,10 +150,10 @@ flotilla logout.`,
 			if err := r.checkPasswordEncoding(); err != nil {
 				return err
 			}
-			if r.server = r.secured(); !strings.Contains(r.server, "://") && requiresTLS(c.Context(), origin(r.server)) {
+			if r.server = r.serverWithDefaultTLS(); !strings.Contains(r.server, "://") && requiresTLS(c.Context(), serverOrigin(r.server)) {
 				r.server = "https://" + r.server
 			}
-			server := origin(r.server)
+			server := serverOrigin(r.server)
 			u, err := url.Parse(withScheme(r.server))
 			if err != nil || u.Host == "" {
 				return usageError{errors.New("the server must be HOST:PORT, or a URL such as https://registry.example")}
@@ -162,22 +161,22 @@ flotilla logout.`,
 			if account == "" {
 				account = u.User.Username()
 			}
-			if err := r.private(u); err != nil { // before anything is asked or sent
+			if err := r.checkPasswordTransport(u); err != nil { // before the password is asked for or sent
 				return err
 			}
-			password, err := askLogin(c, &account, stdin)
+			password, err := promptCredentials(c, &account, stdin)
 			if err != nil {
 				return err
 			}
 			secret := r.secretFile
 			r.server, r.secretFile = server, ""
-			r.login = &login{Account: account, Password: password, Plaintext: r.plaintext}
+			r.login = &savedLogin{Account: account, Password: password, Plaintext: r.plaintext}
 			if r.ca != "" {
 				if r.login.CA, err = filepath.Abs(r.ca); err != nil {
 					return err
 				}
 			}
-			if err := r.tryLogin(c); err != nil {
+			if err := r.verifyLogin(c); err != nil {
 				return err
 			}
 			all, err := readLogins()
@@ -188,46 +187,46 @@ flotilla logout.`,
 			if err := all.write(); err != nil {
 				return fmt.Errorf("store the login: %w", err)
 			}
-			err = show(c, asJSON, loggedIn{server, account}, func(out io.Writer, l loggedIn) error {
+			err = printResult(c, asJSON, loginResult{server, account}, func(out io.Writer, l loginResult) error {
 				_, err := fmt.Fprintf(out, "logged in to %s as %s\n", l.Server, l.Account)
 				return err
 			})
-			if c.Flags().Changed("secret-file") || readable(secret) {
+			if c.Flags().Changed("secret-file") || isReadable(secret) {
 				fmt.Fprintf(c.ErrOrStderr(), "commands that find the secret of a mesh, as here in %s, use that instead\n", secret)
 			}
 			return err
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	c.PreRunE = func(c *cobra.Command, _ []string) error { // nothing of an earlier login
-		return fromEnvironment(c.Flags(), []string{"server", "secret-file", "ca"})
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore saved logins
+		return setFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"})
 	}
 	c.Flags().StringVarP(&account, "user", "u", "", "name of the account (default: asks for it)")
-	passwordFlag(c, &stdin)
+	addPasswordStdinFlag(c, &stdin)
 	return c
 }
 
-// loggedIn is the account at a server that the commands use, or have used until now.
-type loggedIn struct {
+// loginResult is the JSON output of login and logout.
+type loginResult struct {
 	Server  string `json:"server"`
 	Account string `json:"account"`
 }
 
-// tryLogin proves that the mesh knows the account. One without accounts takes any
-// password, so it is asked without one first.
-func (r *remote) tryLogin(c *cobra.Command) error {
-	open := *r
-	open.login = nil
-	if _, err := open.client().Status(c.Context()); err == nil {
+// verifyLogin checks that the mesh accepts the account. A mesh without accounts accepts any
+// password, so the first request is sent without one.
+func (r *remote) verifyLogin(c *cobra.Command) error {
+	anonymous := *r
+	anonymous.login = nil
+	if _, err := anonymous.client().Status(c.Context()); err == nil {
 		return errors.New("this mesh has no accounts, so there is nothing to log in with; flotilla user add makes the first")
 	}
 	_, err := r.client().Status(c.Context())
 	return err
 }
 
-// askLogin asks for what the command line does not say.
-func askLogin(c *cobra.Command, account *string, stdin bool) (password string, err error) {
+// promptCredentials prompts for the account if it is empty, and reads the password.
+func promptCredentials(c *cobra.Command, account *string, stdin bool) (password string, err error) {
 	terminal := term.IsTerminal(int(os.Stdin.Fd()))
 	if *account == "" {
 		if stdin || !terminal {
@@ -244,17 +243,17 @@ func askLogin(c *cobra.Command, account *string, stdin bool) (password string, e
 		return readPassword(c, stdin)
 	}
 	fmt.Fprint(c.ErrOrStderr(), "Password: ")
-	password, err = readHidden(c.Context(), int(os.Stdin.Fd()))
+	password, err = readWithoutEcho(c.Context(), int(os.Stdin.Fd()))
 	fmt.Fprintln(c.ErrOrStderr())
 	return password, err
 }
 
-func forgetLoginCommand() *cobra.Command {
+func logoutCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "logout [SERVER]",
 		Short: "Forget the account of flotilla login",
-		Args:  atMostOne("server"),
+		Args:  atMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
 			all, err := readLogins()
 			if err != nil {
@@ -262,9 +261,9 @@ func forgetLoginCommand() *cobra.Command {
 			}
 			server := all.Server
 			if len(args) > 0 {
-				server = origin(args[0])
+				server = serverOrigin(args[0])
 				if _, ok := all.Logins[server]; !ok && !strings.Contains(args[0], "://") {
-					server = origin("https://" + args[0])
+					server = serverOrigin("https://" + args[0])
 				}
 			}
 			old, ok := all.Logins[server]
@@ -278,12 +277,12 @@ func forgetLoginCommand() *cobra.Command {
 			if err := all.write(); err != nil {
 				return fmt.Errorf("forget the login: %w", err)
 			}
-			return show(c, asJSON, loggedIn{server, old.Account}, func(out io.Writer, l loggedIn) error {
+			return printResult(c, asJSON, loginResult{server, old.Account}, func(out io.Writer, l loginResult) error {
 				_, err := fmt.Fprintf(out, "logged out of %s\n", l.Server)
 				return err
 			})
 		},
 	}
-	jsonFlag(c, &asJSON)
+	addJSONFlag(c, &asJSON)
 	return c
 }

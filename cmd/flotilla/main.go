@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -22,16 +21,16 @@ const (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // the first signal asks the process to stop, a second one ends it
+	context.AfterFunc(ctx, stop) // the first signal starts a graceful stop; a second one kills the process
 	os.Exit(run(ctx, os.Args[1:]))
 }
 
-// rootCommand has all commands below it.
+// rootCommand builds the tree of all commands.
 func rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "flotilla",
 		Short:         "A decentralised container registry",
-		Version:       buildOf(debug.ReadBuildInfo()).long(),
+		Version:       parseBuildInfo(debug.ReadBuildInfo()).fullVersion(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
@@ -39,13 +38,13 @@ func rootCommand() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), settingsCommand(), configCommand(), drainCommand(), removeCommand()}},
+		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), pinCommand(), gcCommand()}},
-		{"Accounts:", []*cobra.Command{loginCommand(), forgetLoginCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
+		{"Accounts:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
 		{"Other registries:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
 		{"Backup and recovery:", []*cobra.Command{backupCommand(), restoreCommand(), recoverCommand()}},
-		{"Names of earlier releases:", []*cobra.Command{applyCommand("Same as flotilla policy apply"), getCommand("Same as flotilla policy get"),
-			revokeCommand("logout-all", "Same as flotilla token revoke-all")}},
+		{"Names of earlier releases:", []*cobra.Command{policyApplyCommand("Same as flotilla policy apply"), policyGetCommand("Same as flotilla policy get"),
+			revokeTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {
@@ -63,11 +62,12 @@ func rootCommand() *cobra.Command {
 			c.Args = noArguments
 		}
 	}
-	completionCommand(root)
+	addCompletionCommand(root)
 	return root
 }
 
-// run executes one command line. An error is one line on stderr.
+// run executes one command line and returns the exit code. An error is printed as one line on
+// stderr.
 func run(ctx context.Context, args []string) int {
 	root := rootCommand()
 	root.SetArgs(args)
@@ -85,61 +85,15 @@ func run(ctx context.Context, args []string) int {
 	return exitFailed
 }
 
-// usageError is an error in the command line itself.
+// usageError marks a mistake in the command line or the settings, and causes exit code exitUsage.
 type usageError struct{ error }
 
 func (u usageError) Unwrap() error { return u.error }
 
-// loggedError is an error that is in the node's log already.
+// loggedError marks an error that is already in the node's log, and is not printed again.
 type loggedError struct{ error }
 
 func (l loggedError) Unwrap() error { return l.error }
 
-// noArguments is the rule of commands that stand alone, or above others.
-func noArguments(c *cobra.Command, args []string) error {
-	if len(args) > 0 && c.HasAvailableSubCommands() {
-		return unknownCommand(c, args[0])
-	}
-	if len(args) > 0 {
-		return usageError{fmt.Errorf("%s takes no arguments, but got %q", c.CommandPath(), args[0])}
-	}
-	return nil
-}
-
-// synonyms are words of other programs for what is a command here.
-var synonyms = map[string]string{"passwd": "rotate", "password": "rotate", "rm": "remove", "delete": "remove", "ls": "list", "create": "add", "new": "add", "start": "serve", "run": "serve",
-	"show": "get", "set": "apply", "revoke": "revoke-all"}
-
-// rootSynonyms are those for what stands directly below flotilla, where remove is for nodes.
-var rootSynonyms = map[string]string{"ls": "images", "list": "images", "repo": "images", "repos": "images", "image": "images", "catalog": "images",
-	"delete": "rm", "rmi": "rm", "untag": "rm", "members": "status", "nodes": "status", "node": "status", "ps": "status", "info": "status", "health": "status",
-	"start": "serve", "run": "serve", "join": "serve", "init": "serve", "up": "dev", "passwd": "user rotate", "log": "history", "find": "where", "search": "images"}
-
-// unknownCommand says which command below c was probably meant.
-func unknownCommand(c *cobra.Command, name string) error {
-	if c.HasParent() {
-		return unknownBelow(c, name, synonyms)
-	}
-	if verb := word(name); verb == "push" || verb == "pull" {
-		return usageError{fmt.Errorf("unknown command %q; images are pushed and pulled with docker, podman or another client", name)}
-	}
-	return unknownBelow(c, name, rootSynonyms)
-}
-
-func unknownBelow(c *cobra.Command, name string, synonyms map[string]string) error {
-	var known []string
-	for _, sub := range c.Commands() {
-		if sub.IsAvailableCommand() {
-			known = append(known, sub.Name())
-		}
-	}
-	meant := nearest(name, known)
-	other := synonyms[word(name)]
-	if first, _, _ := strings.Cut(other, " "); slices.Contains(known, first) {
-		meant = other
-	}
-	if meant == "" {
-		return usageError{fmt.Errorf("unknown command %q; %s --help lists them", name, c.CommandPath())}
-	}
-	return usageError{fmt.Errorf("unknown command %q; did you mean \"%s %s\"?", name, c.CommandPath(), meant)}
-}
+// errNotConfirmed ends a command that has only printed what it would do.
+var errNotConfirmed = errors.New("no changes made; add --yes to proceed")

@@ -390,9 +390,9 @@ func TestEnvironmentExample(t *testing.T) {
 		t.Fatal(err)
 	}
 	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	serveFlags(flags, new(node.Config))
+	addServeFlags(flags, new(node.Config))
 	flags.VisitAll(func(f *pflag.Flag) {
-		if name := environmentName(f.Name); !bytes.Contains(b, []byte(name+"=")) {
+		if name := envVarName(f.Name); !bytes.Contains(b, []byte(name+"=")) {
 			t.Errorf("deploy/flotilla.env does not show %s", name)
 		}
 	})
@@ -411,7 +411,7 @@ func TestSettingsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	serveFlags(flags, new(node.Config))
+	addServeFlags(flags, new(node.Config))
 	shown := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| `--.*? \\|").FindAllString(string(b), -1) {
 		for _, name := range regexp.MustCompile("`--([a-z-]+)`").FindAllStringSubmatch(row, -1) {
@@ -434,11 +434,11 @@ func TestEnvironmentSetsFlags(t *testing.T) {
 	t.Setenv("FLOTILLA_SERVICE_HOST", "10.0.0.1")
 	var cfg node.Config
 	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	serveFlags(flags, &cfg)
+	addServeFlags(flags, &cfg)
 	if err := flags.Parse([]string{"--zone", "ship"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := fromEnvironment(flags, nil); err != nil {
+	if err := setFlagsFromEnv(flags, nil); err != nil {
 		t.Fatal(err)
 	}
 	if cfg.PeerListen != ":6001" || cfg.Zone != "ship" || len(cfg.Join) != 2 {
@@ -447,11 +447,11 @@ func TestEnvironmentSetsFlags(t *testing.T) {
 	t.Setenv("FLOTILLA_NAME", "\"n1\"")
 	t.Setenv("FLOTILLA_WEIGHT", "")
 	t.Setenv("FLOTILLA_ALLOW_SPARSE", "TRUE\r")
-	if err := fromEnvironment(flags, nil); err != nil || cfg.Name != "n1" || cfg.Weight != node.OfDisk || !cfg.AllowSparse {
+	if err := setFlagsFromEnv(flags, nil); err != nil || cfg.Name != "n1" || cfg.Weight != node.OfDisk || !cfg.AllowSparse {
 		t.Errorf("error %v, name %q, weight %d, allow-sparse %t", err, cfg.Name, cfg.Weight, cfg.AllowSparse)
 	}
 	t.Setenv("FLOTILLA_REPLICAS", "many")
-	if err := fromEnvironment(flags, nil); err == nil || !strings.Contains(err.Error(), "FLOTILLA_REPLICAS") {
+	if err := setFlagsFromEnv(flags, nil); err == nil || !strings.Contains(err.Error(), "FLOTILLA_REPLICAS") {
 		t.Errorf("error %v, want one that names the variable", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// manualCommand writes the man pages that packages install. They are made of what
-// --help shows, so that the two cannot disagree.
+// manualCommand writes the man pages that packages install. They are generated from the --help
+// texts, so the two cannot disagree.
 func manualCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "manual DIRECTORY",
@@ -23,66 +23,66 @@ func manualCommand() *cobra.Command {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err
 			}
-			return writeManual(c.Root(), args[0], buildOf(debug.ReadBuildInfo()))
+			return writeManPages(c.Root(), args[0], parseBuildInfo(debug.ReadBuildInfo()))
 		},
 	}
 }
 
-// writeManual writes the page of a command, and those of the commands below it.
-func writeManual(c *cobra.Command, folder string, b buildInfo) error {
-	file := filepath.Join(folder, pageName(c)+".1")
-	if err := os.WriteFile(file, []byte(manualPage(c, b)), 0o644); err != nil {
+// writeManPages writes the man page of a command and of all its subcommands.
+func writeManPages(c *cobra.Command, folder string, b buildInfo) error {
+	file := filepath.Join(folder, manPageName(c)+".1")
+	if err := os.WriteFile(file, []byte(renderManPage(c, b)), 0o644); err != nil {
 		return err
 	}
 	for _, sub := range c.Commands() {
 		if !sub.IsAvailableCommand() {
 			continue
 		}
-		if err := writeManual(sub, folder, b); err != nil {
+		if err := writeManPages(sub, folder, b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func pageName(c *cobra.Command) string { return strings.ReplaceAll(c.CommandPath(), " ", "-") }
+func manPageName(c *cobra.Command) string { return strings.ReplaceAll(c.CommandPath(), " ", "-") }
 
-// manualPage is the page of one command in the macros of man(7).
-func manualPage(c *cobra.Command, b buildInfo) string {
+// renderManPage returns the page of one command in man(7) macros.
+func renderManPage(c *cobra.Command, b buildInfo) string {
 	var out strings.Builder
-	fmt.Fprintf(&out, ".TH %s 1 %q %q\n", roff(strings.ToUpper(pageName(c))), b.date, "flotilla "+b.version)
-	fmt.Fprintf(&out, ".SH NAME\n%s \\- %s\n", roff(pageName(c)), roff(c.Short))
-	fmt.Fprintf(&out, ".SH SYNOPSIS\n.B %s\n", roff(c.UseLine()))
+	fmt.Fprintf(&out, ".TH %s 1 %q %q\n", escapeRoff(strings.ToUpper(manPageName(c))), b.date, "flotilla "+b.version)
+	fmt.Fprintf(&out, ".SH NAME\n%s \\- %s\n", escapeRoff(manPageName(c)), escapeRoff(c.Short))
+	fmt.Fprintf(&out, ".SH SYNOPSIS\n.B %s\n", escapeRoff(c.UseLine()))
 	text := c.Long
 	if text == "" {
 		text = c.Short + "."
 	}
-	fmt.Fprintf(&out, ".SH DESCRIPTION\n%s", roffText(text))
-	manualCommands(&out, c)
+	fmt.Fprintf(&out, ".SH DESCRIPTION\n%s", formatRoffText(text))
+	writeManSubcommands(&out, c)
 	c.InitDefaultHelpFlag()
 	if c.LocalFlags().HasAvailableFlags() {
 		out.WriteString(".SH OPTIONS\n")
-		c.LocalFlags().VisitAll(func(f *pflag.Flag) { manualFlag(&out, f) })
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) { writeManFlag(&out, f) })
 	}
 	if c.HasParent() {
-		fmt.Fprintf(&out, ".SH SEE ALSO\n.BR %s (1)\n", roff(pageName(c.Parent())))
+		fmt.Fprintf(&out, ".SH SEE ALSO\n.BR %s (1)\n", escapeRoff(manPageName(c.Parent())))
 	}
 	return out.String()
 }
 
-func manualCommands(out *strings.Builder, c *cobra.Command) {
+func writeManSubcommands(out *strings.Builder, c *cobra.Command) {
 	if !c.HasAvailableSubCommands() {
 		return
 	}
 	out.WriteString(".SH COMMANDS\n")
 	for _, sub := range c.Commands() {
 		if sub.IsAvailableCommand() {
-			fmt.Fprintf(out, ".TP\n.BR %s (1)\n%s\n", roff(pageName(sub)), roff(sub.Short))
+			fmt.Fprintf(out, ".TP\n.BR %s (1)\n%s\n", escapeRoff(manPageName(sub)), escapeRoff(sub.Short))
 		}
 	}
 }
 
-func manualFlag(out *strings.Builder, f *pflag.Flag) {
+func writeManFlag(out *strings.Builder, f *pflag.Flag) {
 	if f.Hidden {
 		return
 	}
@@ -91,21 +91,20 @@ func manualFlag(out *strings.Builder, f *pflag.Flag) {
 	if f.Shorthand != "" {
 		name = "-" + f.Shorthand + ", " + name
 	}
-	fmt.Fprintf(out, ".TP\n\\fB%s\\fR", roff(name))
+	fmt.Fprintf(out, ".TP\n\\fB%s\\fR", escapeRoff(name))
 	if kind != "" {
-		fmt.Fprintf(out, " \\fI%s\\fR", roff(kind))
+		fmt.Fprintf(out, " \\fI%s\\fR", escapeRoff(kind))
 	}
 	switch f.DefValue {
 	case "", "0", "0s", "false", "[]":
 	default:
 		usage += " (default " + f.DefValue + ")"
 	}
-	fmt.Fprintf(out, "\n%s\n", roff(usage))
+	fmt.Fprintf(out, "\n%s\n", escapeRoff(usage))
 }
 
-// roffText sets paragraphs as they are, and indented lines, which are examples,
-// line by line.
-func roffText(text string) string {
+// formatRoffText converts a help text to roff. Indented lines are examples, and are not reflowed.
+func formatRoffText(text string) string {
 	var out strings.Builder
 	example := false
 	for line := range strings.Lines(text) {
@@ -118,7 +117,7 @@ func roffText(text string) string {
 			out.WriteString(".PP\n")
 			continue
 		}
-		out.WriteString(roff(line) + "\n")
+		out.WriteString(escapeRoff(line) + "\n")
 	}
 	if example {
 		out.WriteString(".fi\n")
@@ -126,9 +125,9 @@ func roffText(text string) string {
 	return out.String()
 }
 
-// roff has a text mean itself: no escape, no request at the start of a line, and
-// hyphens that can be copied into a shell.
-func roff(text string) string {
+// escapeRoff escapes backslashes, a leading control character, and hyphens, which could otherwise
+// not be pasted into a shell.
+func escapeRoff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n", " ").Replace(text)
 	if strings.HasPrefix(text, ".") || strings.HasPrefix(text, "'") {
 		text = `\&` + text

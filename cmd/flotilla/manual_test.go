@@ -12,7 +12,7 @@ func TestManualPage(t *testing.T) {
 	c := &cobra.Command{Use: "sail PORT", Short: "Go to a port", Long: "Go there.\n\n  flotilla sail a\\b\n\n.hidden is no request", Run: func(*cobra.Command, []string) {}}
 	c.Flags().String("speed", "5", "`knots` to go at")
 	root.AddCommand(c)
-	page := manualPage(c, buildInfo{version: "v1", date: "2026-01-02"})
+	page := renderManPage(c, buildInfo{version: "v1", date: "2026-01-02"})
 	for _, want := range []string{
 		".TH FLOTILLA\\-SAIL 1 \"2026-01-02\" \"flotilla v1\"\n",
 		"flotilla\\-sail \\- Go to a port\n",

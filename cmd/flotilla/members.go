@@ -28,7 +28,7 @@ ends. The command shows the progress. You may interrupt it: the node continues,
 and the same command shows the progress again.`,
 		Args: oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
-			member, asked, err := r.member(c.Context(), args[0])
+			member, isServer, err := r.findMember(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
@@ -44,7 +44,7 @@ and the same command shows the progress again.`,
 			case cancel:
 				state = "in"
 			case !detach:
-				w := &drainWatch{member: member, asked: asked, out: aside(c, asJSON), bar: progress.On(os.Stderr)}
+				w := &drainWatch{member: member, isServer: isServer, out: messageWriter(c, asJSON), bar: progress.On(os.Stderr)}
 				left, err := r.watchDrain(c.Context(), w)
 				w.bar.End()
 				if err != nil {
@@ -54,26 +54,25 @@ and the same command shows the progress again.`,
 					state = "left"
 				}
 			}
-			return show(c, asJSON, drained{member.Name, state}, quiet)
+			return printResult(c, asJSON, memberResult{member.Name, state}, printNothing)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node owns blobs again")
 	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return at once")
 	return c
 }
 
-// drained is what drain and remove answer with --json. State is in, draining, left or
-// removed.
-type drained struct {
+// memberResult is the JSON output of drain and remove. State is in, draining, left or removed.
+type memberResult struct {
 	Node  string `json:"node"`
 	State string `json:"state"`
 }
 
-// member finds the member that people call name, and says whether it is the
-// node asked.
-func (r *remote) member(ctx context.Context, name string) (found admin.MemberStatus, asked bool, err error) {
+// findMember returns the member with this name or ID, and whether it is the node that answers the
+// command.
+func (r *remote) findMember(ctx context.Context, name string) (found admin.MemberStatus, isServer bool, err error) {
 	s, err := r.client().Status(ctx)
 	if err != nil {
 		return found, false, err
@@ -86,26 +85,26 @@ func (r *remote) member(ctx context.Context, name string) (found admin.MemberSta
 	return found, false, fmt.Errorf("the mesh has no member named %s", name)
 }
 
-// maxBadLooks is how many unsuccessful looks in a row are tolerated, since some
-// states are temporary: gossip shows a leaving node as down before the metadata says
-// that it has left, and a stopping node cuts connections before it closes its port.
-const maxBadLooks = 10
+// maxFailedPolls is how many consecutive bad polls end the watch of a drain. Single ones are normal:
+// gossip shows a leaving node as down before the metadata says that it has left, and a stopping node
+// cuts connections before it closes its port.
+const maxFailedPolls = 10
 
-// drainWatch looks at a member whose drain has begun until it has left.
+// drainWatch is the state of polling a draining member until it has left.
 type drainWatch struct {
-	member admin.MemberStatus
-	asked  bool      // the command asks this member itself: once it has left, its port is closed
-	out    io.Writer // gets a line for each change
-	told   string    // the last standing there
-	silent int       // looks in a row without an answer
-	down   int       // looks in a row at which the member was down
+	member       admin.MemberStatus
+	isServer     bool      // the member itself is polled, so a closed port means that it has left
+	out          io.Writer // receives one line for each change of standing
+	lastStanding string    // the standing that was printed last
+	failedPolls  int       // consecutive polls without an answer
+	downPolls    int       // consecutive polls that showed the member as down
 
-	bar  *progress.Bar
-	most int64 // bytes that the others had to copy when it was most
+	bar       *progress.Bar
+	peakBytes int64 // the highest number of bytes left to copy so far; the total of the bar
 }
 
-// watchDrain returns when the member has left, or when there is no hope that it
-// will, or that this can be seen from here. When ctx ends, the member goes on.
+// watchDrain polls until the member has left, stays down, or cannot be observed through this server.
+// If ctx ends, it returns without an error, and the drain continues.
 func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ error) {
 	for {
 		s, err := r.client().Status(ctx)
@@ -113,12 +112,12 @@ func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ er
 			return false, nil
 		}
 		if err != nil {
-			left, err = w.unanswered(err)
+			left, err = w.handlePollError(err)
 		} else {
-			left, err = w.answered(s)
+			left, err = w.handleStatus(s)
 		}
 		if left {
-			w.tell(" has left the mesh")
+			w.printLine(" has left the mesh")
 		}
 		if left || err != nil {
 			return left, err
@@ -130,61 +129,61 @@ func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ er
 	}
 }
 
-// tell writes a line about the member above the bar.
-func (w *drainWatch) tell(what string) {
+// printLine prints the member's name and text above the progress bar.
+func (w *drainWatch) printLine(text string) {
 	w.bar.Clear()
-	fmt.Fprintln(w.out, w.member.Name+what)
+	fmt.Fprintln(w.out, w.member.Name+text)
 }
 
-// show draws how much of what the others have to copy is there. It includes what they
-// copy for other reasons.
-func (w *drainWatch) show(c admin.CopiesStatus) {
-	w.most = max(w.most, c.BytesToMove)
+// showProgress draws how much the other nodes still have to copy. That includes copies that are
+// unrelated to the drain.
+func (w *drainWatch) showProgress(c admin.CopiesStatus) {
+	w.peakBytes = max(w.peakBytes, c.BytesToMove)
 	text := w.member.Name + ": checking which blobs the other nodes need"
 	if c.BytesToMove > 0 {
-		text = fmt.Sprintf("%s: %s to copy", w.member.Name, size(c.BytesToMove))
+		text = fmt.Sprintf("%s: %s to copy", w.member.Name, formatSize(c.BytesToMove))
 	}
 	if c.TimeToGo > 0 {
-		text += ", " + timeLeft(c.TimeToGo)
+		text += ", " + formatTimeLeft(c.TimeToGo)
 	}
-	w.bar.Show(w.most-c.BytesToMove, w.most, text)
+	w.bar.Show(w.peakBytes-c.BytesToMove, w.peakBytes, text)
 }
 
-func (w *drainWatch) unanswered(why error) (left bool, _ error) {
+func (w *drainWatch) handlePollError(pollErr error) (left bool, _ error) {
 	var network *net.OpError
-	if w.asked && errors.As(why, &network) && network.Op == "dial" {
+	if w.isServer && errors.As(pollErr, &network) && network.Op == "dial" {
 		return true, nil
 	}
-	w.silent++
-	if !w.asked || w.silent == maxBadLooks {
-		return false, fmt.Errorf("%w; ask another node for the progress of %s", why, w.member.Name)
+	w.failedPolls++
+	if !w.isServer || w.failedPolls == maxFailedPolls {
+		return false, fmt.Errorf("%w; ask another node for the progress of %s", pollErr, w.member.Name)
 	}
 	return false, nil
 }
 
-func (w *drainWatch) answered(s admin.Status) (left bool, _ error) {
-	w.silent = 0
+func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
+	w.failedPolls = 0
 	i := slices.IndexFunc(s.Members, func(m admin.MemberStatus) bool { return m.ID == w.member.ID })
 	if i < 0 {
 		return true, nil
 	}
 	if s.Members[i].State == "down" {
-		w.down++
-		if w.down == maxBadLooks {
+		w.downPolls++
+		if w.downPolls == maxFailedPolls {
 			return false, fmt.Errorf("%s is down and cannot hand over its blobs; if it is lost, run flotilla remove", w.member.Name)
 		}
 		return false, nil
 	}
-	w.down = 0
-	if standing := s.Members[i].Standing; standing != w.told {
-		w.tell(": " + standing)
-		w.told = standing
+	w.downPolls = 0
+	if standing := s.Members[i].Standing; standing != w.lastStanding {
+		w.printLine(": " + standing)
+		w.lastStanding = standing
 	}
-	w.show(s.Copies)
+	w.showProgress(s.Copies)
 	return false, nil
 }
 
-func removeCommand() *cobra.Command {
+func removeNodeCommand() *cobra.Command {
 	var r remote
 	var yes, asJSON bool
 	c := &cobra.Command{
@@ -192,30 +191,30 @@ func removeCommand() *cobra.Command {
 		Short: "Permanently remove a dead node from the mesh; the others replace its copies",
 		Args:  oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
-			member, _, err := r.member(c.Context(), args[0])
+			member, _, err := r.findMember(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
 			if !yes {
-				out := aside(c, asJSON)
+				out := messageWriter(c, asJSON)
 				fmt.Fprintf(out, "%s (%s) is %s. It would be removed from the mesh permanently and could not return with its data directory.\n"+
 					"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.\n", member.Name, member.ID, member.State)
 				if member.State == "up" {
 					fmt.Fprintf(out, "The node is up: use flotilla drain %s instead, so that it hands over its blobs first.\n", member.Name)
 				}
-				return errNotSaid
+				return errNotConfirmed
 			}
 			if err := r.client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
-			return show(c, asJSON, drained{member.Name, "removed"}, func(out io.Writer, d drained) error {
+			return printResult(c, asJSON, memberResult{member.Name, "removed"}, func(out io.Writer, d memberResult) error {
 				_, err := fmt.Fprintf(out, "%s was removed. Its disk still holds the mesh's secret: if others may have the disk, change the secret (see SECURITY.md).\n", d.Node)
 				return err
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&yes, "yes", false, "remove the node; without this flag, the command only says what it would do")
 	return c
 }

@@ -32,12 +32,11 @@ may pin for a zone that has no node yet.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(pinAddCommand(), plainListCommand("List the pins", (*client.Client).Pins, printPins), pinRemoveCommand(), pinStatusCommand())
+	c.AddCommand(pinAddCommand(), listCommand("List the pins", (*client.Client).Pins, printPins), pinRemoveCommand(), pinStatusCommand())
 	return c
 }
 
-// pinChangeCommand is what adding a pin and taking it back have in common. send
-// has the mesh do it.
+// pinChangeCommand builds pin add or pin remove, which share their flags. send makes the request.
 func pinChangeCommand(verb, short string, send func(*client.Client, context.Context, admin.Pin) (admin.PinChange, error)) *cobra.Command {
 	var r remote
 	var p admin.Pin
@@ -53,10 +52,10 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 			if strings.ContainsAny(p.Zone, "*?,") {
 				return usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
 			}
-			if err := r.checkHost(c.Context(), p.Repo); err != nil {
+			if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
 				return err
 			}
-			p.Repo = r.withoutHost(p.Repo)
+			p.Repo = r.trimRegistryHost(p.Repo)
 			if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
 				p.Repo, p.Tag = name, tag
 			}
@@ -64,15 +63,15 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, done, quiet); err != nil {
+			if err := printResult(c, asJSON, done, printNothing); err != nil {
 				return err
 			}
-			tellAll(c, "warning: ", done.Warnings)
-			return behind(done.Everywhere)
+			printNotes(c, "warning: ", done.Warnings)
+			return checkAppliedEverywhere(done.Everywhere)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&p.Zone, "zone", "", "zone that keeps the images")
 	c.Flags().StringVar(&p.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
 	c.Flags().StringVar(&p.Tag, "tag", "", "pattern of tags; * matches any characters; covers the images that have such a tag now (default: all images, with or without a tag)")
@@ -114,19 +113,19 @@ fails (exit code 1) if any pin is incomplete.`,
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, s, printPinsStatus); err != nil {
+			if err := printResult(c, asJSON, s, printPinsStatus); err != nil {
 				return err
 			}
-			return allHold(s)
+			return checkPinsComplete(s)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// allHold is nil where every pin holds.
-func allHold(s admin.PinsStatus) error {
+// checkPinsComplete returns an error if any pin is incomplete.
+func checkPinsComplete(s admin.PinsStatus) error {
 	broken := 0
 	for _, p := range s.Pins {
 		if !p.Holds {
@@ -148,13 +147,13 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 			holds = "no"
 		}
 		if p.MissingBlobs > 0 {
-			missing, wait = fmt.Sprintf("%s, %s", count(p.MissingBlobs, "blob"), size(p.MissingBytes)), "unknown"
+			missing, wait = fmt.Sprintf("%s, %s", pluralize(p.MissingBlobs, "blob"), formatSize(p.MissingBytes)), "unknown"
 		}
 		if p.TimeToGo > 0 {
 			wait = max(p.TimeToGo.Round(time.Second), time.Second).String()
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s\n",
-			p.Zone, p.Repo, cmp.Or(p.Tag, "-"), holds, p.Images, p.Blobs, size(p.Bytes), missing, wait)
+			p.Zone, p.Repo, cmp.Or(p.Tag, "-"), holds, p.Images, p.Blobs, formatSize(p.Bytes), missing, wait)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -164,7 +163,7 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 	}
 	for _, p := range s.Pins {
 		switch {
-		case p.Why == "blobs are missing": // as the table says
+		case p.Why == "blobs are missing": // the table already shows this
 		case p.Why != "":
 			fmt.Fprintf(out, "%s: %s\n", p.Pin, p.Why)
 		case p.Images == 0:
@@ -172,7 +171,7 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 		}
 	}
 	named := admin.Pin{}
-	for _, f := range s.Failures { // the pin's own line says why the first node failed
+	for _, f := range s.Failures { // skip each pin's first failure, which the pin's own line reports
 		if f.Pin == named {
 			fmt.Fprintf(out, "%s: %s could not copy blobs: %s\n", f.Pin, f.Node, f.Why)
 		}

@@ -90,7 +90,7 @@ func TestPrintPinsStatus(t *testing.T) {
 	if strings.Contains(out.String(), "blobs are missing") {
 		t.Errorf("what the table says is said again:\n%s", out.String())
 	}
-	if err := allHold(s); err == nil || !strings.Contains(err.Error(), "3 of 5") {
+	if err := checkPinsComplete(s); err == nil || !strings.Contains(err.Error(), "3 of 5") {
 		t.Error(err)
 	}
 	b, err := json.Marshal(s)

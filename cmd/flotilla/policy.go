@@ -22,15 +22,15 @@ func policyCommand() *cobra.Command {
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(getCommand("Print the access policy, as flotilla policy apply takes it"),
-		applyCommand("Replace the access policy: who may do what, immutable tags, limits"))
+	c.AddCommand(policyGetCommand("Print the access policy, as flotilla policy apply takes it"),
+		policyApplyCommand("Replace the access policy: who may do what, immutable tags, limits"))
 	return c
 }
 
-// maxPolicy bounds the file that apply reads; nodes take no larger one.
-const maxPolicy = 256 << 10
+// maxPolicySize bounds the file that apply reads. Nodes refuse larger ones.
+const maxPolicySize = 256 << 10
 
-func applyCommand(short string) *cobra.Command {
+func policyApplyCommand(short string) *cobra.Command {
 	var r remote
 	var file string
 	var dryRun, asJSON bool
@@ -69,7 +69,7 @@ Without that line, the document replaces any revision.
 			if file == "" {
 				return usageError{errors.New("-f FILE is required; -f - reads standard input")}
 			}
-			document, err := readDocument(c, file)
+			document, err := readPolicyFile(c, file)
 			if err != nil {
 				return err
 			}
@@ -77,18 +77,18 @@ Without that line, the document replaces any revision.
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, done, printApplied); err != nil {
+			if err := printResult(c, asJSON, done, printApplied); err != nil {
 				return err
 			}
-			tellAll(c, "warning: ", done.Warnings)
+			printNotes(c, "warning: ", done.Warnings)
 			if dryRun {
 				fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
 			}
-			return behind(done.Everywhere)
+			return checkAppliedEverywhere(done.Everywhere)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().StringVarP(&file, "file", "f", "", "access policy, in YAML or JSON")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
 	return c
@@ -99,7 +99,7 @@ func printApplied(out io.Writer, done admin.Applied) error {
 	return err
 }
 
-func readDocument(c *cobra.Command, file string) ([]byte, error) {
+func readPolicyFile(c *cobra.Command, file string) ([]byte, error) {
 	in := c.InOrStdin()
 	if file != "-" {
 		f, err := os.Open(file)
@@ -109,14 +109,14 @@ func readDocument(c *cobra.Command, file string) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	b, err := io.ReadAll(io.LimitReader(in, maxPolicy+1))
-	if err == nil && len(b) > maxPolicy {
-		err = fmt.Errorf("%s is larger than %d KiB", file, maxPolicy>>10)
+	b, err := io.ReadAll(io.LimitReader(in, maxPolicySize+1))
+	if err == nil && len(b) > maxPolicySize {
+		err = fmt.Errorf("%s is larger than %d KiB", file, maxPolicySize>>10)
 	}
 	return textfile.Decode(b), err
 }
 
-func getCommand(short string) *cobra.Command {
+func policyGetCommand(short string) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
@@ -140,8 +140,8 @@ revision, so that changes of others are not lost. As JSON, the policy has no suc
 			return json.NewEncoder(c.OutOrStdout()).Encode(policy)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -152,11 +152,11 @@ func tokenCommand() *cobra.Command {
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(revokeCommand("revoke-all", "Revoke all issued tokens; clients that keep a password log in again by themselves"))
+	c.AddCommand(revokeTokensCommand("revoke-all", "Revoke all issued tokens; clients that keep a password log in again by themselves"))
 	return c
 }
 
-func revokeCommand(name, short string) *cobra.Command {
+func revokeTokensCommand(name, short string) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
@@ -173,7 +173,7 @@ Clients that keep a password log in again by themselves.`,
 			return reportDone(c, asJSON, done)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }

@@ -35,50 +35,50 @@ cannot return with their data directories.`,
 				return usageError{fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used")}
 			}
 			if !c.Flags().Changed("data") {
-				r.Data = firstHere(ownData, serviceData())
+				r.Data = localOrServicePath(localDataDir, serviceDataDir())
 			}
-			if err := becomeOwner(r.Data); err != nil {
+			if err := switchToDirOwner(r.Data); err != nil {
 				return err
 			}
 			done, err := node.Recover(r)
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, recoveredOf(done), printRecovered); err != nil {
+			if err := printResult(c, asJSON, newRecoverResult(done), printRecovered); err != nil {
 				return err
 			}
 			if !r.Yes {
-				return errNotSaid
+				return errNotConfirmed
 			}
 			return nil
 		},
 	}
-	jsonFlag(c, &asJSON)
-	c.Flags().StringVar(&r.Data, "data", ownData, "data directory of this node, which must be stopped; if there is none by default, that of a node from a Linux package")
+	addJSONFlag(c, &asJSON)
+	c.Flags().StringVar(&r.Data, "data", localDataDir, "data directory of this node, which must be stopped; if there is none by default, that of a node from a Linux package")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only says what it would do")
 	return c
 }
 
-// recovered is what the command answers with --json.
-type recovered struct {
+// recoverResult is the JSON output of `flotilla recover`.
+type recoverResult struct {
 	Name    string    `json:"name"`
 	Mesh    string    `json:"mesh"`
 	Epoch   string    `json:"epoch"`
-	Index   uint64    `json:"index"` // of the last entry of the log, as the term
+	Index   uint64    `json:"index"` // Index and Term identify the last entry of the Raft log
 	Term    uint64    `json:"term"`
 	Written time.Time `json:"written"`
 	First   bool      `json:"first"`           // the mesh continues with this node's metadata
-	Aside   string    `json:"aside,omitempty"` // where else that was set aside
-	Kept    []string  `json:"kept"`            // names of members
+	Aside   string    `json:"aside,omitempty"` // directory to which this node's metadata was moved, if First is false
+	Kept    []string  `json:"kept"`            // Kept and Removed are member names
 	Removed []string  `json:"removed"`
 }
 
-func recoveredOf(r node.Recovered) recovered {
-	return recovered{r.Name, r.Mesh, r.Epoch.String(), r.Index, r.Term, r.Written, r.First, r.Aside, r.Kept, r.Buried}
+func newRecoverResult(r node.Recovered) recoverResult {
+	return recoverResult{r.Name, r.Mesh, r.Epoch.String(), r.Index, r.Term, r.Written, r.First, r.Aside, r.Kept, r.Buried}
 }
 
-func printRecovered(out io.Writer, r recovered) error {
+func printRecovered(out io.Writer, r recoverResult) error {
 	fmt.Fprintf(out, "node       %s\nmesh       %s, epoch %s\nlog        to entry %d of term %d, last written %s\n",
 		r.Name, r.Mesh, r.Epoch, r.Index, r.Term, r.Written.UTC().Format(time.RFC3339))
 	switch {
@@ -89,11 +89,11 @@ func printRecovered(out io.Writer, r recovered) error {
 	default:
 		fmt.Fprintf(out, "metadata   set aside at %s: this node copies that of the first one\n", r.Aside)
 	}
-	_, err := fmt.Fprintf(out, "kept       %s\nremoved    %s\n", names(r.Kept), names(r.Removed))
+	_, err := fmt.Fprintf(out, "kept       %s\nremoved    %s\n", joinOrNone(r.Kept), joinOrNone(r.Removed))
 	return err
 }
 
-func names(members []string) string {
+func joinOrNone(members []string) string {
 	if len(members) == 0 {
 		return "none"
 	}

@@ -20,40 +20,41 @@ import (
 	"github.com/flotilla-registry/flotilla/node"
 )
 
-// remote is a node's public port as the commands reach it.
+// remote holds the connection flags and credentials of a command that talks to a node.
 type remote struct {
-	server     string
-	secretFile string // "" for calls without a token
-	plaintext  bool
-	ca         string // file of the authorities that signed the node's certificate; "" for the system's
-	insecure   bool   // any certificate will do
-	login      *login // the account to ask as, instead of the mesh's secret; nil for none
-	operator   bool   // the secret is there, and comes before an account in the server's URL
-	own        bool   // nobody named a server: it is the node on this machine, with or without TLS
+	server        string
+	secretFile    string // source of the operator token; "" to send none
+	plaintext     bool
+	ca            string      // PEM file of trusted CAs; "" for the system's
+	insecure      bool        // skip verification of the node's certificate
+	login         *savedLogin // saved account, used instead of the mesh's secret; nil if there is none
+	hasSecret     bool        // the secret file is readable or was named; it takes precedence over an account in the URL
+	needsTLSProbe bool        // the server is the default, local node, and has not been probed for TLS yet
 
-	warnings *warnings // nil: they are not shown
+	warnings *warningPrinter // nil discards warnings
 }
 
-// flags declares what a command needs to reach the mesh, and to show whose it is.
-func (r *remote) flags(c *cobra.Command) {
-	c.Flags().StringVar(&r.secretFile, "secret-file", ownSecret, "file with the mesh's secret, which authorises the command; if there is none by default, that of a node from a Linux package")
+// addFlags adds the connection flags to c, and a PreRunE that completes them from the environment
+// and the saved login.
+func (r *remote) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&r.secretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if there is none by default, that of a node from a Linux package")
 	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "send the token over plain HTTP to another machine")
 	c.Flags().StringVar(&r.server, "server", "http://127.0.0.1:5000", "URL of any node")
 	c.Flags().StringVar(&r.ca, "ca", "", "PEM file of the certificate authorities to trust (default: the system's)")
 	c.Flags().BoolVar(&r.insecure, "insecure-tls", false, "do not verify the node's certificate")
-	// What an operator says anew each time, such as --yes, no variable says.
+	// Only these flags are read from the environment. A flag such as --yes must be given each time.
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
-		if err := fromEnvironment(c.Flags(), []string{"server", "secret-file", "ca"}); err != nil {
+		if err := setFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"}); err != nil {
 			return err
 		}
 		if !c.Flags().Changed("secret-file") {
-			r.secretFile = firstHere(ownSecret, filepath.Join(serviceData(), "mesh.secret"))
+			r.secretFile = localOrServicePath(localSecretFile, filepath.Join(serviceDataDir(), "mesh.secret"))
 		}
-		r.warnings = &warnings{to: c.ErrOrStderr()}
-		if err := r.useLogin(c.Flags().Changed); err != nil {
+		r.warnings = &warningPrinter{out: c.ErrOrStderr()}
+		if err := r.applySavedLogin(c.Flags().Changed); err != nil {
 			return err
 		}
-		r.own = !c.Flags().Changed("server") && r.server == c.Flags().Lookup("server").DefValue
+		r.needsTLSProbe = !c.Flags().Changed("server") && r.server == c.Flags().Lookup("server").DefValue
 		if _, err := url.Parse(withScheme(r.server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
@@ -61,24 +62,24 @@ func (r *remote) flags(c *cobra.Command) {
 	}
 }
 
-// Where an operator who has started a node finds its data, and the mesh's secret.
+// Default locations for a node that was started by hand in the current directory.
 const (
-	ownData   = "./flotilla-data"
-	ownSecret = "flotilla-data/mesh.secret"
+	localDataDir    = "./flotilla-data"
+	localSecretFile = "flotilla-data/mesh.secret"
 )
 
-// serviceData is the data folder of the node that a Linux package installs, or that runs in
-// this container.
-func serviceData() string { return cmp.Or(os.Getenv("FLOTILLA_DATA"), "/var/lib/flotilla") }
+// serviceDataDir returns the data directory of a node that runs from a Linux package or in this
+// container.
+func serviceDataDir() string { return cmp.Or(os.Getenv("FLOTILLA_DATA"), "/var/lib/flotilla") }
 
-// firstHere returns own unless only the service's file exists. One that may not be read
-// counts, so that the error names it.
-func firstHere(own, service string) string {
-	if _, err := os.Stat(own); !errors.Is(err, fs.ErrNotExist) {
-		return own
+// localOrServicePath returns local, unless only service exists. A path that is not accessible counts
+// as existing, so that the later error names it.
+func localOrServicePath(local, service string) string {
+	if _, err := os.Stat(local); !errors.Is(err, fs.ErrNotExist) {
+		return local
 	}
 	if _, err := os.Stat(service); errors.Is(err, fs.ErrNotExist) {
-		return own
+		return local
 	}
 	return service
 }
@@ -90,11 +91,11 @@ func (r *remote) client() *client.Client { return client.New(r.clientConfig()) }
 func (r *remote) clientConfig() client.Config {
 	config := client.Config{
 		Server: withScheme(r.server), AllowPlaintext: r.plaintext,
-		HTTPClient: r, OnWarning: r.warnings.relay, WrapError: r.addHint,
+		HTTPClient: r, OnWarning: r.warnings.printFirstFromNode, WrapError: r.addHint,
 	}
 	u, err := url.Parse(config.Server)
 	switch hasAccount := err == nil && u.User != nil; {
-	case hasAccount && !r.operator:
+	case hasAccount && !r.hasSecret:
 	case r.login != nil:
 		config.Account, config.Password = r.login.Account, r.login.Password
 	case r.secretFile != "":
@@ -106,8 +107,8 @@ func (r *remote) clientConfig() client.Config {
 // Do implements client.Doer. It probes for TLS and reads --ca only now, so that a command
 // that sends no request needs neither a node nor that file.
 func (r *remote) Do(req *http.Request) (*http.Response, error) {
-	if r.own {
-		r.own = false
+	if r.needsTLSProbe {
+		r.needsTLSProbe = false
 		// The certificate is for the name that clients use, so it is not verified. That is
 		// safe: the port receives nothing that plain HTTP would not have sent to it.
 		if requiresTLS(req.Context(), r.server) {
@@ -157,10 +158,12 @@ func (r *remote) checkPasswordEncoding() error {
 	return nil
 }
 
-// at returns the server as messages name it.
-func (r *remote) at() string { return cmp.Or(client.Redact(withScheme(r.server)), "the server") }
+// displayServer returns the server's URL for messages, without a password.
+func (r *remote) displayServer() string {
+	return cmp.Or(client.Redact(withScheme(r.server)), "the server")
+}
 
-// withScheme returns the URL of a server that may be named without one.
+// withScheme adds http:// to a server that has no scheme.
 func withScheme(server string) string {
 	if strings.Contains(server, "://") {
 		return server
@@ -168,23 +171,11 @@ func withScheme(server string) string {
 	return "http://" + server
 }
 
-// private returns an error where others on the way to a server could read a password.
-func (r *remote) private(u *url.URL) error {
+// checkPasswordTransport refuses to send a password to u over plain HTTP on the network, unless
+// --plaintext allows it.
+func (r *remote) checkPasswordTransport(u *url.URL) error {
 	if r.plaintext || client.IsSecure(u) {
 		return nil
 	}
 	return errPlaintextPassword
 }
-
-// oneArgument is the rule of commands that act on one thing.
-func oneArgument(what string) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) error {
-		if len(args) != 1 {
-			return usageError{fmt.Errorf("%s needs one argument: the %s", c.CommandPath(), what)}
-		}
-		return nil
-	}
-}
-
-// errNotSaid ends a command that has told what it would do.
-var errNotSaid = errors.New("no changes made; add --yes to proceed")

@@ -35,7 +35,7 @@ func (r *remote) addHint(err error) error {
 	case errors.Is(err, client.ErrInvalidServer):
 		return usageError{fmt.Errorf("--server: %w", err)}
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, or name another one with --server", r.at())}
+		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, or name another one with --server", r.displayServer())}
 	case unknownCA && r.ca != "":
 		return fmt.Errorf("%w: the CA in %s did not sign it; pass the CA that did with --ca", err, r.ca)
 	case unknownCA:
@@ -43,7 +43,7 @@ func (r *remote) addHint(err error) error {
 	case errors.As(err, new(x509.HostnameError)):
 		return fmt.Errorf("%w: use a name of the certificate in the URL of the server", err)
 	case errors.As(err, new(tls.RecordHeaderError)), errors.Is(err, http.ErrSchemeMismatch):
-		return fmt.Errorf("%s does not use TLS: use http:// in its URL", r.at())
+		return fmt.Errorf("%s does not use TLS: use http:// in its URL", r.displayServer())
 	}
 	return err
 }

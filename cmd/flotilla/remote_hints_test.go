@@ -55,7 +55,7 @@ func TestOwnNodeWithTLS(t *testing.T) {
 		_, _ = w.Write([]byte(`{"node":{"id":"1","name":"a"}}`))
 	}))
 	defer s.Close()
-	r := remote{server: strings.Replace(s.URL, "https", "http", 1), own: true}
+	r := remote{server: strings.Replace(s.URL, "https", "http", 1), needsTLSProbe: true}
 	if got, err := r.client().Status(t.Context()); err != nil || got.Node.Name != "a" {
 		t.Errorf("%+v: %v", got.Node, err)
 	}

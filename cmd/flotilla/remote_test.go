@@ -63,7 +63,7 @@ func TestWatchDrain(t *testing.T) {
 				return admin.Status{Node: admin.NodeStatus{ID: "x"}, Members: []admin.MemberStatus{member}}, !row.stops
 			})}
 			var out bytes.Buffer
-			left, err := r.watchDrain(t.Context(), &drainWatch{member: member, asked: row.asked, out: &out, bar: progress.On(nil)})
+			left, err := r.watchDrain(t.Context(), &drainWatch{member: member, isServer: row.asked, out: &out, bar: progress.On(nil)})
 			if left != (row.want == "") {
 				t.Errorf("left: %t", left)
 			}
@@ -222,7 +222,7 @@ func TestKeepUntaggedAsks(t *testing.T) {
 	} {
 		asked.Store(false)
 		err := execute(t.Context(), gcCommand(), append(row.args, "--server", srv.URL, "--secret-file", secret)...)
-		if asked.Load() != row.done || errors.Is(err, errNotSaid) == row.done || row.done && err != nil {
+		if asked.Load() != row.done || errors.Is(err, errNotConfirmed) == row.done || row.done && err != nil {
 			t.Errorf("%v: done %v, error %v", row.args, asked.Load(), err)
 		}
 	}
@@ -278,7 +278,7 @@ func TestSecretHere(t *testing.T) {
 	}
 	own, service, none := file("own"), file("service"), filepath.Join(dir, "none")
 	for _, row := range [][3]string{{own, service, own}, {none, service, service}, {own, none, own}, {none, none + "2", none}} {
-		if got := firstHere(row[0], row[1]); got != row[2] {
+		if got := localOrServicePath(row[0], row[1]); got != row[2] {
 			t.Errorf("%s, or %s: %s", row[0], row[1], got)
 		}
 	}

@@ -45,70 +45,72 @@ in another index. A manifest is not deleted while an index needs it.`,
 				return err
 			}
 			for _, one := range all {
-				fmt.Fprintln(c.ErrOrStderr(), one.tell(yes))
+				fmt.Fprintln(c.ErrOrStderr(), one.describe(yes))
 			}
 			if !yes {
-				if err := confirm(c); err != nil {
+				if err := confirmOnTerminal(c); err != nil {
 					return err
 				}
 			}
 			done, err := r.removeImages(c.Context(), all)
-			return errors.Join(err, show(c, asJSON, done, printRemoved))
+			return errors.Join(err, printResult(c, asJSON, done, printRemoved))
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	return c
 }
 
-// removal is one argument of rm, and what goes with it.
+// removal is the plan for one argument of rm. Its exported fields are the JSON output.
 type removal struct {
 	Image     string          `json:"image"`
 	Digest    digest.Digest   `json:"digest"`
-	Tags      []string        `json:"tags"`                // that go
-	Manifests []digest.Digest `json:"manifests,omitempty"` // that go with an index, each after those that name it
+	Tags      []string        `json:"tags"`                // tags that are removed
+	Manifests []digest.Digest `json:"manifests,omitempty"` // child manifests that are deleted with an index, parents first
 
-	image   imageName
-	outline admin.ImageOutline
-	left    int // tags that stay on the image, or manifests that stay of an index
+	image     imageName
+	outline   admin.ImageOutline
+	survivors int // tags that stay on the image, or child manifests that stay
 }
 
-// going is the set of tags and manifests that a command removes.
-type going map[imageName]bool
+// removalSet is the set of tags and manifests that the command removes.
+type removalSet map[imageName]bool
 
-func byTag(repo, tag string) imageName { return imageName{repo: repo, ref: oci.Reference{Tag: tag}} }
+func imageByTag(repo, tag string) imageName {
+	return imageName{repo: repo, ref: oci.Reference{Tag: tag}}
+}
 
-func byDigest(repo string, d digest.Digest) imageName {
+func imageByDigest(repo string, d digest.Digest) imageName {
 	return imageName{repo: repo, ref: oci.Reference{Digest: d}}
 }
 
-// needs returns an error that names the indexes which stay and list a manifest.
-func (g going) needs(repo string, o admin.ImageOutline) error {
+// checkNoParentIndex returns an error if an index that is not in the set lists the manifest.
+func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error {
 	var names []string
 	for _, index := range o.Indexes {
-		if g[byDigest(repo, index.Digest)] {
+		if g[imageByDigest(repo, index.Digest)] {
 			continue
 		}
 		tags := "no tags"
 		if len(index.Tags) > 0 {
 			tags = "tagged " + strings.Join(index.Tags, ", ")
 		}
-		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, short(index.Digest), tags))
+		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, shortDigest(index.Digest), tags))
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, short(o.Digest), strings.Join(names, " and of "))
+	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, shortDigest(o.Digest), strings.Join(names, " and of "))
 }
 
-// planRemovals finds all that goes, each thing once, and an index before its manifests:
-// a command that fails halfway leaves no broken image.
+// planRemovals resolves the arguments, without duplicates. It orders an index before its manifests,
+// so a command that fails halfway leaves no broken image.
 func (r *remote) planRemovals(ctx context.Context, args []string) (all []removal, err error) {
 	var waiting []removal
-	named, gone := going{}, going{}
+	named, planned := removalSet{}, removalSet{}
 	for _, arg := range args {
-		one, err := r.removal(ctx, arg)
+		one, err := r.resolveRemoval(ctx, arg)
 		if err != nil {
 			return nil, err
 		}
@@ -116,87 +118,88 @@ func (r *remote) planRemovals(ctx context.Context, args []string) (all []removal
 			named[one.image], waiting = true, append(waiting, one)
 		}
 	}
-	waiting = slices.DeleteFunc(waiting, func(one removal) bool { // a tag that goes with its image
-		return one.image.ref.Tag != "" && named[byDigest(one.image.repo, one.Digest)]
+	waiting = slices.DeleteFunc(waiting, func(one removal) bool { // a tag is removed with its image anyway
+		return one.image.ref.Tag != "" && named[imageByDigest(one.image.repo, one.Digest)]
 	})
 	for len(waiting) > 0 {
 		next := slices.IndexFunc(waiting, func(one removal) bool {
-			return one.image.ref.Tag != "" || gone.needs(one.image.repo, one.outline) == nil
+			return one.image.ref.Tag != "" || planned.checkNoParentIndex(one.image.repo, one.outline) == nil
 		})
 		if next < 0 {
-			return nil, gone.needs(waiting[0].image.repo, waiting[0].outline)
+			return nil, planned.checkNoParentIndex(waiting[0].image.repo, waiting[0].outline)
 		}
 		one := waiting[next]
-		gone[one.image] = true
+		planned[one.image] = true
 		if one.image.ref.Tag == "" {
-			if one.Manifests, err = r.onlyOf(ctx, one, named, gone); err != nil {
+			if one.Manifests, err = r.findOrphanedManifests(ctx, one, named, planned); err != nil {
 				return nil, err
 			}
 		}
 		all, waiting = append(all, one), slices.Delete(waiting, next, next+1)
 	}
 	for n := range all {
-		all[n].left = gone.leftOf(all[n])
+		all[n].survivors = planned.countSurvivors(all[n])
 	}
 	return all, nil
 }
 
-// onlyOf returns the manifests that nothing needs without an index, and adds them to gone.
-// Those that are named have a removal of their own.
-func (r *remote) onlyOf(ctx context.Context, index removal, named, gone going) (only []digest.Digest, err error) {
+// findOrphanedManifests returns the manifests that nothing needs once an index is deleted, and adds
+// them to planned. It skips manifests in named, which have their own removal.
+func (r *remote) findOrphanedManifests(ctx context.Context, index removal, named, planned removalSet) (orphans []digest.Digest, err error) {
 	for queue := slices.Clone(index.outline.Children); len(queue) > 0; queue = queue[1:] {
-		child := byDigest(index.image.repo, queue[0])
-		if named[child] || gone[child] {
+		child := imageByDigest(index.image.repo, queue[0])
+		if named[child] || planned[child] {
 			continue
 		}
-		o, err := r.outline(ctx, child)
+		o, err := r.fetchOutline(ctx, child)
 		if err != nil {
 			return nil, err
 		}
-		if len(o.Tags) == 0 && gone.needs(child.repo, o) == nil {
-			gone[child], only, queue = true, append(only, o.Digest), append(queue, o.Children...)
+		if len(o.Tags) == 0 && planned.checkNoParentIndex(child.repo, o) == nil {
+			planned[child], orphans, queue = true, append(orphans, o.Digest), append(queue, o.Children...)
 		}
 	}
-	return only, nil
+	return orphans, nil
 }
 
-// leftOf counts for removal.left.
-func (g going) leftOf(one removal) (n int) {
+// countSurvivors returns how many other tags of an image, or child manifests of an index, are not in
+// the set.
+func (g removalSet) countSurvivors(one removal) (n int) {
 	if one.image.ref.Tag == "" {
 		for _, d := range one.outline.Children {
-			if !g[byDigest(one.image.repo, d)] {
+			if !g[imageByDigest(one.image.repo, d)] {
 				n++
 			}
 		}
 		return n
 	}
 	for _, tag := range one.outline.Tags {
-		if !g[byTag(one.image.repo, tag)] {
+		if !g[imageByTag(one.image.repo, tag)] {
 			n++
 		}
 	}
 	return n
 }
 
-// removal looks up one argument.
-func (r *remote) removal(ctx context.Context, arg string) (removal, error) {
-	i, err := r.imageToChange(ctx, arg)
+// resolveRemoval looks up one argument of rm, and refuses immutable tags.
+func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error) {
+	i, err := r.parseImageToChange(ctx, arg)
 	if err != nil {
 		return removal{}, err
 	}
-	if !i.said {
+	if !i.hasRef {
 		return removal{}, usageError{fmt.Errorf("say which tag of %s, such as %s:latest; flotilla tags %s lists them", i.repo, i.repo, i.repo)}
 	}
-	o, err := r.outline(ctx, i)
+	o, err := r.fetchOutline(ctx, i)
 	if err != nil {
-		return removal{}, r.explain(ctx, err, i)
+		return removal{}, r.explainMissingTag(ctx, err, i)
 	}
-	if i.beside != "" && !slices.Contains(o.Tags, i.beside) {
-		return removal{}, fmt.Errorf("%s:%s is not %s; name either the tag or the digest", i.repo, i.beside, short(o.Digest))
+	if i.tagWithDigest != "" && !slices.Contains(o.Tags, i.tagWithDigest) {
+		return removal{}, fmt.Errorf("%s:%s is not %s; name either the tag or the digest", i.repo, i.tagWithDigest, shortDigest(o.Digest))
 	}
-	one := removal{Image: arg, Digest: o.Digest, Tags: append([]string{}, o.Tags...), image: byDigest(i.repo, o.Digest), outline: o}
+	one := removal{Image: arg, Digest: o.Digest, Tags: append([]string{}, o.Tags...), image: imageByDigest(i.repo, o.Digest), outline: o}
 	if i.ref.Tag != "" {
-		one.image, one.Tags = byTag(i.repo, i.ref.Tag), []string{i.ref.Tag}
+		one.image, one.Tags = imageByTag(i.repo, i.ref.Tag), []string{i.ref.Tag}
 	}
 	for _, tag := range one.Tags {
 		if slices.Contains(o.Immutable, tag) {
@@ -206,20 +209,20 @@ func (r *remote) removal(ctx context.Context, arg string) (removal, error) {
 	return one, nil
 }
 
-// tell says what would go, or what will where that is decided.
-func (one removal) tell(decided bool) string {
+// describe says what the removal would do, or will do if it is confirmed.
+func (one removal) describe(confirmed bool) string {
 	would := "would"
-	if decided {
+	if confirmed {
 		would = "will"
 	}
 	bytes := ""
 	if one.outline.Size > 0 {
-		bytes = " (" + size(one.outline.Size) + ")"
+		bytes = " (" + formatSize(one.outline.Size) + ")"
 	}
 	switch {
 	case one.image.ref.Tag == "":
-	case one.left > 0:
-		return fmt.Sprintf("The tag %s %s be removed. Its image keeps %s.", one.image, would, count(one.left, "other tag"))
+	case one.survivors > 0:
+		return fmt.Sprintf("The tag %s %s be removed. Its image keeps %s.", one.image, would, pluralize(one.survivors, "other tag"))
 	case len(one.outline.Indexes) > 0:
 		return fmt.Sprintf("The tag %s %s be removed. Its image stays part of an index.", one.image, would)
 	default:
@@ -227,18 +230,19 @@ func (one removal) tell(decided bool) string {
 	}
 	text := fmt.Sprintf("%s%s %s be deleted. It has no tags.", one.image, bytes, would)
 	if len(one.Tags) > 0 {
-		text = fmt.Sprintf("%s%s %s be deleted, with %s: %s", one.image, bytes, would, count(len(one.Tags), "tag"), strings.Join(one.Tags, ", "))
+		text = fmt.Sprintf("%s%s %s be deleted, with %s: %s", one.image, bytes, would, pluralize(len(one.Tags), "tag"), strings.Join(one.Tags, ", "))
 	}
 	if len(one.Manifests) > 0 {
-		text += fmt.Sprintf("\n  %s that only this index needs %s be deleted too.", count(len(one.Manifests), "manifest"), would)
+		text += fmt.Sprintf("\n  %s that only this index needs %s be deleted too.", pluralize(len(one.Manifests), "manifest"), would)
 	}
-	if one.left > 0 {
-		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", count(one.left, "manifest"), would)
+	if one.survivors > 0 {
+		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", pluralize(one.survivors, "manifest"), would)
 	}
 	return text
 }
 
-// removeImages stops at the first error, and returns what was removed until then.
+// removeImages carries out the plan. It stops at the first error, and returns what was removed until
+// then.
 func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, error) {
 	done := []removal{}
 	for _, one := range all {
@@ -246,7 +250,7 @@ func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, er
 			return done, fmt.Errorf("%s: %w", one.Image, err)
 		}
 		var err error
-		one.Manifests, err = r.removeUnneeded(ctx, one.image.repo, one.Manifests)
+		one.Manifests, err = r.removeOrphanedManifests(ctx, one.image.repo, one.Manifests)
 		if done = append(done, one); err != nil {
 			return done, err
 		}
@@ -254,21 +258,21 @@ func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, er
 	return done, nil
 }
 
-// removeUnneeded deletes the manifests of a deleted index. It looks at each again, since
-// a push may have come to need it while the user read the question.
-func (r *remote) removeUnneeded(ctx context.Context, repo string, all []digest.Digest) (done []digest.Digest, err error) {
+// removeOrphanedManifests deletes the child manifests of a deleted index. It checks each again,
+// because a push may have started to use it while the prompt was shown.
+func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all []digest.Digest) (done []digest.Digest, err error) {
 	for n, d := range all {
-		o, err := r.outline(ctx, byDigest(repo, d))
+		o, err := r.fetchOutline(ctx, imageByDigest(repo, d))
 		if len(o.Tags) > 0 || len(o.Indexes) > 0 {
 			continue
 		}
 		if err == nil {
-			err = r.removeImage(ctx, byDigest(repo, d))
+			err = r.removeImage(ctx, imageByDigest(repo, d))
 		}
 		if err != nil && client.StatusCode(err) != http.StatusNotFound {
 			var rest []string
 			for _, d := range all[n:] {
-				rest = append(rest, repo+"@"+short(d))
+				rest = append(rest, repo+"@"+shortDigest(d))
 			}
 			return done, fmt.Errorf("%w; to delete the rest of the index: flotilla rm %s", err, strings.Join(rest, " "))
 		}
@@ -285,7 +289,7 @@ func printRemoved(out io.Writer, done []removal) error {
 	for _, one := range done {
 		with := ""
 		if len(one.Manifests) > 0 {
-			with = ", with " + count(len(one.Manifests), "manifest")
+			with = ", with " + pluralize(len(one.Manifests), "manifest")
 		}
 		if _, err := fmt.Fprintf(out, "%s was removed%s\n", one.Image, with); err != nil {
 			return err
@@ -294,10 +298,10 @@ func printRemoved(out io.Writer, done []removal) error {
 	return nil
 }
 
-// confirm asks on a terminal. Elsewhere nothing is done without --yes.
-func confirm(c *cobra.Command) error {
+// confirmOnTerminal prompts for a yes. Without a terminal it returns errNotConfirmed.
+func confirmOnTerminal(c *cobra.Command) error {
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return errNotSaid
+		return errNotConfirmed
 	}
 	fmt.Fprint(c.ErrOrStderr(), "Proceed? [y/N] ")
 	line, _ := bufio.NewReader(io.LimitReader(os.Stdin, 100)).ReadString('\n')

@@ -84,7 +84,7 @@ func indexOf(name string, children ...string) string {
 	return fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[%s],"annotations":{"name":%q}}`, oci.TypeIndex, strings.Join(list, ","), name)
 }
 
-func shortOf(body string) string { return short(digest.FromString(body)) }
+func shortOf(body string) string { return shortDigest(digest.FromString(body)) }
 
 // TestOtherRegistry: a name with another registry's host changes nothing, every host of the
 // mesh works, and no host gets credentials for being named.

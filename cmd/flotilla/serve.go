@@ -16,8 +16,8 @@ import (
 
 func serveCommand() *cobra.Command {
 	var cfg node.Config
-	var logs *logging
-	var strange []unknown
+	var logs *logOptions
+	var unknown []unknownSetting
 	c := &cobra.Command{
 		Use:   "serve",
 		Short: "Run a node",
@@ -32,39 +32,39 @@ run flotilla config validate.
 
 On SIGHUP the node reopens its audit log, for log rotation.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
-			if cfg.Replicas < 1 { // 0 is node.Config's way to say nothing
+			if cfg.Replicas < 1 { // node.Config would take 0 as the default
 				return usageError{fmt.Errorf("--replicas %d: must be from 1 to 15", cfg.Replicas)}
 			}
 			cfg.Version = version()
-			if cfg.Log, err = logs.logger(os.Stderr); err != nil {
+			if cfg.Log, err = logs.newLogger(os.Stderr); err != nil {
 				return err
 			}
-			for _, u := range strange {
+			for _, u := range unknown {
 				cfg.Log.Warn("a setting has no effect", "reason", u.String())
 			}
-			spareCollector()
-			err = explainAccess(runNode(c.Context(), cfg))
-			if err != nil && word(logs.format) == "json" {
+			reduceGCFrequency()
+			err = explainPermissionError(runNode(c.Context(), cfg))
+			if err != nil && normalizeKeyword(logs.format) == "json" {
 				cfg.Log.Error("the node has stopped", "error", err)
 				err = loggedError{err}
 			}
-			if errors.Is(err, node.ErrConfig) || errors.Is(err, node.ErrRemoved) { // no restart mends it
+			if errors.Is(err, node.ErrConfig) || errors.Is(err, node.ErrRemoved) { // a restart would not help
 				return usageError{err}
 			}
 			return err
 		},
 	}
-	logs = serveFlags(c.Flags(), &cfg)
+	logs = addServeFlags(c.Flags(), &cfg)
 	c.PreRunE = func(c *cobra.Command, _ []string) (err error) {
-		strange, err = settle(c.Flags())
+		unknown, err = loadSettings(c.Flags())
 		return err
 	}
 	return c
 }
 
-// explainAccess adds whose rights a node lacks to an error about a file. Often root has
-// started the node once by hand, and the service that follows has a user of its own.
-func explainAccess(err error) error {
+// explainPermissionError adds the node's user name to a file permission error. The usual cause is
+// that root once started the node by hand, and the service now runs as another user.
+func explainPermissionError(err error) error {
 	var file *fs.PathError
 	if !errors.As(err, &file) || !errors.Is(file, fs.ErrPermission) {
 		return err
@@ -76,8 +76,8 @@ func explainAccess(err error) error {
 	return fmt.Errorf("%w: the node runs as user %s, which needs access; change the owner or the mode", err, who)
 }
 
-// serveFlags declares every setting of a node, with its default.
-func serveFlags(f *pflag.FlagSet, cfg *node.Config) *logging {
+// addServeFlags declares every setting of a node as a flag, and sets cfg to the defaults.
+func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	*cfg = node.Defaults()
 	f.String("config", "", "YAML file with settings, by the names of these flags")
 	f.StringVar(&cfg.Name, "name", "", "node name (default: the host name)")
@@ -89,7 +89,7 @@ func serveFlags(f *pflag.FlagSet, cfg *node.Config) *logging {
 	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of authorities for client certificates; the common name is the account")
 	f.StringVar(&cfg.PublicURL, "public-url", "", "URL that clients use if the nodes are behind a proxy, such as https://registry.example")
 	f.StringSliceVar(&cfg.TrustedProxies, "trusted-proxies", nil, "addresses or networks (10.0.0.0/8) of proxies whose X-Forwarded-For header gives the client's address for logs and rate limits")
-	f.Var(negated{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false serves none")
+	f.Var(negatedBool{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false serves none")
 	f.Lookup("web").NoOptDefVal = "true"
 	f.StringVar(&cfg.Htpasswd, "htpasswd", "", "htpasswd file with additional accounts for this node, bcrypt only")
 	f.StringVar(&cfg.AuditLog, "audit-log", "", "file for the audit log: a line of JSON for each change and each refused request; - for standard output")
@@ -104,9 +104,9 @@ func serveFlags(f *pflag.FlagSet, cfg *node.Config) *logging {
 	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "whether new versions of layers cross slow links between zones as their difference: auto, always (on fast links too) or never")
 	f.StringVar(&cfg.ZoneRate, "zone-rate", cfg.ZoneRate, "bandwidth limit for blobs from each other zone, for all nodes of this zone together, in bytes per second (2MiB); at least 16KiB, or 0 for no limit")
 	f.Int64Var(&cfg.Weight, "weight", cfg.Weight, "share of the blobs that the node owns, in GiB; 0 for none (default: the size of the data disk)")
-	f.Var(negated{&cfg.NoVote}, "voter", "whether the node may vote and lead; use --voter=false for nodes that are far away or often offline")
+	f.Var(negatedBool{&cfg.NoVote}, "voter", "whether the node may vote and lead; use --voter=false for nodes that are far away or often offline")
 	f.Lookup("voter").NoOptDefVal = "true"
-	f.Var(negated{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the outside registries that the mesh mirrors")
+	f.Var(negatedBool{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the outside registries that the mesh mirrors")
 	f.Lookup("outside").NoOptDefVal = "true"
 	f.IntVar(&cfg.Replicas, "replicas", cfg.Replicas, "copies of each blob; set when the mesh is created, ignored later")
 	f.StringVar(&cfg.SecretFile, "secret-file", "", "file with the mesh's secret: at least 32 random bytes in base64; a second line may hold another accepted secret (default <data>/mesh.secret, written when the mesh is created)")
@@ -117,9 +117,9 @@ func serveFlags(f *pflag.FlagSet, cfg *node.Config) *logging {
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
 	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; set when the mesh is created, ignored later")
-	f.Lookup("weight").DefValue = "0" // which the help leaves out: the text says what it is
-	logs := new(logging)
-	logs.flags(f)
-	forgiving(f)
+	f.Lookup("weight").DefValue = "0" // hides the default in the help; the usage text describes it
+	logs := new(logOptions)
+	logs.addFlags(f)
+	makeFlagsLenient(f)
 	return logs
 }

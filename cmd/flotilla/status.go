@@ -27,7 +27,7 @@ pulls, knows a leader for pushes, and has free disk space.`,
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, s, printStatus); err != nil {
+			if err := printResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}
 			if s.Health != "ok" {
@@ -36,8 +36,8 @@ pulls, knows a leader for pushes, and has free disk space.`,
 			return nil
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -52,13 +52,13 @@ func printStatus(out io.Writer, s admin.Status) error {
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil {
-			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, count(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
+			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
 		}
 	}
-	if s.Votes.Summary != "" { // a node of an earlier version says nothing of votes
+	if s.Votes.Summary != "" { // nodes of earlier releases report no votes
 		fmt.Fprintf(out, "votes    %s\n", s.Votes.Summary)
 	}
-	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", copiesOf(s), diskOf(s))
+	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tWEIGHT\tFREE\tVERSION\tLEVEL\tADDRESS\tID")
 	for _, m := range s.Members {
@@ -67,23 +67,23 @@ func printStatus(out io.Writer, s admin.Status) error {
 			state += ", " + m.Standing
 		}
 		role := m.Role
-		if role == "replica" { // the released name in JSON
+		if role == "replica" { // the JSON keeps the released name
 			role = "non-voter"
 		}
 		free, version, level := "?", "?", "?"
 		if m.Version != "" {
-			free, version, level = size(int64(m.Disk.Free)), m.Version, strconv.Itoa(int(m.Level))
+			free, version, level = formatSize(int64(m.Disk.Free)), m.Version, strconv.Itoa(int(m.Level))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
 	}
 	if len(s.Zones) > 0 {
-		if err := w.Flush(); err != nil { // a table of its own
+		if err := w.Flush(); err != nil { // so that the next table gets its own column widths
 			return err
 		}
 		fmt.Fprintln(w, "\nFROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED")
 	}
 	for _, z := range s.Zones {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, size(z.Pull), size(z.Push), size(z.Repair), size(z.Rebalance), size(z.Saved), wholeLayers(z))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, formatSize(z.Pull), formatSize(z.Push), formatSize(z.Repair), formatSize(z.Rebalance), formatSize(z.Saved), formatDeltaMisses(z))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -91,18 +91,18 @@ func printStatus(out io.Writer, s admin.Status) error {
 	return printTransfers(out, s)
 }
 
-// wholeLayers says why layers crossed a link whole.
-func wholeLayers(z admin.ZoneTraffic) string {
+// formatDeltaMisses says how many layers crossed a link in full instead of as deltas, and why.
+func formatDeltaMisses(z admin.ZoneTraffic) string {
 	layers, why := z.Whole()
 	if layers == 0 {
 		return ""
 	}
-	return fmt.Sprintf("  %s whole: %s", count(int(layers), "layer"), why)
+	return fmt.Sprintf("  %s whole: %s", pluralize(int(layers), "layer"), why)
 }
 
-// copiesOf says how many copies each blob has, and how many until enough members can
-// have one.
-func copiesOf(s admin.Status) string {
+// formatCopies returns the configured number of copies, and the actual number if too few members can
+// store blobs.
+func formatCopies(s admin.Status) string {
 	owners := 0
 	for _, m := range s.Members {
 		if m.Weight > 0 && m.Standing == "in" {
@@ -111,15 +111,14 @@ func copiesOf(s admin.Status) string {
 	}
 	text := fmt.Sprintf("%d of each blob", s.Cluster.Replicas)
 	if missing := s.Cluster.Replicas - owners; owners > 0 && missing > 0 {
-		text += fmt.Sprintf("; %d until %s can store blobs", owners, count(missing, "more member"))
+		text += fmt.Sprintf("; %d until %s can store blobs", owners, pluralize(missing, "more member"))
 	}
 	return text
 }
 
-// diskOf says how much the node's disk has left, and which member has least, if it is
-// another one.
-func diskOf(s admin.Status) string {
-	text := fmt.Sprintf("%s free of %s", size(int64(s.Disk.Free)), size(int64(s.Disk.Total)))
+// formatDiskSpace returns the node's free space, and that of the fullest member if it differs.
+func formatDiskSpace(s admin.Status) string {
+	text := fmt.Sprintf("%s free of %s", formatSize(int64(s.Disk.Free)), formatSize(int64(s.Disk.Total)))
 	least, known := admin.MemberStatus{}, 0
 	for _, m := range s.Members {
 		if m.Disk.Total == 0 {
@@ -129,13 +128,13 @@ func diskOf(s admin.Status) string {
 			least = m
 		}
 	}
-	if known > 1 && least.ID != s.Node.ID && size(int64(least.Disk.Free)) != size(int64(s.Disk.Free)) {
-		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, size(int64(least.Disk.Free)), size(int64(least.Disk.Total)))
+	if known > 1 && least.ID != s.Node.ID && formatSize(int64(least.Disk.Free)) != formatSize(int64(s.Disk.Free)) {
+		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, formatSize(int64(least.Disk.Free)), formatSize(int64(least.Disk.Total)))
 	}
 	return text
 }
 
-// printTransfers says who takes what from whom.
+// printTransfers prints the table of running blob transfers between nodes.
 func printTransfers(out io.Writer, s admin.Status) error {
 	if len(s.Transfers) == 0 {
 		return nil
@@ -152,7 +151,7 @@ func printTransfers(out io.Writer, s admin.Status) error {
 		if t.Rate > 0 {
 			left = max(time.Duration(float64(t.Size-t.Received)/float64(t.Rate)*float64(time.Second)).Round(time.Second), time.Second).String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", short(t.Digest), placed(t.From), placed(t.To), size(t.Received), size(t.Size), left, reason)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", shortDigest(t.Digest), formatNodeWithZone(t.From), formatNodeWithZone(t.To), formatSize(t.Received), formatSize(t.Size), left, reason)
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -29,7 +29,7 @@ Syncs are the same on every node, and are called by their repositories.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(syncAddCommand(), plainListCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
+	c.AddCommand(syncAddCommand(), listCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
 	return c
 }
 
@@ -68,12 +68,12 @@ an upstream that lists its repositories, which Docker Hub does not.`,
 			if err != nil {
 				return err
 			}
-			return syncChanged(c, asJSON, done)
+			return reportSyncChange(c, asJSON, done)
 		},
 	}
-	r.flags(c)
+	r.addFlags(c)
 	f := c.Flags()
-	jsonFlag(c, &asJSON)
+	addJSONFlag(c, &asJSON)
 	f.StringVar(&all, "all", "", "copy every repository of this upstream, as for moving from another registry")
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
@@ -82,12 +82,12 @@ an upstream that lists its repositories, which Docker Hub does not.`,
 	return c
 }
 
-func syncChanged(c *cobra.Command, asJSON bool, done admin.SyncChange) error {
-	if err := show(c, asJSON, done, quiet); err != nil {
+func reportSyncChange(c *cobra.Command, asJSON bool, done admin.SyncChange) error {
+	if err := printResult(c, asJSON, done, printNothing); err != nil {
 		return err
 	}
-	tellAll(c, "note: ", done.Warnings)
-	return behind(done.Everywhere)
+	printNotes(c, "note: ", done.Warnings)
+	return checkAppliedEverywhere(done.Everywhere)
 }
 
 func syncRemoveCommand() *cobra.Command {
@@ -102,11 +102,11 @@ func syncRemoveCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return syncChanged(c, asJSON, done)
+			return reportSyncChange(c, asJSON, done)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -121,11 +121,11 @@ func syncRunCommand() *cobra.Command {
 			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return show(c, asJSON, struct{}{}, quiet)
+			return printResult(c, asJSON, struct{}{}, printNothing)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -160,19 +160,19 @@ that it could not copy. The command fails (exit code 1) if any sync is behind.`,
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, s, printSyncsStatus); err != nil {
+			if err := printResult(c, asJSON, s, printSyncsStatus); err != nil {
 				return err
 			}
-			return noneBehind(s)
+			return checkSyncsCurrent(s)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// noneBehind is nil where no sync has failed to copy something.
-func noneBehind(s admin.SyncsStatus) error {
+// checkSyncsCurrent returns an error if any sync is behind or has failures.
+func checkSyncsCurrent(s admin.SyncsStatus) error {
 	n := 0
 	for _, one := range s.Syncs {
 		if one.State == admin.SyncBehind || one.Failed > 0 {
@@ -180,7 +180,7 @@ func noneBehind(s admin.SyncsStatus) error {
 		}
 	}
 	if n > 0 {
-		return fmt.Errorf("%d of %s behind", n, count(len(s.Syncs), "sync"))
+		return fmt.Errorf("%d of %s behind", n, pluralize(len(s.Syncs), "sync"))
 	}
 	return nil
 }
@@ -198,7 +198,7 @@ func printSyncsStatus(out io.Writer, s admin.SyncsStatus) error {
 			success = time.Since(one.Succeeded).Round(time.Second).String() + " ago"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\n", one.Repo, one.State, cmp.Or(one.Node, "-"),
-			part(one.RepositoriesDone, one.Repositories), part(one.TagsDone, one.Tags), one.Moved, size(one.Bytes), one.Failed, success, next)
+			formatDoneOfTotal(one.RepositoriesDone, one.Repositories), formatDoneOfTotal(one.TagsDone, one.Tags), one.Moved, formatSize(one.Bytes), one.Failed, success, next)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -209,8 +209,8 @@ func printSyncsStatus(out io.Writer, s admin.SyncsStatus) error {
 	return nil
 }
 
-// part is how many of all are done.
-func part(done, all int) string {
+// formatDoneOfTotal returns "3 of 5", or only the total once all are done.
+func formatDoneOfTotal(done, all int) string {
 	if done == all {
 		return fmt.Sprint(all)
 	}
@@ -232,9 +232,9 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 		fmt.Fprintf(out, "%s: %d more failed\n", s.Repo, more)
 	}
 	if s.OtherPlatforms > 0 {
-		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, count(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))
+		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))
 	}
 	if left := s.Removed - s.Pruned; left > 0 {
-		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, count(left, "tag"))
+		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, pluralize(left, "tag"))
 	}
 }

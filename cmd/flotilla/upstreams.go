@@ -33,8 +33,8 @@ the mesh run with --outside=false.`,
 	return c
 }
 
-// maxUpstreamPassword is enough for the key files of cloud providers.
-const maxUpstreamPassword = 16 << 10
+// maxUpstreamPasswordSize is large enough for the JSON key files of cloud providers.
+const maxUpstreamPasswordSize = 16 << 10
 
 func upstreamAddCommand() *cobra.Command {
 	var r remote
@@ -70,7 +70,7 @@ before, and to names that --allow and --deny leave out.`,
 				u.CA = string(pem)
 			}
 			if stdin {
-				if u.Password, err = readSecretText(c.InOrStdin()); err != nil {
+				if u.Password, err = readUpstreamPassword(c.InOrStdin()); err != nil {
 					return err
 				}
 			}
@@ -78,11 +78,11 @@ before, and to names that --allow and --deny leave out.`,
 			if err != nil {
 				return err
 			}
-			return upstreamChanged(c, asJSON, done, "mirroring "+u.Host+"; flotilla mirror config sets up clients")
+			return reportUpstreamChange(c, asJSON, done, "mirroring "+u.Host+"; flotilla mirror config sets up clients")
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	f := c.Flags()
 	f.StringVar(&u.URL, "url", "", "where the registry is (default https://HOST); say http:// for one without TLS")
 	f.StringVar(&u.Username, "username", "", "the account that the mesh uses there (default none)")
@@ -97,29 +97,29 @@ before, and to names that --allow and --deny leave out.`,
 	return c
 }
 
-// readSecretText reads a password, or a key of several lines.
-func readSecretText(in io.Reader) (string, error) {
-	b, err := io.ReadAll(io.LimitReader(in, maxUpstreamPassword+1))
+// readUpstreamPassword reads a password, which may be a key file with several lines.
+func readUpstreamPassword(in io.Reader) (string, error) {
+	b, err := io.ReadAll(io.LimitReader(in, maxUpstreamPasswordSize+1))
 	text := strings.Trim(string(textfile.Decode(b)), "\n")
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("read the password: %w", err)
-	case text == "" || len(b) > maxUpstreamPassword:
-		return "", usageError{fmt.Errorf("--password-stdin: want 1 to %d bytes", maxUpstreamPassword)}
+	case text == "" || len(b) > maxUpstreamPasswordSize:
+		return "", usageError{fmt.Errorf("--password-stdin: want 1 to %d bytes", maxUpstreamPasswordSize)}
 	}
 	return text, nil
 }
 
-func upstreamChanged(c *cobra.Command, asJSON bool, done admin.UpstreamChange, said string) error {
-	err := show(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
-		_, err := fmt.Fprintln(out, said)
+func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, message string) error {
+	err := printResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
+		_, err := fmt.Fprintln(out, message)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	tellAll(c, "note: ", done.Warnings)
-	return behind(done.Everywhere)
+	printNotes(c, "note: ", done.Warnings)
+	return checkAppliedEverywhere(done.Everywhere)
 }
 
 func upstreamRemoveCommand() *cobra.Command {
@@ -134,11 +134,11 @@ func upstreamRemoveCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return upstreamChanged(c, asJSON, done, "not mirroring "+args[0]+" any more")
+			return reportUpstreamChange(c, asJSON, done, "not mirroring "+args[0]+" any more")
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -157,27 +157,27 @@ fails (exit code 1) unless each that is asked can be reached and lets the mesh i
 			if err != nil {
 				return err
 			}
-			if err := show(c, asJSON, list, printUpstreams); err != nil {
+			if err := printResult(c, asJSON, list, printUpstreams); err != nil {
 				return err
 			}
-			return allAnswer(list)
+			return checkUpstreamsReachable(list)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// allAnswer is nil where every upstream that is asked is reachable.
-func allAnswer(list admin.UpstreamList) error {
-	var silent []string
+// checkUpstreamsReachable returns an error if an active upstream is not reachable.
+func checkUpstreamsReachable(list admin.UpstreamList) error {
+	var unreachable []string
 	for _, u := range list.Upstreams {
 		if !u.Reachable && !u.Offline && !u.Removed {
-			silent = append(silent, u.Host)
+			unreachable = append(unreachable, u.Host)
 		}
 	}
-	if len(silent) > 0 {
-		return errors.New("not reachable: " + strings.Join(silent, ", "))
+	if len(unreachable) > 0 {
+		return errors.New("not reachable: " + strings.Join(unreachable, ", "))
 	}
 	return nil
 }
@@ -207,7 +207,7 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		if u.PullsLeft != nil {
 			left = fmt.Sprint(*u.PullsLeft)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", u.Host, cmp.Or(u.Username, u.Helper, "-"), cmp.Or(u.Coordinator, "-"), reachable, answer, left, size(u.BytesToday))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", u.Host, cmp.Or(u.Username, u.Helper, "-"), cmp.Or(u.Coordinator, "-"), reachable, answer, left, formatSize(u.BytesToday))
 	}
 	return w.Flush()
 }

@@ -16,34 +16,33 @@ func versionCommand() *cobra.Command {
 		Use:   "version",
 		Short: "Print the version",
 		RunE: func(c *cobra.Command, _ []string) error {
-			b := buildOf(debug.ReadBuildInfo())
+			b := parseBuildInfo(debug.ReadBuildInfo())
 			answer := map[string]string{"version": b.version, "commit": b.commit, "date": b.date, "go": runtime.Version(), "platform": platform}
-			return show(c, asJSON, answer, func(out io.Writer, _ map[string]string) error {
-				_, err := fmt.Fprintln(out, "flotilla", b.long())
+			return printResult(c, asJSON, answer, func(out io.Writer, _ map[string]string) error {
+				_, err := fmt.Fprintln(out, "flotilla", b.fullVersion())
 				return err
 			})
 		},
 	}
-	jsonFlag(c, &asJSON)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// version is what the build recorded: the module version, else the commit.
-func version() string { return buildOf(debug.ReadBuildInfo()).version }
+// version returns the module version of this binary, or else its commit.
+func version() string { return parseBuildInfo(debug.ReadBuildInfo()).version }
 
 const platform = runtime.GOOS + "/" + runtime.GOARCH
 
-// buildInfo is what a binary knows of its source.
+// buildInfo identifies the source of a binary.
 type buildInfo struct {
-	version string // a release, a pseudo-version that holds the commit, or "devel"
-	commit  string // 12 digits, and "" where the go command did not see the repository
-	date    string // of the commit
+	version string // a release, a pseudo-version that contains the commit, or "devel"
+	commit  string // first 12 digits; "" if the binary was not built in a repository
+	date    string // date of the commit
 }
 
-// buildOf reads what the go command wrote into the binary. "go install" of a
-// version records that version alone. A build in a checkout records the commit,
-// and a version made of the last tag and the commit.
-func buildOf(info *debug.BuildInfo, ok bool) buildInfo {
+// parseBuildInfo extracts what the go command recorded. "go install" of a version records only that
+// version. A build in a checkout records the commit, and a version derived from the last tag.
+func parseBuildInfo(info *debug.BuildInfo, ok bool) buildInfo {
 	if !ok {
 		return buildInfo{version: "unknown"}
 	}
@@ -65,8 +64,9 @@ func buildOf(info *debug.BuildInfo, ok bool) buildInfo {
 	return b
 }
 
-// long is the version with all else that a report of a fault should say.
-func (b buildInfo) long() string {
+// fullVersion returns the version with the commit, Go version and platform, as a bug report needs
+// it.
+func (b buildInfo) fullVersion() string {
 	about := []string{runtime.Version(), platform}
 	if b.commit != "" {
 		about = append([]string{"commit " + b.commit + " of " + b.date}, about...)

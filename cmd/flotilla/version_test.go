@@ -20,12 +20,12 @@ func TestBuildOf(t *testing.T) {
 		{"a checkout without a version", "(devel)", vcs, "devel-0123456789ab", "devel-0123456789ab (commit"},
 		{"a folder without a repository", "(devel)", nil, "devel", "devel (go"},
 	} {
-		b := buildOf(&debug.BuildInfo{Main: debug.Module{Version: row.main}, Settings: row.vcs}, true)
-		if b.version != row.version || !strings.Contains(b.long(), row.long) {
-			t.Errorf("%s: version %q, in full %q", row.name, b.version, b.long())
+		b := parseBuildInfo(&debug.BuildInfo{Main: debug.Module{Version: row.main}, Settings: row.vcs}, true)
+		if b.version != row.version || !strings.Contains(b.fullVersion(), row.long) {
+			t.Errorf("%s: version %q, in full %q", row.name, b.version, b.fullVersion())
 		}
 	}
-	if b := buildOf(nil, false); b.version != "unknown" {
+	if b := parseBuildInfo(nil, false); b.version != "unknown" {
 		t.Errorf("without information: %q", b.version)
 	}
 }

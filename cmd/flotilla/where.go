@@ -17,7 +17,7 @@ import (
 func whereCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
-	var until awaited
+	var until zoneWait
 	c := &cobra.Command{
 		Use:   "where IMAGE",
 		Short: "Show which nodes and zones hold which layers of an image",
@@ -35,60 +35,60 @@ login) or with the mesh's secret.`,
 		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch`,
 		Args:    oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			image, err := r.shortImage(args[0])
+			image, err := r.parseImageArg(args[0])
 			if err != nil {
 				return err
 			}
-			if err := until.check(); err != nil {
+			if err := until.validate(); err != nil {
 				return err
 			}
-			if image, err = r.wholeDigest(c.Context(), image); err != nil {
+			if image, err = r.expandShortDigest(c.Context(), image); err != nil {
 				return err
 			}
 			if until.zone != "" {
-				return awaitImage(c, &r, until, image, asJSON)
+				return runWhereForZone(c, &r, until, image, asJSON)
 			}
 			w, err := r.client().Where(c.Context(), until.query(image))
 			if err != nil {
-				return r.explain(c.Context(), err, image)
+				return r.explainMissingTag(c.Context(), err, image)
 			}
-			return show(c, asJSON, w, printWhere)
+			return printResult(c, asJSON, w, printWhere)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	until.flags(c)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	until.addFlags(c)
 	return c
 }
 
-// awaitImage is the command with --zone. Programs get the last answer also where the image
-// is not complete.
-func awaitImage(c *cobra.Command, r *remote, until awaited, image imageName, asJSON bool) error {
-	found, err := until.run(c.Context(), r, image, newProgressBar())
+// runWhereForZone implements where --zone. With --json it prints the last response even if the image
+// is incomplete.
+func runWhereForZone(c *cobra.Command, r *remote, until zoneWait, image imageName, asJSON bool) error {
+	found, err := until.waitForImage(c.Context(), r, image, newZoneProgressBar())
 	if asJSON && found.Repository != "" {
 		return errors.Join(json.NewEncoder(c.OutOrStdout()).Encode(found), err)
 	}
 	if err != nil {
-		return r.explain(c.Context(), err, image)
+		return r.explainMissingTag(c.Context(), err, image)
 	}
 	_, err = fmt.Fprintf(c.OutOrStdout(), "%s is complete at %s\n", image, until.zone)
 	return err
 }
 
-// zonesInLine is how many zones fit side by side. Of more, each gets a line of its own.
-const zonesInLine = 5
+// maxZoneColumns is how many zones fit side by side. With more, each zone gets its own line.
+const maxZoneColumns = 5
 
 func printWhere(out io.Writer, found admin.Whereabouts) error {
 	fmt.Fprintf(out, "%s %s is %s\n", found.Repository, found.Reference, found.Digest)
 	if found.Degraded {
-		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", stale(found.Age))
+		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", formatStaleness(found.Age))
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tHELD BY")
 	for _, p := range found.Parts {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), short(p.Digest), size(p.Size), heldBy(p, found.Zones))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), shortDigest(p.Digest), formatSize(p.Size), formatHolders(p, found.Zones))
 		if len(p.Lacking) > 0 {
-			fmt.Fprintf(w, "\tmissing at %s", listed(p.Lacking))
+			fmt.Fprintf(w, "\tmissing at %s", formatShortList(p.Lacking))
 		}
 		fmt.Fprintln(w)
 	}
@@ -99,18 +99,18 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		fmt.Fprintln(out, "the list is not complete: there is more")
 	}
 	for _, n := range found.Silent {
-		fmt.Fprintf(out, "%s did not answer: the list lacks its copies\n", placed(n))
+		fmt.Fprintf(out, "%s did not answer: the list lacks its copies\n", formatNodeWithZone(n))
 	}
 	var sums []string
 	for _, z := range found.Zones {
-		sums = append(sums, sumOf(z))
+		sums = append(sums, formatZoneSummary(z))
 	}
 	absent := found.Absent()
 	if len(absent) > 0 {
-		fmt.Fprintf(out, "the mesh lacks the image for %s\n", listed(absent))
+		fmt.Fprintf(out, "the mesh lacks the image for %s\n", formatShortList(absent))
 	}
 	afterHeading, between := ", ", "; "
-	if len(sums) > zonesInLine {
+	if len(sums) > maxZoneColumns {
 		afterHeading, between = ":\n", "\n"
 		fmt.Fprintln(out)
 	}
@@ -121,16 +121,17 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	return nil
 }
 
-// stale says how old an answer may be; 0 is not known.
-func stale(d time.Duration) string {
+// formatStaleness describes the maximum age of an answer. 0 means that the age is unknown.
+func formatStaleness(d time.Duration) string {
 	if d == 0 {
 		return "stale"
 	}
 	return "up to " + d.Round(time.Second).String() + " stale"
 }
 
-// heldBy returns a cell for each zone, or one for all where there are many.
-func heldBy(p admin.ImagePart, zones []admin.ZoneParts) string {
+// formatHolders lists the nodes that hold a part: one table cell per zone, or a single cell if there
+// are many zones.
+func formatHolders(p admin.ImagePart, zones []admin.ZoneParts) string {
 	switch p.State {
 	case admin.PartInLog:
 		return "every node"
@@ -139,22 +140,22 @@ func heldBy(p admin.ImagePart, zones []admin.ZoneParts) string {
 	case admin.PartUnknown:
 		return "unknown: the node is disconnected from the mesh"
 	}
-	if len(zones) > zonesInLine {
+	if len(zones) > maxZoneColumns {
 		var nodes []string
 		for _, z := range zones {
 			nodes = append(nodes, p.Holders[z.Zone]...)
 		}
-		return listed(nodes)
+		return formatShortList(nodes)
 	}
 	var cells []string
 	for _, z := range zones {
-		cells = append(cells, z.Zone+": "+listed(p.Holders[z.Zone]))
+		cells = append(cells, z.Zone+": "+formatShortList(p.Holders[z.Zone]))
 	}
 	return strings.Join(cells, "\t")
 }
 
-// listed lists nodes, as many as fit in a line.
-func listed(list []string) string {
+// formatShortList joins the first few names with spaces, and counts the rest.
+func formatShortList(list []string) string {
 	const most = 8
 	switch {
 	case len(list) == 0:
@@ -165,8 +166,8 @@ func listed(list []string) string {
 	return strings.Join(list, " ")
 }
 
-// sumOf says how much of the image a zone has.
-func sumOf(z admin.ZoneParts) string {
+// formatZoneSummary says how much of the image a zone holds.
+func formatZoneSummary(z admin.ZoneParts) string {
 	if z.Blobs == z.Of {
 		return z.Zone + ": complete"
 	}
@@ -174,7 +175,7 @@ func sumOf(z admin.ZoneParts) string {
 	if z.Unsure {
 		format = "%s: at least %d of %d blobs, up to %s missing"
 	}
-	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, size(z.Left()))
+	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, formatSize(z.Left()))
 	if z.Why != "" {
 		sum += " (" + z.Why + ")"
 	}

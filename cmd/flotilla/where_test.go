@@ -35,7 +35,7 @@ func TestParseImage(t *testing.T) {
 		{"docker.io/library/app", "docker.io/library/app", "latest"},
 		{"localhost:5000", "localhost", "5000"},
 	} {
-		i, err := (&remote{server: "https://ann:secret@Registry.example:443"}).image(row.image)
+		i, err := (&remote{server: "https://ann:secret@Registry.example:443"}).parseImageName(row.image)
 		repo, ref := i.repo, i.ref
 		if row.repo == "" {
 			if err == nil {

@@ -1,6 +1,5 @@
-// Package progress shows on a terminal how far a long command has come: one line at
-// the bottom, drawn over itself. Elsewhere it writes nothing, so that logs and
-// programs read what the command says and nothing else.
+// Package progress draws a one-line progress bar on a terminal. If the output is not a terminal it
+// writes nothing, so logs and scripts see only the command's messages.
 package progress
 
 import (
@@ -11,15 +10,14 @@ import (
 	"time"
 )
 
-// Bar is the line of one command. Its methods may be called from any goroutine.
+// Bar is the progress line of one command. It is safe for concurrent use.
 type Bar struct {
-	mu    sync.Mutex
-	out   *os.File  // nil: shows nothing
-	drawn time.Time // when it was drawn last
+	mu        sync.Mutex
+	out       *os.File  // nil if the bar is disabled
+	lastDrawn time.Time // time of the last redraw; zero if the line is not on the screen
 }
 
-// On returns the bar of a terminal, or one that shows nothing where f is nil or
-// something else.
+// On returns a bar that draws on f. The bar is disabled if f is nil or not a terminal.
 func On(f *os.File) *Bar {
 	b := &Bar{}
 	if f == nil || os.Getenv("TERM") == "dumb" {
@@ -33,57 +31,55 @@ func On(f *os.File) *Bar {
 
 const (
 	clearLine = "\r\x1b[K"
-	width     = 30 // of the bar
+	width     = 30 // of the bar, in characters
 
-	// A line that is longer than the terminal is wide would be left behind where it
-	// goes on in the next one, so it is cut at the edge.
-	cutLines  = "\x1b[?7l"
-	wrapLines = "\x1b[?7h"
+	// Line wrapping is turned off while drawing, because clearLine cannot erase a wrapped line.
+	wrapOff = "\x1b[?7l"
+	wrapOn  = "\x1b[?7h"
 )
 
-// Due reports whether the line is there, and old enough to be drawn again. Callers
-// that have news all the time ask first.
+// Due reports whether the bar is enabled and old enough to redraw. Callers with frequent updates
+// check it before Show.
 func (b *Bar) Due() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.out != nil && time.Since(b.drawn) > 100*time.Millisecond
+	return b.out != nil && time.Since(b.lastDrawn) > 100*time.Millisecond
 }
 
-// Show draws the line: how much of the total is done, and what goes on. Where the
-// total is 0, it is not known, and there is only the text.
-func (b *Bar) Show(done, total int64, doing string) {
+// Show draws the bar and a text. A total of 0 means unknown, and only the text is drawn.
+func (b *Bar) Show(done, total int64, text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.out == nil {
 		return
 	}
-	b.drawn = time.Now()
+	b.lastDrawn = time.Now()
 	if total > 0 {
 		share := float64(min(done, total)) / float64(total)
 		filled := int(share * width)
-		doing = fmt.Sprintf("[%s%s] %3d%%  %s", strings.Repeat("#", filled), strings.Repeat(".", width-filled), int(100*share), doing)
+		text = fmt.Sprintf("[%s%s] %3d%%  %s", strings.Repeat("#", filled), strings.Repeat(".", width-filled), int(100*share), text)
 	}
-	fmt.Fprint(b.out, clearLine, cutLines, doing, wrapLines)
+	fmt.Fprint(b.out, clearLine, wrapOff, text, wrapOn)
 }
 
-// Clear takes the line away, so that other text can be written there.
+// Clear erases the line, so that other text can be printed.
 func (b *Bar) Clear() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.clear()
+	b.clearLocked()
 }
 
-// End is Clear, and nothing is shown after it.
+// End erases the line and disables the bar.
 func (b *Bar) End() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.clear()
+	b.clearLocked()
 	b.out = nil
 }
 
-func (b *Bar) clear() {
-	if b.out != nil && !b.drawn.IsZero() {
+func (b *Bar) clearLocked() {
+	if b.out != nil && !b.lastDrawn.IsZero() {
 		fmt.Fprint(b.out, clearLine)
 	}
-	b.drawn = time.Time{}
+	b.lastDrawn = time.Time{}
 }

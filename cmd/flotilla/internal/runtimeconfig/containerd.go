@@ -11,9 +11,9 @@ import (
 
 const defaultContainerdHostsDir = "/etc/containerd/certs.d"
 
-// findContainerdHostsDir reads in containerd's own configuration where Kubernetes' pulls
-// look for hosts.toml files, and warns where they may look nowhere: containerd 1
-// does so by default, and containerd 2 if there are two folders, as there are by
+// findContainerdHostsDir returns the directory in which Kubernetes' pulls look for hosts.toml files,
+// given the text of containerd's config.toml. It returns a warning if they may look nowhere:
+// containerd 1 has no directory by default, and containerd 2 ignores a list of two, which is its
 // default.
 func findContainerdHostsDir(config []byte) (folder, warning string) {
 	var all map[string]any

@@ -15,14 +15,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Fragments stand between these lines, which are comments in every format here.
-// What is outside them is others', and stays byte for byte.
+// A fragment is installed between these marker lines, which are comments in every supported format.
+// Text outside them belongs to the user, and is preserved byte for byte.
 const (
 	beginMarker = "# flotilla: begin"
 	endMarker   = "# flotilla: end"
 )
 
-// parserFor reads a format that a fragment is in; nil for certificates.
+// parserFor returns the unmarshal function for a file's format, or nil for certificates.
 func parserFor(file string) func([]byte, any) error {
 	switch filepath.Ext(file) {
 	case ".toml", ".conf":
@@ -33,8 +33,8 @@ func parserFor(file string) func([]byte, any) error {
 	return nil
 }
 
-// addFragment puts a fragment into a file, where it changes nothing that the file
-// says already. If there is no such place, it says why.
+// addFragment inserts a fragment into the text of a file. It fails if the insertion would change or
+// conflict with an existing setting. Its errors are phrases that follow the file's name.
 func addFragment(old []byte, f Fragment) ([]byte, error) {
 	if !utf8.Valid(old) || bytes.ContainsRune(old, 0) || bytes.HasPrefix(old, []byte("\uFEFF")) {
 		return nil, errors.New("is not in UTF-8, or has a byte-order mark")
@@ -64,7 +64,7 @@ func addFragment(old []byte, f Fragment) ([]byte, error) {
 	return added, nil
 }
 
-// containsTree reports whether all that a tree says another one says too.
+// containsTree reports whether every value in part is also in tree, under the same keys.
 func containsTree(tree, part any) bool {
 	tables, ok := part.(map[string]any)
 	if !ok {
@@ -80,8 +80,8 @@ func containsTree(tree, part any) bool {
 
 var tableHeader = regexp.MustCompile(`(?m)^[ \t]*\[`)
 
-// tomlInsertOffset is where a TOML file takes keys of the top level, and tables that
-// come before its own: containerd keeps their order.
+// tomlInsertOffset returns the offset before the first table of a TOML file. Top-level keys are
+// valid only there, and containerd tries hosts in the order of their tables.
 func tomlInsertOffset(b []byte) int {
 	if first := tableHeader.FindIndex(b); first != nil {
 		return leadingCommentsOffset(b, first[0])
@@ -89,7 +89,8 @@ func tomlInsertOffset(b []byte) int {
 	return len(b)
 }
 
-// leadingCommentsOffset moves from the beginning of a line to that of the comments right above it.
+// leadingCommentsOffset takes the offset of a line, and returns the offset of the comment lines
+// directly above it.
 func leadingCommentsOffset(b []byte, line int) int {
 	for line > 0 {
 		above := bytes.LastIndexByte(b[:line-1], '\n') + 1
@@ -101,8 +102,8 @@ func leadingCommentsOffset(b []byte, line int) int {
 	return line
 }
 
-// yamlInsertion finds where a YAML file takes a fragment, and gives this the keys and
-// the indentation that it has there.
+// yamlInsertion returns the offset at which a fragment goes into a YAML file, and its text with the
+// indentation and parent key that it needs there.
 func yamlInsertion(b []byte, f Fragment) (place int, text string, err error) {
 	whole := f.text
 	if f.parentKey != "" {
@@ -135,7 +136,7 @@ func yamlInsertion(b []byte, f Fragment) (place int, text string, err error) {
 	return leadingCommentsOffset(b, lineOffset(b, first.Line)), indentLines(whole, first.Column-1), nil
 }
 
-// lineOffset is where a line begins, counted from 1.
+// lineOffset returns the offset of a line. Lines are counted from 1.
 func lineOffset(b []byte, line int) (at int) {
 	for ; line > 1; line-- {
 		end := bytes.IndexByte(b[at:], '\n')
@@ -152,7 +153,7 @@ func indentLines(text string, by int) string {
 	return indent + strings.ReplaceAll(strings.TrimSuffix(text, "\n"), "\n", "\n"+indent) + "\n"
 }
 
-// insertMarkedBlock puts a text between its two comments, with the line ends of the file.
+// insertMarkedBlock inserts text between the two markers at an offset, with the file's line endings.
 func insertMarkedBlock(old []byte, place int, text string) []byte {
 	end := "\n"
 	if bytes.Contains(old, []byte("\r\n")) {
@@ -160,15 +161,15 @@ func insertMarkedBlock(old []byte, place int, text string) []byte {
 	}
 	block := beginMarker + " (flotilla mirror config --remove takes this part back)\n" + text + endMarker + "\n"
 	block = strings.ReplaceAll(block, "\n", end)
-	if place > 0 && old[place-1] != '\n' { // the last line has no end, which removeFragments gives back
+	if place > 0 && old[place-1] != '\n' { // the file has no final newline; removeFragments restores that
 		block = end + strings.TrimSuffix(block, end)
 	}
 	return slices.Concat(old[:place], []byte(block), old[place:])
 }
 
-// removeFragments takes out what addFragment put in.
+// removeFragments removes all marked blocks, and so reverses addFragment.
 func removeFragments(b []byte) (rest []byte, found bool, err error) {
-	inside, end := false, "" // of the lines in the part
+	inside, end := false, "" // end is the line ending of the current block
 	for line := range bytes.Lines(b) {
 		text := bytes.TrimSpace(line)
 		begins, ends := bytes.HasPrefix(text, []byte(beginMarker)), bytes.HasPrefix(text, []byte(endMarker))
@@ -195,7 +196,7 @@ func removeFragments(b []byte) (rest []byte, found bool, err error) {
 	return rest, found, nil
 }
 
-// at returns what is in a tree of tables below these keys.
+// lookupTree returns the value under a path of keys in nested maps, or nil.
 func lookupTree(tree any, keys ...string) any {
 	for _, key := range keys {
 		table, _ := tree.(map[string]any)

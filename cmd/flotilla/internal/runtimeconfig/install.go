@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// maxFileSize is far more than such files have.
+// maxFileSize bounds a configuration file. Real ones are far smaller.
 const maxFileSize = 1 << 20
 
 // Change is a file that is written or removed.
@@ -41,8 +41,8 @@ func (r Runtime) Install(root string, fragments []Fragment) ([]Change, error) {
 	return done, nil
 }
 
-// planChanges says what changes below a root folder where the fragments take the
-// place of all that were written before. It changes nothing itself.
+// planChanges computes the file changes that replace all installed fragments of a runtime below
+// root. It writes nothing.
 func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, error) {
 	wanted := map[string][]Fragment{}
 	for _, pattern := range runtime.files {
@@ -83,8 +83,8 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 	return changes, nil
 }
 
-// resolveHostFile is the file in the folder of a host with a port, whose name may have
-// underscores in place of the colon. containerd prefers that one.
+// resolveHostFile returns the path to use for a file in a directory named HOST:PORT. If a directory
+// HOST_PORT_ exists, containerd prefers it, so the file goes there.
 func resolveHostFile(file string) string {
 	folder, name := filepath.Split(file)
 	host := filepath.Base(folder)
@@ -98,7 +98,8 @@ func resolveHostFile(file string) string {
 	return filepath.Join(other, name)
 }
 
-// checkNoHiddenCertificates refuses a new hosts.toml that would switch off the certificates beside it.
+// checkNoHiddenCertificates refuses a new hosts.toml next to certificate files, which containerd
+// reads only while there is no hosts.toml.
 func checkNoHiddenCertificates(file string) error {
 	if filepath.Base(file) != "hosts.toml" {
 		return nil
@@ -111,7 +112,7 @@ func checkNoHiddenCertificates(file string) error {
 	return nil
 }
 
-// readFileIfExists returns nothing for a file that is not there.
+// readFileIfExists reads a file of up to maxFileSize bytes. It returns nil for a missing file.
 func readFileIfExists(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -128,15 +129,14 @@ func readFileIfExists(file string) ([]byte, error) {
 	return b, err
 }
 
-// apply makes the change. A file that others may read at any moment is whole
-// before and after.
+// apply removes the file or replaces it atomically, because the runtime may read it at any moment.
 func (c Change) apply() error {
 	if c.Removed {
 		if err := os.Remove(c.Path); err != nil {
 			return err
 		}
 		if folder := filepath.Dir(c.Path); filepath.Base(filepath.Dir(folder)) == "certs.d" {
-			_ = os.Remove(folder) // stays unless it is empty
+			_ = os.Remove(folder) // fails unless the directory is empty
 		}
 		return nil
 	}

@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// File is a file as it is where nobody else has written to it.
+// File is a configuration file that contains only flotilla's fragments.
 type File struct {
-	File string `json:"file,omitempty"` // "" for a patch
+	File string `json:"file,omitempty"` // absolute path; "" for a Talos patch
 	Text string `json:"text"`
 }
 
+// Files joins consecutive fragments of the same file.
 func Files(fragments []Fragment) (files []File) {
 	for _, f := range fragments {
 		text := f.text
@@ -31,6 +32,7 @@ func Files(fragments []Fragment) (files []File) {
 	return files
 }
 
+// Print writes each file after a comment line with its path.
 func Print(out io.Writer, files []File) error {
 	for i, f := range files {
 		if i > 0 {

@@ -96,21 +96,20 @@ func supportedRuntimes(hostsDir string) []Runtime {
 	}
 }
 
-// errNoWildcard is said of clients without a setting for all registries.
+// errNoWildcard is returned for the registry "*" by runtimes that have no default mirror.
 var errNoWildcard = errors.New(`this client has no setting for all registries: name them in place of "*"`)
 
-// quoteString writes a string as TOML and YAML both read it.
+// quoteString quotes s in a form that is valid in both TOML and YAML.
 func quoteString(s string) string {
 	var b strings.Builder
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
-	_ = e.Encode(s) // a string in memory
+	_ = e.Encode(s) // encoding a string into memory cannot fail
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// renderHostsFiles is one hosts.toml for each registry. containerd asks the hosts in the
-// order of the file, then the server: the registry itself, unless the file names
-// another one.
+// renderHostsFiles returns one hosts.toml per registry. containerd tries the hosts in file order,
+// and then the server, which is the registry itself unless the file names another.
 func renderHostsFiles(folder string, s Setup) (all []Fragment) {
 	for _, registry := range s.Registries {
 		var b strings.Builder
@@ -136,9 +135,9 @@ func renderHostsFiles(folder string, s Setup) (all []Fragment) {
 	return all
 }
 
-// renderPodman is a file for registries.conf.d, and the authorities in the folder
-// that podman, buildah, skopeo and CRI-O have for each host. The mirrors come
-// first, then the location: with only, that is a node too.
+// renderPodman returns a file for registries.conf.d, and the CA certificates for each node's
+// directory. podman, buildah, skopeo and CRI-O try the mirrors first and then the location. With
+// Setup.Only, the location is a node too.
 func renderPodman(s Setup) ([]Fragment, error) {
 	var b strings.Builder
 	for _, registry := range s.Registries {
@@ -197,8 +196,8 @@ func renderBuildKit(s Setup) ([]Fragment, error) {
 	return []Fragment{{file: "etc/buildkit/buildkitd.toml", text: b.String()}}, nil
 }
 
-// renderK3s is for K3s, which makes hosts.toml files of it. That the registries
-// themselves are not asked is a flag of K3s.
+// renderK3s returns registries.yaml, from which K3s generates hosts.toml files. Setup.Only needs a
+// second file, because it is a flag of K3s.
 func renderK3s(s Setup) ([]Fragment, error) {
 	const file = "etc/rancher/k3s/registries.yaml"
 	var mirrors, configs strings.Builder
@@ -223,7 +222,8 @@ func renderK3s(s Setup) ([]Fragment, error) {
 	return all, nil
 }
 
-// renderTalosPatch is a patch of the machine configuration, since Talos has no files to write.
+// renderTalosPatch returns a patch for the machine configuration, because Talos has no files to
+// edit.
 func renderTalosPatch(s Setup) ([]Fragment, error) {
 	var documents []string
 	for _, registry := range s.Registries {

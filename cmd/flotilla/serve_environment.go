@@ -11,19 +11,19 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// fromEnvironment sets each flag (of names, unless that is nil) that the command
-// line left alone from its FLOTILLA_ variable. unknownVariables finds those that name no
+// setFlagsFromEnv sets each flag that is not on the command line from its FLOTILLA_ variable. If
+// names is not nil, it sets only those flags. See findUnknownEnvVars for variables that match no
 // flag.
-func fromEnvironment(f *pflag.FlagSet, names []string) error {
+func setFlagsFromEnv(f *pflag.FlagSet, names []string) error {
 	var errs []error
 	f.VisitAll(func(flag *pflag.Flag) {
-		name := environmentName(flag.Name)
+		name := envVarName(flag.Name)
 		value, set := os.LookupEnv(name)
 		if !set || flag.Changed || names != nil && !slices.Contains(names, flag.Name) {
 			return
 		}
-		value = unquote(strings.TrimSpace(value))
-		if value == "" && names == nil { // an empty setting says nothing, so that the file may
+		value = trimQuotes(strings.TrimSpace(value))
+		if value == "" && names == nil { // an empty variable counts as unset, so the config file can set the flag
 			return
 		}
 		if err := f.Set(flag.Name, value); err != nil {
@@ -33,13 +33,13 @@ func fromEnvironment(f *pflag.FlagSet, names []string) error {
 	return errors.Join(errs...)
 }
 
-func environmentName(flag string) string {
+func envVarName(flag string) string {
 	return "FLOTILLA_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// unquote takes off the quotes around a whole value, which systemd and shells
-// take off too, and "docker run --env-file" leaves.
-func unquote(value string) string {
+// trimQuotes removes the quotes around a whole value. systemd and shells remove them, but "docker
+// run --env-file" does not.
+func trimQuotes(value string) string {
 	for _, quote := range []string{`"`, `'`} {
 		if inner, ok := strings.CutPrefix(value, quote); ok && len(inner) > 0 && strings.HasSuffix(inner, quote) {
 			return strings.TrimSpace(inner[:len(inner)-1])
@@ -48,27 +48,26 @@ func unquote(value string) string {
 	return value
 }
 
-// setting is the value of a flag as people give it: with blanks around, and
-// empty for the default, as where a script passes on a variable that is not set.
-type setting struct {
+// lenientValue wraps a flag value. It trims whitespace, and takes an empty string as the default,
+// because scripts often pass on a variable that is not set.
+type lenientValue struct {
 	pflag.Value
-	byDefault string
+	defaultText string
 }
 
-// forgiving has all flags but lists, which take their entries as they are, read
-// their values as settings.
-func forgiving(f *pflag.FlagSet) {
+// makeFlagsLenient wraps every flag in a lenientValue. List flags are left alone.
+func makeFlagsLenient(f *pflag.FlagSet) {
 	f.VisitAll(func(flag *pflag.Flag) {
 		if _, list := flag.Value.(pflag.SliceValue); !list {
-			flag.Value = setting{flag.Value, flag.Value.String()}
+			flag.Value = lenientValue{flag.Value, flag.Value.String()}
 		}
 	})
 }
 
 // Set implements pflag.Value.
-func (s setting) Set(text string) error {
+func (s lenientValue) Set(text string) error {
 	if text = strings.TrimSpace(text); text == "" {
-		text = s.byDefault
+		text = s.defaultText
 	}
 	err := s.Value.Set(text)
 	var number *strconv.NumError
@@ -85,11 +84,11 @@ func (s setting) Set(text string) error {
 	return err
 }
 
-// negated is a flag that says the opposite of the setting behind it.
-type negated struct{ setting *bool }
+// negatedBool is a boolean flag value that stores its opposite, such as --web for Config.NoWeb.
+type negatedBool struct{ setting *bool }
 
 // Set implements pflag.Value.
-func (n negated) Set(text string) error {
+func (n negatedBool) Set(text string) error {
 	on, err := strconv.ParseBool(text)
 	if err == nil {
 		*n.setting = !on
@@ -98,7 +97,7 @@ func (n negated) Set(text string) error {
 }
 
 // String implements pflag.Value.
-func (n negated) String() string { return strconv.FormatBool(n.setting == nil || !*n.setting) }
+func (n negatedBool) String() string { return strconv.FormatBool(n.setting == nil || !*n.setting) }
 
 // Type implements pflag.Value.
-func (negated) Type() string { return "bool" }
+func (negatedBool) Type() string { return "bool" }

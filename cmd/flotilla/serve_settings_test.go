@@ -16,7 +16,7 @@ import (
 )
 
 // settled reads a configuration file beside flags and the test's environment.
-func settled(t *testing.T, file []byte, args ...string) (node.Config, []unknown, error) {
+func settled(t *testing.T, file []byte, args ...string) (node.Config, []unknownSetting, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "flotilla.yaml")
 	if err := os.WriteFile(path, file, 0o600); err != nil {
@@ -24,11 +24,11 @@ func settled(t *testing.T, file []byte, args ...string) (node.Config, []unknown,
 	}
 	var cfg node.Config
 	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	serveFlags(flags, &cfg)
+	addServeFlags(flags, &cfg)
 	if err := flags.Parse(append([]string{"--config", path}, args...)); err != nil {
 		t.Fatal(err)
 	}
-	strange, err := settle(flags)
+	strange, err := loadSettings(flags)
 	return cfg, strange, err
 }
 
@@ -103,7 +103,7 @@ func TestUnknownSettings(t *testing.T) {
 	}
 	var told []string
 	for _, u := range strange {
-		told = append(told, u.name+" "+u.nearest)
+		told = append(told, u.name+" "+u.suggestion)
 	}
 	if want := []string{"FLOTILLA_CASHE_SIZE FLOTILLA_CACHE_SIZE", "FLOTILLA_XYZ ", "replica replicas", "something-else "}; !slices.Equal(told, want) {
 		t.Errorf("unknown: %q, want %q", told, want)

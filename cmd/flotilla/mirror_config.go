@@ -22,9 +22,9 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
 
-// mirrorNodes is how many nodes a client is told of. Where none answers, it waits
-// for each.
-const mirrorNodes = 3
+// maxMirrorNodes limits the nodes in a client's configuration, because during an outage the client
+// waits for each one in turn.
+const maxMirrorNodes = 3
 
 func mirrorCommand() *cobra.Command {
 	c := &cobra.Command{Use: "mirror", Short: "Have clients pull other registries' images from the mesh", Args: noArguments}
@@ -33,7 +33,7 @@ func mirrorCommand() *cobra.Command {
 	return c
 }
 
-// mirrorConfig is what the command line says.
+// mirrorConfig holds the flags of `flotilla mirror config`.
 type mirrorConfig struct {
 	remote
 	nodes, registries   []string
@@ -66,8 +66,8 @@ takes what is printed as a patch.`,
 		Args: oneArgument("client"),
 		RunE: func(c *cobra.Command, args []string) error { return m.run(c, args[0]) },
 	}
-	m.flags(c)
-	jsonFlag(c, &m.asJSON)
+	m.addFlags(c)
+	addJSONFlag(c, &m.asJSON)
 	f := c.Flags()
 	f.StringSliceVar(&m.registries, "registry", nil, `hosts of the registries, or "*" for all (default the upstreams of the mesh)`)
 	f.StringSliceVar(&m.nodes, "node", nil, "URLs of the nodes as the client reaches them (default --server, and other nodes at the same port)")
@@ -95,7 +95,7 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if m.remove {
 		return m.install(c, runtime, nil)
 	}
-	setup, err := m.setup(c, runtime)
+	setup, err := m.buildSetup(c, runtime)
 	if err != nil {
 		return err
 	}
@@ -109,14 +109,14 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if m.write {
 		return m.install(c, runtime, fragments)
 	}
-	return show(c, m.asJSON, runtimeconfig.Files(fragments), runtimeconfig.Print)
+	return printResult(c, m.asJSON, runtimeconfig.Files(fragments), runtimeconfig.Print)
 }
 
-// install brings the files of the client up to the fragments.
+// install writes the fragments into the runtime's files, and prints which files changed.
 func (m *mirrorConfig) install(c *cobra.Command, runtime runtimeconfig.Runtime, fragments []runtimeconfig.Fragment) error {
 	done, err := runtime.Install(m.root, fragments)
 	if err == nil || len(done) > 0 {
-		err = errors.Join(err, show(c, m.asJSON, done, printChanged))
+		err = errors.Join(err, printResult(c, m.asJSON, done, printChangedFiles))
 	}
 	if err != nil {
 		return err
@@ -127,7 +127,7 @@ func (m *mirrorConfig) install(c *cobra.Command, runtime runtimeconfig.Runtime, 
 	return nil
 }
 
-func printChanged(out io.Writer, files []runtimeconfig.Change) error {
+func printChangedFiles(out io.Writer, files []runtimeconfig.Change) error {
 	if len(files) == 0 {
 		_, err := fmt.Fprintln(out, "nothing to change")
 		return err
@@ -144,15 +144,15 @@ func printChanged(out io.Writer, files []runtimeconfig.Change) error {
 	return nil
 }
 
-// registryHost is what references to images have before the first slash.
+// registryHost matches a registry host with an optional port, or "*".
 var registryHost = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1,5})?|\*)$`)
 
-// setup collects what the client is told, from the command line and, for what
-// that leaves out, from the mesh.
-func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
+// buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for what they
+// omit.
+func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
 	s.Only, s.Registries = m.only, m.registries
 	if len(s.Registries) == 0 {
-		if s.Registries, err = m.upstreams(c.Context()); err != nil {
+		if s.Registries, err = m.fetchUpstreamHosts(c.Context()); err != nil {
 			return s, err
 		}
 	}
@@ -167,12 +167,12 @@ func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s
 		if s.CAFile, err = filepath.Abs(m.ca); err != nil {
 			return s, err
 		}
-		if s.CAPEM, err = plainAuthorities(m.ca); err != nil {
+		if s.CAPEM, err = readPlainCAFile(m.ca); err != nil {
 			return s, usageError{fmt.Errorf("--ca: %w", err)}
 		}
 	}
 	for _, text := range m.nodes {
-		u, err := nodeURL(text)
+		u, err := parseNodeURL(text)
 		if err != nil {
 			return s, usageError{fmt.Errorf("--node: %w", err)}
 		}
@@ -181,7 +181,7 @@ func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s
 	if len(s.Nodes) > 0 {
 		return s, nil
 	}
-	server, err := nodeURL(m.server)
+	server, err := parseNodeURL(m.server)
 	if err != nil {
 		return s, usageError{fmt.Errorf("--server: %w", err)}
 	}
@@ -189,14 +189,14 @@ func (m *mirrorConfig) setup(c *cobra.Command, runtime runtimeconfig.Runtime) (s
 	if err != nil {
 		return s, err
 	}
-	if s.Nodes = nearNodes(server, status, !runtime.HasFiles()); len(s.Nodes) > 1 {
+	if s.Nodes = selectMirrorNodes(server, status, !runtime.HasFiles()); len(s.Nodes) > 1 {
 		fmt.Fprintf(c.ErrOrStderr(), "note: the other nodes are taken to serve clients at port %s too; --node says it where they do not\n", server.Port())
 	}
 	return s, nil
 }
 
-// upstreams asks the mesh which registries it mirrors.
-func (m *mirrorConfig) upstreams(ctx context.Context) (hosts []string, err error) {
+// fetchUpstreamHosts returns the hosts of the registries that the mesh mirrors.
+func (m *mirrorConfig) fetchUpstreamHosts(ctx context.Context) (hosts []string, err error) {
 	list, err := m.client().Upstreams(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("ask for the upstreams, since there is no --registry: %w", err)
@@ -212,8 +212,9 @@ func (m *mirrorConfig) upstreams(ctx context.Context) (hosts []string, err error
 	return hosts, nil
 }
 
-// nodeURL reads where a node's public port is, which clients take without a path.
-func nodeURL(text string) (*url.URL, error) {
+// parseNodeURL parses the URL of a node's public port, and adds the default scheme and port. It
+// refuses a path, which runtimes cannot use.
+func parseNodeURL(text string) (*url.URL, error) {
 	if !strings.Contains(text, "://") {
 		text = "http://" + text
 	}
@@ -230,13 +231,12 @@ func nodeURL(text string) (*url.URL, error) {
 	return &url.URL{Scheme: u.Scheme, Host: u.Host}, nil
 }
 
-// nearNodes is the node that answered, which is at server, and up to two others:
-// those of its zone first, each beginning with the next by name, so that not all
-// clients turn to the same ones. Clients elsewhere do not reach it by a loopback
-// address.
-func nearNodes(server *url.URL, s admin.Status, elsewhere bool) []*url.URL {
+// selectMirrorNodes returns server and up to two other nodes, preferring its zone. It takes the
+// nodes whose names follow the server's, so that clients of different nodes choose different ones.
+// If forOtherMachine is set, a loopback address of the server is replaced by its member address.
+func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []*url.URL {
 	near := []*url.URL{server}
-	there := func(m admin.MemberStatus) (*url.URL, bool) {
+	memberURL := func(m admin.MemberStatus) (*url.URL, bool) {
 		host, _, err := net.SplitHostPort(m.Address)
 		return &url.URL{Scheme: server.Scheme, Host: net.JoinHostPort(host, server.Port())}, err == nil
 	}
@@ -255,15 +255,15 @@ func nearNodes(server *url.URL, s admin.Status, elsewhere bool) []*url.URL {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name, b.Name))
 	})
 	for _, m := range members {
-		u, ok := there(m)
+		u, ok := memberURL(m)
 		ip := net.ParseIP(server.Hostname())
 		switch {
 		case !ok:
 		case m.ID == s.Node.ID:
-			if elsewhere && (server.Hostname() == "localhost" || ip != nil && ip.IsLoopback()) {
+			if forOtherMachine && (server.Hostname() == "localhost" || ip != nil && ip.IsLoopback()) {
 				near[0] = u
 			}
-		case m.State == "up" && m.Standing == "in" && len(near) < mirrorNodes &&
+		case m.State == "up" && m.Standing == "in" && len(near) < maxMirrorNodes &&
 			!slices.ContainsFunc(near, func(n *url.URL) bool { return n.Host == u.Host }):
 			near = append(near, u)
 		}
@@ -271,9 +271,9 @@ func nearNodes(server *url.URL, s admin.Status, elsewhere bool) []*url.URL {
 	return near
 }
 
-// plainAuthorities returns the certificates of a file that clients can read as it is:
-// most of them get its name, not a copy.
-func plainAuthorities(file string) (string, error) {
+// readPlainCAFile returns the certificates of a PEM file, and fails if runtimes could not parse the
+// file as it is. Most runtimes get the file's path and not a copy.
+func readPlainCAFile(file string) (string, error) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		return "", err
@@ -282,9 +282,9 @@ func plainAuthorities(file string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%s %w", file, err)
 	}
-	meant, seen := x509.NewCertPool(), x509.NewCertPool()
-	meant.AppendCertsFromPEM(all)
-	if seen.AppendCertsFromPEM(raw); !seen.Equal(meant) {
+	decoded, asWritten := x509.NewCertPool(), x509.NewCertPool()
+	decoded.AppendCertsFromPEM(all)
+	if asWritten.AppendCertsFromPEM(raw); !asWritten.Equal(decoded) {
 		return "", fmt.Errorf("clients cannot read %s: save it as PEM in UTF-8, without a byte-order mark or indentation", file)
 	}
 	return string(all), nil

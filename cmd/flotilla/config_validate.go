@@ -28,13 +28,13 @@ func configCommand() *cobra.Command {
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(validateCommand())
+	c.AddCommand(configValidateCommand())
 	return c
 }
 
-func validateCommand() *cobra.Command {
+func configValidateCommand() *cobra.Command {
 	var cfg node.Config
-	var logs *logging
+	var logs *logOptions
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "validate [FILE]",
@@ -52,8 +52,8 @@ serve only warns about them. The command starts nothing, and reads no other file
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if len(args) == 1 && word(filepath.Ext(args[0])) == ".env" {
-				if err := readEnvironment(args[0]); err != nil {
+			if len(args) == 1 && normalizeKeyword(filepath.Ext(args[0])) == ".env" {
+				if err := loadEnvFile(args[0]); err != nil {
 					return usageError{err}
 				}
 			} else if len(args) == 1 {
@@ -61,17 +61,17 @@ serve only warns about them. The command starts nothing, and reads no other file
 					return err
 				}
 			}
-			strange, err := settle(c.Flags())
+			unknown, err := loadSettings(c.Flags())
 			if err != nil {
 				return err
 			}
-			for _, u := range strange {
+			for _, u := range unknown {
 				fmt.Fprintln(c.ErrOrStderr(), u)
 			}
-			if len(strange) > 0 {
-				return usageError{errors.New(count(len(strange), "unknown setting"))}
+			if len(unknown) > 0 {
+				return usageError{errors.New(pluralize(len(unknown), "unknown setting"))}
 			}
-			if _, err := logs.logger(c.ErrOrStderr()); err != nil {
+			if _, err := logs.newLogger(c.ErrOrStderr()); err != nil {
 				return err
 			}
 			if err := cfg.Check(); err != nil {
@@ -83,19 +83,20 @@ serve only warns about them. The command starts nothing, and reads no other file
 					given[f.Name] = f.Value.String()
 				}
 			})
-			return show(c, asJSON, given, printSettings)
+			return printResult(c, asJSON, given, printSettings)
 		},
 	}
-	logs = serveFlags(c.Flags(), &cfg)
-	jsonFlag(c, &asJSON)
+	logs = addServeFlags(c.Flags(), &cfg)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// trailingComment finds a # after a blank, outside quotes.
+// trailingComment matches a value with a # after whitespace, outside quotes.
 var trailingComment = regexp.MustCompile(`^([^"']|"[^"]*"|'[^']*')*\s#`)
 
-// readEnvironment sets the variables of a file that systemd or "docker run --env-file" reads.
-func readEnvironment(path string) error {
+// loadEnvFile sets the environment variables of a file as systemd or "docker run --env-file" reads
+// it. It refuses lines that these would skip or misread.
+func loadEnvFile(path string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -118,7 +119,7 @@ func readEnvironment(path string) error {
 		}
 		name, value, ok := strings.Cut(line, "=")
 		name = strings.TrimSpace(name)
-		if err := checkVariable(name); ok && err != nil {
+		if err := checkEnvName(name); ok && err != nil {
 			return fmt.Errorf("%s: line %d: %w", path, n, err)
 		}
 		if trailingComment.MatchString(value) {
@@ -131,20 +132,20 @@ func readEnvironment(path string) error {
 	return nil
 }
 
-// checkVariable refuses a name that was meant as a setting and would be skipped. Variables
-// such as HTTPS_PROXY belong in the file too.
-func checkVariable(name string) error {
+// checkEnvName refuses a variable name that looks like a mistyped setting. Other names are allowed,
+// because variables such as HTTPS_PROXY belong in the file too.
+func checkEnvName(name string) error {
 	if words := strings.Fields(name); len(words) > 1 {
 		return fmt.Errorf("systemd and docker do not read %.60q; begin the line with the name of the variable, without export", name)
 	}
 	first, rest, _ := strings.Cut(name, "_")
-	if first != "FLOTILLA" && distance(strings.ToUpper(first), "FLOTILLA") <= 2 {
-		return fmt.Errorf("unknown setting %.60q; did you mean %s?", name, environmentName(rest))
+	if first != "FLOTILLA" && editDistance(strings.ToUpper(first), "FLOTILLA") <= 2 {
+		return fmt.Errorf("unknown setting %.60q; did you mean %s?", name, envVarName(rest))
 	}
 	return nil
 }
 
-// printSettings lists what was set, by name.
+// printSettings prints the given settings, sorted by name.
 func printSettings(out io.Writer, given map[string]string) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for _, name := range slices.Sorted(maps.Keys(given)) {

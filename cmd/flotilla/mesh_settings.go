@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-func settingsCommand() *cobra.Command {
+func meshSettingsCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
@@ -29,12 +29,12 @@ The settings of one node are flags of flotilla serve.`,
 			if err != nil {
 				return err
 			}
-			return show(c, asJSON, s.Cluster, printMeshSettings)
+			return printResult(c, asJSON, s.Cluster, printMeshSettings)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
-	c.AddCommand(setCommand())
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.AddCommand(setCopiesCommand())
 	return c
 }
 
@@ -47,7 +47,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	return err
 }
 
-func setCommand() *cobra.Command {
+func setCopiesCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
@@ -74,22 +74,22 @@ fewer copies, the others are kept as a cache, and evicted when space is needed.`
 			if err != nil {
 				return fmt.Errorf("the number of copies was set, but the status could not be read: %w", err)
 			}
-			if n := owningNodes(s); n < s.Cluster.Replicas {
-				fmt.Fprintf(c.ErrOrStderr(), "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", count(n, "node"))
+			if n := countOwningMembers(s); n < s.Cluster.Replicas {
+				fmt.Fprintf(c.ErrOrStderr(), "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
 			}
-			return show(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
+			return printResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
 				_, err := fmt.Fprintf(out, "copies is now %d; flotilla status shows the progress\n", s.Replicas)
 				return err
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
-// owningNodes counts the members that can own blobs.
-func owningNodes(s admin.Status) (n int) {
+// countOwningMembers returns the number of members that can own blobs.
+func countOwningMembers(s admin.Status) (n int) {
 	for _, m := range s.Members {
 		if m.Weight > 0 && m.Standing == "in" {
 			n++

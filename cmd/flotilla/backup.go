@@ -35,74 +35,75 @@ complete.`,
 				return err
 			}
 			defer body.Close()
-			archive := watch(body, "received", 0)
+			archive := newProgressReader(body, "received", 0)
 			defer archive.bar.End()
 			if blobs && archive.bar.Due() {
 				if s, err := r.client().Status(c.Context()); err == nil {
-					archive.ofBlobs = s.Copies.Blobs
+					archive.totalBlobs = s.Copies.Blobs
 				}
 			}
-			held, err := saveBackup(args[0], archive)
+			summary, err := saveBackup(args[0], archive)
 			archive.bar.End()
 			if err != nil {
 				return err
 			}
-			return show(c, asJSON, held, func(out io.Writer, held holdings) error {
-				_, err := fmt.Fprintf(out, "%s holds %s\n", args[0], held)
+			return printResult(c, asJSON, summary, func(out io.Writer, summary archiveSummary) error {
+				_, err := fmt.Fprintf(out, "%s holds %s\n", args[0], summary)
 				return err
 			})
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&blobs, "with-blobs", false, "include blob data")
 	return c
 }
 
-// saveBackup writes an archive to name, which must not exist, once it is complete:
-// its last entry is the metadata.
-func saveBackup(name string, archive *transfer) (held holdings, err error) {
+// saveBackup writes an archive to the new file name. The file gets that name only once the archive
+// is complete, which means that its last entry is the metadata.
+func saveBackup(name string, archive *progressReader) (summary archiveSummary, err error) {
 	if _, err := os.Lstat(name); err == nil {
-		return held, fmt.Errorf("%s already exists", name)
+		return summary, fmt.Errorf("%s already exists", name)
 	}
 	f, err := os.OpenFile(name+".partial", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return held, err
+		return summary, err
 	}
 	defer func() {
 		if err != nil {
 			_ = os.Remove(f.Name())
 		}
 	}()
-	held, err = listArchive(io.TeeReader(archive, f), func(held holdings) { archive.blobs = int64(held.Blobs) })
+	summary, err = summarizeArchive(io.TeeReader(archive, f), func(summary archiveSummary) { archive.blobs = int64(summary.Blobs) })
 	if err == nil {
-		_, err = io.Copy(f, archive) // what follows the end of a tar archive
+		_, err = io.Copy(f, archive) // padding after the last tar entry
 	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return held, fmt.Errorf("the backup is incomplete: %w", err)
+		return summary, fmt.Errorf("the backup is incomplete: %w", err)
 	}
 	if err := os.Rename(f.Name(), name); err != nil {
-		return held, err
+		return summary, err
 	}
-	return held, durable.SyncFolder(filepath.Dir(name))
+	return summary, durable.SyncFolder(filepath.Dir(name))
 }
 
-// holdings is what an archive holds.
-type holdings struct {
+// archiveSummary counts the contents of a backup archive.
+type archiveSummary struct {
 	Blobs    int   `json:"blobs"`
-	Bytes    int64 `json:"bytes"` // of the blobs
+	Bytes    int64 `json:"bytes"` // total size of the blobs
 	Metadata int64 `json:"metadataBytes"`
 }
 
-func (h holdings) String() string {
+func (h archiveSummary) String() string {
 	if h.Blobs == 0 {
-		return fmt.Sprintf("%s of metadata, no blobs", size(h.Metadata))
+		return fmt.Sprintf("%s of metadata, no blobs", formatSize(h.Metadata))
 	}
-	return fmt.Sprintf("%s of metadata and %s (%s)", size(h.Metadata), count(h.Blobs, "blob"), size(h.Bytes))
+	return fmt.Sprintf("%s of metadata and %s (%s)", formatSize(h.Metadata), pluralize(h.Blobs, "blob"), formatSize(h.Bytes))
 }
 
-// listArchive reads an archive to its end, and tells after each entry what there was.
-func listArchive(r io.Reader, tell func(holdings)) (h holdings, err error) {
+// summarizeArchive reads an archive to its end and checks that it is complete. It calls onEntry with
+// the totals after each entry.
+func summarizeArchive(r io.Reader, onEntry func(archiveSummary)) (h archiveSummary, err error) {
 	for archive := tar.NewReader(r); ; {
 		entry, err := archive.Next()
 		switch {
@@ -123,7 +124,7 @@ func listArchive(r io.Reader, tell func(holdings)) (h holdings, err error) {
 		if _, err := io.Copy(io.Discard, archive); err != nil {
 			return h, err
 		}
-		tell(h)
+		onEntry(h)
 	}
 }
 
@@ -143,32 +144,32 @@ archive does not hold must be pushed again: until then, pulls of them fail.`,
 				return err
 			}
 			defer f.Close()
-			held, err := checkArchive(f)
+			summary, err := checkArchive(f)
 			if err != nil {
 				return fmt.Errorf("%s: %w", args[0], err)
 			}
 			if !yes {
-				err := show(c, asJSON, held, func(out io.Writer, held holdings) error {
-					_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", args[0], held, r.at())
+				err := printResult(c, asJSON, summary, func(out io.Writer, summary archiveSummary) error {
+					_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", args[0], summary, r.displayServer())
 					return err
 				})
-				return cmp.Or(err, errNotSaid)
+				return cmp.Or(err, errNotConfirmed)
 			}
-			got, err := r.restore(c.Context(), f)
+			got, err := r.uploadBackup(c.Context(), f)
 			if err != nil {
 				return err
 			}
-			return show(c, asJSON, got, printRestored)
+			return printResult(c, asJSON, got, printRestored)
 		},
 	}
-	r.flags(c)
-	jsonFlag(c, &asJSON)
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&yes, "yes", false, "restore; without this flag, the command only says what it would do")
 	return c
 }
 
-// sizeOfFile is 0 for what has none, such as a pipe.
-func sizeOfFile(f *os.File) int64 {
+// fileSize returns the size of f, or 0 if it is unknown, as for a pipe.
+func fileSize(f *os.File) int64 {
 	info, err := f.Stat()
 	if err != nil {
 		return 0
@@ -176,25 +177,25 @@ func sizeOfFile(f *os.File) int64 {
 	return info.Size()
 }
 
-// checkArchive reads the whole file, and returns to its beginning.
-func checkArchive(f *os.File) (holdings, error) {
-	archive := watch(f, "checked", sizeOfFile(f))
+// checkArchive verifies that f is a complete backup, and rewinds it.
+func checkArchive(f *os.File) (archiveSummary, error) {
+	archive := newProgressReader(f, "checked", fileSize(f))
 	defer archive.bar.End()
-	held, err := listArchive(archive, func(holdings) {})
+	summary, err := summarizeArchive(archive, func(archiveSummary) {})
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
-	return held, err
+	return summary, err
 }
 
-func (r *remote) restore(ctx context.Context, f *os.File) (admin.Restored, error) {
-	archive := watch(f, "sent", sizeOfFile(f))
+func (r *remote) uploadBackup(ctx context.Context, f *os.File) (admin.Restored, error) {
+	archive := newProgressReader(f, "sent", fileSize(f))
 	defer archive.bar.End()
 	return r.client().Restore(ctx, archive)
 }
 
 func printRestored(out io.Writer, got admin.Restored) error {
-	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", count(got.Blobs, "blob"), size(got.Bytes))
+	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", pluralize(got.Blobs, "blob"), formatSize(got.Bytes))
 	if got.Opened {
 		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
 	}

@@ -97,17 +97,17 @@ func TestWhereIsComplete(t *testing.T) {
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), More: true}, "too many parts", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 1, Of: 2, Missing: 3 << 20, Received: 1 << 20, Why: "no member of the zone is up"})}, "1 of 2 blobs missing, 2.0 MiB; no member of the zone is up", true},
 	} {
-		err := lacking(row.found, "ship")
-		_, later := err.(notYet)
+		err := checkZoneComplete(row.found, "ship")
+		_, later := err.(incompleteError)
 		if row.want == "" && err != nil || row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) || later != row.later {
 			t.Errorf("%+v: %v, later %t", row.found, err, later)
 		}
 	}
-	var bar progressBar
+	var bar zoneProgressBar
 	found := admin.Whereabouts{Parts: []admin.ImagePart{part("layer", admin.PartPlaced), part("config", admin.PartInLog)}}
 	now := time.Now()
-	bar.line(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20}, now)
-	got := bar.line(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20, Received: 4 << 20}, now.Add(10*time.Second))
+	bar.formatLine(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20}, now)
+	got := bar.formatLine(found, admin.ZoneParts{Zone: "ship", Missing: 8 << 20, Received: 4 << 20}, now.Add(10*time.Second))
 	if want := "ship [###############---------------]  50 %, 4.0 MiB missing, 10s left"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}

@@ -11,22 +11,22 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
-// checkHost refuses a name with the host of another registry than the server's mesh.
-// A mesh has many hosts: its nodes, their aliases and proxies. So a host that is neither
-// the server's nor that of its public URL is asked which mesh it is.
-func (r *remote) checkHost(ctx context.Context, name string) error {
+// checkImageHost refuses an image name whose host belongs to a registry other than the server's
+// mesh. A mesh has many host names: its nodes, their aliases, and proxies. A host that is neither
+// the server nor its public URL is therefore asked for its mesh ID.
+func (r *remote) checkImageHost(ctx context.Context, name string) error {
 	host, _, _ := strings.Cut(name, "/")
-	if r.withoutHost(name) == name || hasHost(withScheme(r.server), host) {
+	if r.trimRegistryHost(name) == name || urlHasHost(withScheme(r.server), host) {
 		return nil
 	}
 	if u, err := url.Parse("//" + host); err != nil || u.Host != host {
-		return usageError{fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.withoutHost(name))}
+		return usageError{fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.trimRegistryHost(name))}
 	}
 	ours, err := r.identify(ctx)
 	if err != nil {
 		return err
 	}
-	if hasHost(ours.PublicURL, host) {
+	if urlHasHost(ours.PublicURL, host) {
 		return nil
 	}
 	schemes, why := []string{"http://", "https://"}, "could not be identified as"
@@ -45,11 +45,11 @@ func (r *remote) checkHost(ctx context.Context, name string) error {
 		why = "is another registry than"
 		break
 	}
-	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.at())}
+	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.displayServer())}
 }
 
-// hasHost reports whether a URL has this host and port.
-func hasHost(server, host string) bool {
+// urlHasHost reports whether the URL server has the given host and port.
+func urlHasHost(server, host string) bool {
 	u, err := url.Parse(server)
 	return err == nil && auth.SameHost(u.Scheme, u.Host, host)
 }

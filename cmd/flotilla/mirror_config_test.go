@@ -12,7 +12,7 @@ import (
 func nodeURLs(t testing.TB, texts ...string) (all []*url.URL) {
 	t.Helper()
 	for _, text := range texts {
-		u, err := nodeURL(text)
+		u, err := parseNodeURL(text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -23,7 +23,7 @@ func nodeURLs(t testing.TB, texts ...string) (all []*url.URL) {
 
 func TestMirrorConfigRefusals(t *testing.T) {
 	for _, text := range []string{"https://a.example/v2/", "https://ann:x@a.example", "ftp://a.example", "https://", "https://a.example?x", "a b"} {
-		if u, err := nodeURL(text); err == nil {
+		if u, err := parseNodeURL(text); err == nil {
 			t.Errorf("%q is the URL of a node: %v", text, u)
 		}
 	}
@@ -55,11 +55,11 @@ func TestNearNodes(t *testing.T) {
 		"https://b.example:5000": "[https://b.example:5000 https://e.example:5000 https://f.example:5000]",
 		"http://127.0.0.1:5000":  "[http://127.0.0.1:5000 http://e.example:5000 http://f.example:5000]",
 	} {
-		if got := nearNodes(nodeURLs(t, server)[0], s, false); fmt.Sprint(got) != want {
+		if got := selectMirrorNodes(nodeURLs(t, server)[0], s, false); fmt.Sprint(got) != want {
 			t.Errorf("%s: %v, want %s", server, got, want)
 		}
 	}
-	if got := nearNodes(nodeURLs(t, "http://127.0.0.1:5000")[0], s, true); fmt.Sprint(got) != "[http://b.example:5000 http://e.example:5000 http://f.example:5000]" {
+	if got := selectMirrorNodes(nodeURLs(t, "http://127.0.0.1:5000")[0], s, true); fmt.Sprint(got) != "[http://b.example:5000 http://e.example:5000 http://f.example:5000]" {
 		t.Errorf("for clients elsewhere: %v", got)
 	}
 }

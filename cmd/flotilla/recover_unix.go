@@ -8,12 +8,12 @@ import (
 	"syscall"
 )
 
-// becomeOwner has root go on as the user that a folder belongs to: a service that runs as
-// that user could not read what root writes there.
-func becomeOwner(dir string) error {
+// switchToDirOwner makes a process that runs as root continue as the owner of dir. The service runs
+// as that user, and could not read files that root creates there.
+func switchToDirOwner(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
-		return nil // the command says what is wrong with the folder
+		return nil // the command itself reports a missing directory
 	}
 	owner, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || owner.Uid == 0 {

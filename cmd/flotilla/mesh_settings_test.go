@@ -36,7 +36,7 @@ func TestMeshSettings(t *testing.T) {
 	} {
 		asked = ""
 		var out bytes.Buffer
-		c := settingsCommand()
+		c := meshSettingsCommand()
 		c.SetArgs(append(strings.Fields(row.args), "--server", srv.URL, "--secret-file", ""))
 		c.SetOut(&out)
 		c.SilenceErrors, c.SilenceUsage = true, true

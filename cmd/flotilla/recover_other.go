@@ -1,0 +1,6 @@
+//go:build !unix
+
+package main
+
+// switchToDirOwner does nothing on systems without Unix user IDs.
+func switchToDirOwner(string) error { return nil }
