@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // Members changes who belongs to the mesh, by the names that people call nodes.
@@ -79,6 +80,10 @@ type Admin struct {
 	Syncer         // nil: the same
 	Dropper        // nil: not offered
 	Tuner          // nil: not offered
+
+	// Sections are the sections of the configuration document that follow the access policy. The
+	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
+	Sections []settings.Section
 }
 
 func (a Admin) complete() bool {

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -144,6 +145,10 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	if cfg.Admin.UpstreamKeeper == nil {
 		cfg.Admin.UpstreamKeeper = noUpstreams{}
+	}
+	if cfg.Admin.Sections == nil {
+		keeper := keeperKind{cfg.Admin.UpstreamKeeper, cfg.Catalog}
+		cfg.Admin.UpstreamKeeper, cfg.Admin.Sections = keeper, []settings.Section{settings.ListSection("upstreams", keeper)}
 	}
 	if cfg.Admin.Syncer == nil {
 		cfg.Admin.Syncer = noSyncs{}

@@ -17,9 +17,9 @@
 //	              the pages for browsers, which package web makes
 //	placing.go    the order of a push: bytes first, then the name
 //	mirror.go     requests for repositories of upstreams
-//	declared.go   the upstreams in the document of the access policy
 //	immutable.go  protection of immutable tags and their content from deletion
 //	client_address.go  the client's address behind a trusted proxy
+//	document.go   the configuration document: the access policy, upstreams, syncs and pins
 //	location.go   the Location header
 //	errors.go     the only place where an error becomes a status
 //	audit.go      the audit log

@@ -87,7 +87,7 @@ func (s *server) status(w http.ResponseWriter, r *http.Request) error {
 // base answers GET /v2/ (end-1): this is a registry. It needs no other node, so that
 // clients get the answer during an election too.
 func (s *server) base(w http.ResponseWriter, r *http.Request) error {
-	if visitOf(r).who.ByCertificate() && s.lowestLevel() >= levelInvitation {
+	if visitOf(r).who.ByCertificate() && s.meshLevel() >= levelInvitation {
 		if err := s.Auth.InviteLogin(w, r); err != nil {
 			visitOf(r).action = "" // no refusal for the audit log
 			return s.challenge(w, r, err)

@@ -3,33 +3,45 @@ package api
 import (
 	"context"
 
-	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Settings returns the settings of the mesh in the form that package auth uses.
-func Settings(c *metadata.Catalog) auth.Settings { return settings{c} }
+// Settings returns the settings that the catalog replicates.
+func Settings(c *metadata.Catalog) settings.Store { return SettingsOf(c) }
 
-type settings struct{ *metadata.Catalog }
-
-// Version implements auth.Settings.
-func (s settings) Version() uint64 { return s.SettingsVersion() }
-
-// List implements auth.Settings.
-func (s settings) List(prefix string) ([]auth.Setting, error) {
-	all, err := s.Settings(prefix)
-	out := make([]auth.Setting, len(all))
-	for i, one := range all {
-		out[i] = auth.Setting(one)
-	}
-	return out, err
+// SettingsCatalog is the part of metadata.Catalog that stores settings.
+type SettingsCatalog interface {
+	SettingsVersion() uint64
+	Settings(prefix string) ([]metadata.Setting, error)
+	Change(ctx context.Context, actor string, changes ...metadata.Change) (everywhere bool, err error)
+	Sync(ctx context.Context) error
 }
 
-// Change implements auth.Settings.
-func (s settings) Change(ctx context.Context, actor string, changes ...auth.Change) (everywhere bool, err error) {
-	in := make([]metadata.Change, len(changes))
-	for i, one := range changes {
-		in[i] = metadata.Change(one)
+// SettingsOf is Settings for any implementation of SettingsCatalog.
+func SettingsOf(c SettingsCatalog) settings.Store { return catalogStore{c} }
+
+// catalogStore adapts the catalog to package settings, which does not depend on Raft.
+type catalogStore struct{ SettingsCatalog }
+
+// Version implements settings.Store.
+func (s catalogStore) Version() uint64 { return s.SettingsVersion() }
+
+// List implements settings.Store.
+func (s catalogStore) List(prefix string) ([]settings.Record, error) {
+	stored, err := s.Settings(prefix)
+	records := make([]settings.Record, len(stored))
+	for i, setting := range stored {
+		records[i] = settings.Record(setting)
 	}
-	return s.Catalog.Change(ctx, actor, in...)
+	return records, err
+}
+
+// Change implements settings.Store.
+func (s catalogStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
+	converted := make([]metadata.Change, len(changes))
+	for i, change := range changes {
+		converted[i] = metadata.Change(change)
+	}
+	return s.SettingsCatalog.Change(ctx, actor, converted...)
 }

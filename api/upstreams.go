@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // UpstreamKeeper keeps which registries are mirrored, the same for the whole mesh.
@@ -22,6 +23,18 @@ type UpstreamKeeper interface {
 	// RemoveUpstream ends the mirroring; ErrNotFound where there is none. What is
 	// here stays and is served.
 	RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
+}
+
+// levelUpstreams is the feature level that introduced mirroring. Older nodes treat an upstream's
+// repositories as the mesh's own: they accept pushes there, and cannot serve mirrored blobs.
+const levelUpstreams = 6
+
+// CheckUpstreamLevel returns ErrUnsupported while a member is too old to mirror upstreams.
+func CheckUpstreamLevel(c *metadata.Catalog) error {
+	if MeshLevel(c) < levelUpstreams {
+		return oci.ErrUnsupported.Because("upstreams can be added only once all members run this release")
+	}
+	return nil
 }
 
 // noUpstreams is the UpstreamKeeper of a registry that mirrors none.
@@ -52,19 +65,11 @@ func (s *server) listUpstreams(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, admin.UpstreamList{Upstreams: some(all)})
 }
 
-// levelUpstreams is the feature level of the first release that mirrors. Nodes of
-// earlier ones take the names of an upstream for names of the mesh's own: they let
-// clients push there, and have no blobs of what is mirrored.
-const levelUpstreams = 6
-
 // addUpstream answers POST /flotilla/v1/upstreams of an Upstream.
 func (s *server) addUpstream(w http.ResponseWriter, r *http.Request) error {
 	var u admin.Upstream
 	if err := readJSON(r, &u); err != nil {
 		return err
-	}
-	if s.lowestLevel() < levelUpstreams {
-		return oci.ErrUnsupported.Because("upstreams can be added only once all members run this release")
 	}
 	done, err := s.Admin.AddUpstream(r.Context(), visitOf(r).name, u)
 	if err != nil {

@@ -8,12 +8,12 @@ import (
 
 // Pin is a rule that a zone always holds the matching images.
 type Pin struct {
-	Zone string `json:"zone"`
+	Zone string `json:"zone" yaml:"zone"`
 	// Repo is a repository pattern, with the syntax of the access policy; see oci.Pattern.
-	Repo string `json:"repo"`
+	Repo string `json:"repo" yaml:"repo"`
 	// Tag is a tag pattern. It limits the pin to the images that currently have a matching
 	// tag. If Tag is empty, the pin covers all images, including untagged ones.
-	Tag string `json:"tag,omitempty"`
+	Tag string `json:"tag,omitempty" yaml:"tag,omitempty"`
 }
 
 // String formats the pin as ZONE REPO[:TAG].

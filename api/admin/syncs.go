@@ -6,11 +6,11 @@ import "time"
 type Sync struct {
 	// Repo is a repository pattern that begins with the host of an upstream, such as
 	// docker.io/library/alpine or registry.example/**. It has the syntax of the access policy.
-	Repo      string        `json:"repo"`
-	Tags      []string      `json:"tags,omitempty"`      // tag patterns; empty means all tags
-	Platforms []string      `json:"platforms,omitempty"` // such as linux/arm64; empty means all platforms
-	Every     time.Duration `json:"every,omitempty"`     // interval between runs; zero means six hours
-	Prune     bool          `json:"prune,omitempty"`     // delete tags that the upstream no longer has
+	Repo      string        `json:"repo" yaml:"repo"`
+	Tags      []string      `json:"tags,omitempty" yaml:"tags,flow,omitempty"`           // tag patterns; empty means all tags
+	Platforms []string      `json:"platforms,omitempty" yaml:"platforms,flow,omitempty"` // such as linux/arm64; empty means all platforms
+	Every     time.Duration `json:"every,omitempty" yaml:"every,omitempty"`              // interval between runs; zero means six hours
+	Prune     bool          `json:"prune,omitempty" yaml:"prune,omitempty"`              // delete tags that the upstream no longer has
 }
 
 // SyncList is the response of GET /flotilla/v1/syncs.

@@ -1,30 +1,58 @@
 package admin
 
-import "time"
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
 
 // Upstream configures another registry that the mesh mirrors.
 type Upstream struct {
 	// Host is the registry's name in image references, such as docker.io or
 	// registry.example:5000. The wildcard "*" serves every name that no other upstream serves.
-	Host string `json:"host"`
+	Host string `json:"host" yaml:"host"`
 	// URL is the registry's address, by default https://HOST. Plain HTTP requires http://.
-	URL string `json:"url,omitempty"`
+	URL string `json:"url,omitempty" yaml:"url,omitempty"`
 
 	// Username and Password are the credentials that all nodes use. Without credentials,
 	// requests are anonymous. Responses never include the password.
-	Username string `json:"username,omitempty"`
-	Password string `json:"password,omitempty"`
-	Helper   string `json:"helper,omitempty"` // get credentials from docker-credential-HELPER on each node instead
+	Username string `json:"username,omitempty" yaml:"username,omitempty"`
+	Password string `json:"password,omitempty" yaml:"password,omitempty"`
+	Helper   string `json:"helper,omitempty" yaml:"helper,omitempty"` // get credentials from docker-credential-HELPER on each node instead
 
 	// Allow and Deny are repository patterns without the host, with the syntax of the access
 	// policy. A repository is mirrored if it matches Allow and not Deny. An empty Allow matches all.
-	Allow []string `json:"allow,omitempty"`
-	Deny  []string `json:"deny,omitempty"`
+	Allow []string `json:"allow,omitempty" yaml:"allow,flow,omitempty"`
+	Deny  []string `json:"deny,omitempty" yaml:"deny,flow,omitempty"`
 
-	CheckAfter time.Duration `json:"checkAfter,omitempty"` // how long a resolved tag is cached; zero means one minute
-	CA         string        `json:"ca,omitempty"`         // PEM certificates to trust in addition to the system's
-	Zones      []string      `json:"zones,omitempty"`      // zones whose nodes may contact the upstream; empty means all
-	Offline    bool          `json:"offline,omitempty"`    // never contact the upstream, and let clients push to its repositories
+	CheckAfter time.Duration `json:"checkAfter,omitempty" yaml:"checkAfter,omitempty"` // how long a resolved tag is cached; zero means one minute
+	CA         string        `json:"ca,omitempty" yaml:"ca,omitempty"`                 // PEM certificates to trust in addition to the system's
+	Zones      []string      `json:"zones,omitempty" yaml:"zones,flow,omitempty"`      // zones whose nodes may contact the upstream; empty means all
+	Offline    bool          `json:"offline,omitempty" yaml:"offline,omitempty"`       // never contact the upstream, and let clients push to its repositories
+}
+
+// Describe returns all settings of the upstream in one line. The line shows only whether a
+// password is given, and omits defaults.
+func (u Upstream) Describe() string {
+	parts := []string{"upstream: " + u.Host}
+	add := func(name string, value any, isSet bool) {
+		if isSet {
+			parts = append(parts, fmt.Sprintf("%s %v", name, value))
+		}
+	}
+	add("url", u.URL, u.URL != "")
+	add("username", u.Username, u.Username != "")
+	add("with", "a new password", u.Password != "")
+	add("helper", u.Helper, u.Helper != "")
+	add("allow", "["+strings.Join(u.Allow, ", ")+"]", len(u.Allow) > 0)
+	add("deny", "["+strings.Join(u.Deny, ", ")+"]", len(u.Deny) > 0)
+	add("checkAfter", u.CheckAfter, u.CheckAfter != 0 && u.CheckAfter != time.Minute)
+	add("ca", digest.FromString(strings.TrimSpace(u.CA)).Encoded()[:12], u.CA != "")
+	add("zones", "["+strings.Join(u.Zones, ", ")+"]", len(u.Zones) > 0)
+	add("offline", u.Offline, u.Offline)
+	return strings.Join(parts, ", ")
 }
 
 // UpstreamList is the response of GET /flotilla/v1/upstreams.
@@ -42,6 +70,10 @@ type UpstreamStatus struct {
 	PullsLeft   *int64    `json:"pullsLeft,omitempty"`   // remaining rate limit, if the upstream reports one
 	Removed     bool      `json:"removed,omitempty"`     // mirroring has stopped, and stored images are still served
 	BytesToday  int64     `json:"bytesToday"`            // blob bytes downloaded since midnight UTC by the members that responded
+
+	// PasswordUnreadable reports that the stored password was encrypted with a secret that the
+	// mesh no longer has, as after a restore into a new mesh. Add the upstream again with it.
+	PasswordUnreadable bool `json:"passwordUnreadable,omitempty"`
 }
 
 // UpstreamChange is the response to adding, changing or removing an upstream.

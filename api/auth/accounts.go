@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // robotPrefix marks secrets of robots, so that people and scanners know them.
@@ -331,33 +331,17 @@ func withRoster(s *state, name string, revision uint64, rec *accountRecord) ([]C
 	return []Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.roster}}, nil
 }
 
-// maxChanges bounds how often a change is decided anew because of others.
-const maxChanges = 10
-
-// change makes the changes that decide sees fit. Where others changed the same
-// at the same time, it is asked again, about what is there then.
+// change commits the changes that decide returns. After a concurrent change, decide runs again
+// with the new state.
 func (a *Authority) change(ctx context.Context, actor string, decide func(*state) ([]Change, error)) (everywhere bool, err error) {
-	for range maxChanges {
-		// A decision on old settings would be refused, or, worse, be a refusal
-		// for a reason that is gone.
-		if err := a.settings.Sync(ctx); err != nil {
-			return false, err
-		}
+	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
 		s, err := a.current()
 		if err != nil {
-			return false, err
+			return err
 		}
 		changes, err := decide(s)
-		if err != nil {
-			return false, err
-		}
-		if len(changes) == 0 {
-			return true, nil
-		}
-		everywhere, err = a.settings.Change(ctx, actor, changes...)
-		if !errors.Is(err, oci.ErrConflict) {
-			return everywhere, err
-		}
-	}
-	return false, oci.ErrConflict.Because("other requests keep changing the accounts; try again")
+		p.Stage(changes...)
+		return err
+	})
+	return result.Everywhere, err
 }

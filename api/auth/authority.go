@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -15,38 +14,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
-
-// Setting is a small named value that the mesh agrees on.
-type Setting struct {
-	Key      string
-	Value    []byte
-	Revision uint64 // differs between any two writes of the key, and grows
-}
-
-// Change writes one setting.
-type Change struct {
-	Key   string
-	Value []byte  // nil removes it
-	If    *uint64 // nil: whatever there is; 0: it must be absent; else the revision it must have
-}
-
-// Settings is what the mesh agrees on. The methods that read do so from this
-// node's copy.
-type Settings interface {
-	// Version is another one after each change that this node has applied. It
-	// is asked on every request.
-	Version() uint64
-	// List returns all settings whose keys begin with prefix.
-	List(prefix string) ([]Setting, error)
-	// Change makes all changes or none, and returns once this node has applied
-	// them; everywhere says whether every live node has. ErrConflict where a
-	// setting has another revision than the change says.
-	Change(ctx context.Context, actor string, changes ...Change) (everywhere bool, err error)
-	// Sync returns once this node's copy holds all that was agreed on before
-	// the call.
-	Sync(ctx context.Context) error
-}
 
 // The keys of the settings that this package gives a meaning to.
 const (
@@ -59,7 +28,7 @@ const (
 
 // Config is what an Authority is made of. Settings, Mesh and Log are required.
 type Config struct {
-	Settings Settings
+	Settings settings.Store
 	// Mesh returns the mesh's id, which tokens are bound to; "" while this
 	// node's copy of the settings is of none, and then there are no tokens.
 	Mesh func() string
@@ -81,14 +50,14 @@ type Config struct {
 // Authority controls access at one node. Its methods may be called from several
 // goroutines.
 type Authority struct {
-	settings  Settings
+	settings  settings.Store
 	mesh      func() string
 	certs     bool
 	publicURL string
 	now       func() time.Time
 	log       *slog.Logger
 
-	state Versioned[*state]
+	state settings.Cache[*state]
 
 	file      *htpasswd // nil: none
 	passwords *passwords
@@ -187,7 +156,7 @@ func (a *Authority) current() (*state, error) {
 }
 
 // read gives the settings their meaning.
-func (a *Authority) read(all []Setting) *state {
+func (a *Authority) read(all []settings.Record) *state {
 	s := &state{accounts: map[string]*account{}, policy: &policy{}}
 	for _, set := range all {
 		var err error

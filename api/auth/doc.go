@@ -8,7 +8,7 @@
 // account may act on a repository, under the current policy. A token never grants
 // more than the policy does; it can only narrow it.
 //
-//	authority.go  the Authority, and its view of the settings, which versioned.go keeps
+//	authority.go  the Authority, and its view of the settings
 //	principal.go  identifying an account, and deciding what it may do
 //	accounts.go   the mesh's accounts: users and robots
 //	htpasswd.go   the accounts of this node's htpasswd file
@@ -21,9 +21,9 @@
 //	scope.go      the scopes that clients ask tokens for
 //	endpoint.go   the token endpoint; challenge.go points clients to it
 //	origin.go     the URL by which a client reaches the registry
-//	document.go   the access policy as operators write it; read.go parses its YAML
+//	document.go   the access policy as operators write it
 //	advice.go     warnings about rules that may not do what they seem to
-//	upstreams.go  the upstreams in the same document
+//	document_section.go  the access policy as a section of the configuration document
 //	policy.go     the access policy in the form that requests are judged by
 //	limits.go     request rates and other limits
 //	tried.go      the account name in a refused request, for the audit log
@@ -31,6 +31,7 @@
 //	lru.go        a map of bounded size
 //	proof.go      when a node that has just started may judge requests
 //	calls.go      requests and responses of the admin API
+//	compat.go     released names of types that moved to other packages
 //
 // What this version cannot read grants nothing: a setting from a newer version
 // denies whatever it might have denied.

@@ -1,19 +1,16 @@
 package auth
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // Document is the whole access policy of a mesh, which "flotilla policy apply" takes
@@ -62,54 +59,45 @@ type Limits struct {
 
 // What a document may hold. All patterns may be tried on every request.
 const (
-	maxDocument = 192 << 10 // bytes, as YAML and as stored
-	maxEntries  = 1000      // rules, and entries of any list
-	maxPatterns = 5000      // in the whole document
+	maxEntries  = 1000 // rules, and entries of any list
+	maxPatterns = 5000 // in the whole document
 	minRate     = 0.01
 	maxRate     = 1e6
 	maxUploads  = 100_000
 )
 
-// problem is something wrong in a document, at the field that path names, such
-// as rules[0].who[2].
-type problem struct{ path, text string }
+// Check returns an ErrUnsupported that lists every mistake in the document, or nil.
+func (d Document) Check() error { return new(settings.Source).Reject(d.problems()...) }
 
-// Check returns ErrUnsupported naming all that is wrong with the document, or nil.
-func (d Document) Check() error { return refuse(d.problems(), nil) }
-
-// maxProblems bounds how much a refusal says.
-const maxProblems = 20
-
-// refuse makes one error of all problems; lines tells on which line the field
-// of a path is, where that is known.
-func refuse(problems []problem, lines map[string]int) error {
-	if len(problems) == 0 {
-		return nil
+// ParseDocument decodes and validates a document in YAML or JSON, by the rules of settings.Source.
+// The error is an ErrUnsupported that lists every mistake with its line.
+func ParseDocument(b []byte) (Document, error) {
+	var d Document
+	src, err := settings.Parse(b)
+	if err == nil {
+		err = src.Decode(settings.FieldsOf(&d))
 	}
-	return oci.ErrUnsupported.Because("access policy: %s", tell(problems, lines))
+	if err == nil {
+		err = d.normalize(src)
+	}
+	if err != nil {
+		return Document{}, err
+	}
+	return d, nil
 }
 
-// tell makes one text of problems, the first ones where there are many.
-func tell(problems []problem, lines map[string]int) string {
-	var texts []string
-	for i, p := range problems {
-		if i == maxProblems {
-			texts = append(texts, fmt.Sprintf("and %d more", len(problems)-i))
-			break
+// normalize converts the actions of a document that was decoded from src to lower case, and
+// validates the document.
+func (d Document) normalize(src *settings.Source) error {
+	for _, r := range d.Rules {
+		for i, action := range r.Allow {
+			r.Allow[i] = strings.ToLower(action)
 		}
-		text := p.text
-		if p.path != "" {
-			text = p.path + ": " + text
-		}
-		if line := lines[p.path]; line > 0 {
-			text = "line " + strconv.Itoa(line) + ": " + text
-		}
-		texts = append(texts, text)
 	}
-	return strings.Join(texts, "; ")
+	return src.Reject(d.problems()...)
 }
 
-func (d Document) problems() []problem {
+func (d Document) problems() []settings.Problem {
 	var c checker
 	c.size("rules", len(d.Rules))
 	for i, r := range d.Rules {
@@ -137,12 +125,12 @@ func (d Document) problems() []problem {
 
 // checker gathers what is wrong with a document.
 type checker struct {
-	found    []problem
+	found    []settings.Problem
 	patterns int
 }
 
 func (c *checker) add(path, format string, args ...any) {
-	c.found = append(c.found, problem{path, fmt.Sprintf(format, args...)})
+	c.found = append(c.found, settings.Problem{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
 func (c *checker) size(path string, n int) {
@@ -230,49 +218,10 @@ func (c *checker) rate(path string, v float64) {
 const RevisionComment = "# revision "
 
 // YAML returns the document as ParseDocument reads it.
-func (d Document) YAML() ([]byte, error) {
-	var b bytes.Buffer
-	enc := yaml.NewEncoder(&b)
-	enc.SetIndent(2)
-	if err := errors.Join(enc.Encode(d), enc.Close()); err != nil {
-		return nil, fmt.Errorf("encode access policy: %w", err)
-	}
-	return b.Bytes(), nil
-}
+func (d Document) YAML() ([]byte, error) { return settings.EncodeYAML(d) }
 
-// Diff tells in lines what makes new of old: "- " goes, "+ " comes. Nothing is
-// "". Rules are in order, since the first one that fits decides.
-func Diff(old, new Document) string {
-	a, b := old.lines(), new.lines()
-	// common[i][j] is the length of the longest common subsequence of a[i:] and b[j:].
-	common := make([][]uint16, len(a)+1)
-	for i := range common {
-		common[i] = make([]uint16, len(b)+1)
-	}
-	for i := len(a) - 1; i >= 0; i-- {
-		for j := len(b) - 1; j >= 0; j-- {
-			if a[i] == b[j] {
-				common[i][j] = common[i+1][j+1] + 1
-			} else {
-				common[i][j] = max(common[i+1][j], common[i][j+1])
-			}
-		}
-	}
-	var out strings.Builder
-	for i, j := 0, 0; i < len(a) || j < len(b); {
-		switch {
-		case i < len(a) && j < len(b) && a[i] == b[j]:
-			i, j = i+1, j+1
-		case j == len(b) || i < len(a) && common[i+1][j] >= common[i][j+1]:
-			out.WriteString("- " + a[i] + "\n")
-			i++
-		default:
-			out.WriteString("+ " + b[j] + "\n")
-			j++
-		}
-	}
-	return out.String()
-}
+// Diff returns the changes from old to new, in the format of settings.Diff.
+func Diff(old, new Document) string { return settings.Diff(old.lines(), new.lines()) }
 
 // lines tells the document one entry to a line, for people; a checked one has
 // some 3,000 at most.
@@ -316,7 +265,7 @@ func (a *Authority) Document() (Document, uint64, error) {
 		return Document{}, 0, err
 	}
 	if s.policy.broken {
-		return Document{}, s.revision, oci.ErrUnavailable.Because("this node cannot read the access policy; a newer version may have written it")
+		return Document{}, s.revision, errUnreadablePolicy
 	}
 	return s.document, s.revision, nil
 }
@@ -329,12 +278,21 @@ func (a *Authority) Apply(ctx context.Context, actor string, d Document, revisio
 	if err := d.Check(); err != nil {
 		return false, err
 	}
+	change, err := d.asChange(revision)
+	if err != nil {
+		return false, err
+	}
+	return a.settings.Change(ctx, actor, change)
+}
+
+// asChange returns the change that stores the policy in place of the given revision.
+func (d Document) asChange(revision uint64) (settings.Change, error) {
 	b, err := json.Marshal(d)
 	if err != nil {
-		return false, fmt.Errorf("encode access policy: %w", err)
+		return settings.Change{}, fmt.Errorf("encode access policy: %w", err)
 	}
-	if len(b) > maxDocument {
-		return false, oci.ErrUnsupported.Because("the access policy is larger than %d KiB", maxDocument>>10)
+	if len(b) > settings.MaxDocumentSize {
+		return settings.Change{}, oci.ErrUnsupported.Because("the access policy is larger than %d KiB", settings.MaxDocumentSize>>10)
 	}
-	return a.settings.Change(ctx, actor, Change{Key: policyKey, Value: b, If: &revision})
+	return settings.Change{Key: policyKey, Value: b, If: &revision}, nil
 }

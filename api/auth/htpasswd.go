@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
@@ -40,9 +41,9 @@ type htpasswd struct {
 
 type fileAccounts struct {
 	byName   map[string]*account
-	highest  int       // cost of the dearest hash
-	problems []problem // lines that do not count; no text holds a name or a hash
-	unread   error     // why the file cannot be read now
+	highest  int                // cost of the dearest hash
+	problems []settings.Problem // lines that do not count; no text holds a name or a hash
+	unread   error              // why the file cannot be read now
 }
 
 func openHtpasswd(path string, now time.Time, log *slog.Logger) (*htpasswd, error) {
@@ -95,7 +96,7 @@ func (h *htpasswd) look() error {
 	accounts := parseHtpasswd(b)
 	h.latest.Store(accounts)
 	if len(accounts.problems) > 0 {
-		h.log.Error("ignoring invalid lines of the htpasswd file", "file", h.path, "lines", tell(accounts.problems, nil))
+		h.log.Error("ignoring invalid lines of the htpasswd file", "file", h.path, "lines", new(settings.Source).Format(accounts.problems))
 	}
 	return nil
 }
@@ -107,7 +108,7 @@ func (h *htpasswd) notes(now time.Time) (lines []string) {
 		lines = append(lines, fmt.Sprintf("%v; its previous accounts stay valid until the file can be read", f.unread))
 	}
 	if len(f.problems) > 0 {
-		lines = append(lines, "the htpasswd file has invalid lines, which are ignored: "+tell(f.problems, nil))
+		lines = append(lines, "the htpasswd file has invalid lines, which are ignored: "+new(settings.Source).Format(f.problems))
 	}
 	return lines
 }
@@ -147,7 +148,7 @@ func parseHtpasswd(b []byte) *fileAccounts {
 			err = fmt.Errorf("line %d has the same name and another hash; both lines are ignored until you remove one", lines[name])
 		}
 		if err != nil {
-			all.problems = append(all.problems, problem{"line " + strconv.Itoa(n), err.Error()})
+			all.problems = append(all.problems, settings.Problem{Path: "line " + strconv.Itoa(n), Text: err.Error()})
 			continue
 		}
 		lines[name] = n

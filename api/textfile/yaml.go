@@ -40,6 +40,12 @@ func ExplainYAML(text string, err error) error {
 		}
 	}
 	reason := strings.TrimPrefix(err.Error(), "yaml: ")
+	if rest, ok := strings.CutPrefix(reason, "unknown anchor '"); ok {
+		// The parser quotes the anchor's name, which may be a password that begins with *.
+		name, _, _ := strings.Cut(rest, "'")
+		before, _, _ := strings.Cut(text, "*"+name)
+		return fmt.Errorf("line %d: unknown anchor; put text that begins with * in quotes", 1+strings.Count(before, "\n"))
+	}
 	if !strings.HasPrefix(reason, "line ") && !strings.Contains(reason, "anchor") { // the parser counts from 0, and leaves that out
 		reason = "line 1: " + reason
 	}

@@ -1,0 +1,77 @@
+package auth
+
+import (
+	"context"
+	"slices"
+	"strconv"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// levelHtpasswdNames is the feature level from which rules may name accounts that only htpasswd
+// files can have.
+const levelHtpasswdNames = 5
+
+var errUnreadablePolicy = oci.ErrUnavailable.Because("this node cannot read the access policy; a newer version may have written it")
+
+// PolicySection returns the access policy as a section of the configuration document. Its fields
+// are replaced together. meshLevel returns the feature level that all members support.
+func (a *Authority) PolicySection(meshLevel func() uint32) settings.Section {
+	return policySection{a, meshLevel}
+}
+
+type policySection struct {
+	authority *Authority
+	meshLevel func() uint32
+}
+
+// Export implements settings.Section.
+func (policySection) Export(p *settings.Plan) (settings.Content, error) {
+	d, revision, err := loadPolicy(p)
+	return settings.Content{Value: d, Lines: d.lines(), Revision: strconv.FormatUint(revision, 10)}, err
+}
+
+// NewDraft implements settings.Section.
+func (s policySection) NewDraft() settings.Draft {
+	var d Document
+	fields := settings.FieldsOf(&d)
+	delete(fields, "upstreams") // a section of its own
+	return settings.Draft{Fields: fields, Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+		if err := d.normalize(src); err != nil {
+			return nil, err
+		}
+		return d.lines(), s.stagePolicy(p, d)
+	}}
+}
+
+func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
+	if names := d.BeyondAccounts(); len(names) > 0 && s.meshLevel() < levelHtpasswdNames {
+		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run this release", names[0])
+	}
+	for _, warning := range s.authority.Advise(d) {
+		p.Warnf("%s", warning)
+	}
+	stored, revision, err := loadPolicy(p)
+	if err != nil || slices.Equal(stored.lines(), d.lines()) {
+		return err
+	}
+	change, err := d.asChange(revision)
+	if err == nil {
+		p.Stage(change)
+	}
+	return err
+}
+
+// loadPolicy returns the policy and its revision from the plan's snapshot, so that the revision
+// that the commit requires is the one that If-Match was compared with.
+func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {
+	records, err := p.List(policyKey)
+	if err != nil || len(records) == 0 || records[0].Key != policyKey {
+		return d, 0, err
+	}
+	if d, _, err = readPolicy(records[0].Value); err != nil {
+		return d, 0, errUnreadablePolicy
+	}
+	return d, records[0].Revision, nil
+}

@@ -1,0 +1,73 @@
+package api
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// defaultSections is the number of sections that GET returns unless the request asks for all: the
+// access policy and the upstreams. Released clients reject a document with any other field.
+const defaultSections = 2
+
+// document returns the configuration document, with the access policy as its first section.
+func (s *server) document() settings.Document {
+	sections := append([]settings.Section{s.Auth.PolicySection(s.meshLevel)}, s.Admin.Sections...)
+	return settings.Document{Store: Settings(s.Catalog), Sections: sections}
+}
+
+func (s *server) meshLevel() uint32 { return MeshLevel(s.Catalog) }
+
+// MeshLevel returns the highest feature level that all members support.
+func MeshLevel(c *metadata.Catalog) uint32 {
+	level := uint32(metadata.FeatureLevel)
+	for _, m := range c.Members() {
+		level = min(level, m.Level)
+	}
+	return level
+}
+
+// getPolicy handles GET /flotilla/v1/policy. The response is the configuration document in YAML,
+// below a comment with its revision. With ?all= it has every section.
+func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
+	document := s.document()
+	if !r.URL.Query().Has("all") {
+		document.Sections = document.Sections[:min(defaultSections, len(document.Sections))]
+	}
+	text, etag, err := document.Export()
+	if err != nil {
+		return err
+	}
+	w.Header().Set("Content-Type", "application/yaml")
+	w.Header().Set("ETag", etag)
+	_, err = fmt.Fprintf(w, "%s%s\n%s", auth.RevisionComment, etag, text)
+	return err
+}
+
+// putPolicy handles PUT /flotilla/v1/policy with a configuration document in YAML or JSON, and
+// responds with the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a
+// change that its sender has not seen.
+func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
+	text, err := readBody(r)
+	if err != nil {
+		return err
+	}
+	v := visitOf(r)
+	opts := settings.ApplyOptions{Actor: v.name, IfMatch: r.Header.Get("If-Match"), DryRun: r.URL.Query().Has("dry-run")}
+	changes, result, err := s.document().Apply(r.Context(), text, opts)
+	if err != nil {
+		return err
+	}
+	if !opts.DryRun && changes != "" {
+		v.done = append(v.done, slog.String("changes", shorten(changes)))
+		if _, revision, err := s.Auth.Document(); err == nil {
+			v.done = append(v.done, slog.Uint64("revision", revision))
+		}
+	}
+	return writeJSON(w, http.StatusOK, admin.Applied{Changes: changes, Everywhere: result.Everywhere, Warnings: result.Warnings})
+}

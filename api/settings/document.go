@@ -1,0 +1,154 @@
+package settings
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Section is a part of the configuration document that is replaced as a whole.
+type Section interface {
+	// Export returns the section's current settings.
+	Export(p *Plan) (Content, error)
+	// NewDraft returns empty fields for the decoder to fill from one document.
+	NewDraft() Draft
+}
+
+// Content is the current state of a Section.
+type Content struct {
+	Value    any      // encodes as a YAML mapping of the section's fields; nil if there are none
+	Lines    []string // one line for each entry, for Diff
+	Revision string   // changes with the content; has no hyphens or quotes
+}
+
+// Draft is a Section as a submitted document gives it.
+type Draft struct {
+	// Fields maps the section's top-level fields to pointers, which Source.Decode fills.
+	Fields map[string]any
+	// Stage validates the decoded fields, stages the changes, and returns the new Content.Lines.
+	Stage func(ctx context.Context, p *Plan, src *Source) (lines []string, err error)
+}
+
+// Document reads and replaces several sections of the settings at once.
+type Document struct {
+	Store Store
+	// Sections are staged in order, so a section can depend on the ones before it. Revisions are
+	// compared by position, so add new sections at the end. A document without any field
+	// replaces the first section.
+	Sections []Section
+}
+
+// Export returns the settings as YAML, and their revision as an HTTP entity tag.
+func (d Document) Export() (text []byte, etag string, err error) {
+	p := NewPlan(d.Store)
+	var revisions []string
+	for _, section := range d.Sections {
+		content, err := section.Export(p)
+		if err != nil {
+			return nil, "", err
+		}
+		revisions = append(revisions, content.Revision)
+		if content.Value == nil {
+			continue
+		}
+		encoded, err := EncodeYAML(content.Value)
+		if err != nil {
+			return nil, "", err
+		}
+		if string(encoded) != emptyDocument {
+			text = append(text, encoded...)
+		}
+	}
+	if text == nil {
+		text = []byte(emptyDocument)
+	}
+	return text, `"` + strings.TrimRight(strings.Join(revisions, "-"), "-") + `"`, nil
+}
+
+const emptyDocument = "{}\n"
+
+// EncodeYAML returns value in the layout of an exported document.
+func EncodeYAML(value any) ([]byte, error) {
+	var b bytes.Buffer
+	enc := yaml.NewEncoder(&b)
+	enc.SetIndent(2)
+	if err := errors.Join(enc.Encode(value), enc.Close()); err != nil {
+		return nil, fmt.Errorf("encode settings: %w", err)
+	}
+	return b.Bytes(), nil
+}
+
+// ApplyOptions modify Document.Apply.
+type ApplyOptions struct {
+	Actor   string // account that makes the change, for the history
+	IfMatch string // entity tag from Export; "" and "*" match any revision
+	DryRun  bool   // make the plan and report it, without committing it
+}
+
+// Apply replaces the sections that text contains, in one atomic commit, and leaves the others
+// alone. It returns the changes in the format of Diff. The error is ErrOutdated if one of these
+// sections no longer has the revision in IfMatch.
+func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (changes string, result Result, err error) {
+	src, err := Parse(text)
+	if err != nil {
+		return "", result, err
+	}
+	drafts, fields := make([]Draft, len(d.Sections)), map[string]any{}
+	for i, section := range d.Sections {
+		drafts[i] = section.NewDraft()
+		maps.Copy(fields, drafts[i].Fields)
+	}
+	if err := src.Decode(fields); err != nil {
+		return "", result, err
+	}
+	stage := func(p *Plan) error {
+		changes = ""
+		for i, draft := range drafts {
+			if !src.hasSection(draft.Fields, i == 0) {
+				continue
+			}
+			current, err := d.Sections[i].Export(p)
+			if err != nil {
+				return err
+			}
+			if !matchesRevision(opts.IfMatch, i, current.Revision) {
+				return oci.ErrOutdated.Because("the settings have changed since you read revision %.60s, or you did not read all the sections that the document replaces", opts.IfMatch)
+			}
+			lines, err := draft.Stage(ctx, p, src)
+			if err != nil {
+				return err
+			}
+			changes += Diff(current.Lines, lines)
+		}
+		return nil
+	}
+	if !opts.DryRun {
+		result, err = Update(ctx, d.Store, opts.Actor, stage)
+		return changes, result, err
+	}
+	if err := d.Store.Sync(ctx); err != nil {
+		return "", result, err
+	}
+	p := NewPlan(d.Store)
+	err = stage(p)
+	return changes, Result{Everywhere: true, Warnings: p.warnings}, err
+}
+
+// matchesRevision reports whether an entity tag has revision at the position of a section.
+func matchesRevision(etag string, position int, revision string) bool {
+	if etag == "" || etag == "*" {
+		return true
+	}
+	revisions := strings.Split(strings.Trim(etag, `"`), "-")
+	if position >= len(revisions) {
+		return revision == ""
+	}
+	return revisions[position] == revision
+}

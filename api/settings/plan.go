@@ -1,0 +1,134 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxAttempts limits how often Update makes a new plan after a concurrent change.
+const maxAttempts = 10
+
+// Plan is a transaction on the settings. It lists each prefix from the store once, so that its
+// decisions rest on one snapshot, and overlays the changes that were staged since.
+type Plan struct {
+	store     Store
+	actor     string
+	snapshots map[string][]Record // by prefix
+	staged    map[string]Change   // by key
+	warnings  []string
+	followUps []func(context.Context, *Result) error
+}
+
+// Result describes a plan that was committed.
+type Result struct {
+	Everywhere bool // every live node has applied the changes
+	Warnings   []string
+}
+
+// Merge adds the result of a further commit.
+func (r *Result) Merge(next Result) {
+	r.Everywhere = r.Everywhere && next.Everywhere
+	r.Warnings = append(r.Warnings, next.Warnings...)
+}
+
+// NewPlan returns an empty plan for reads and dry runs. Only Update commits a plan.
+func NewPlan(store Store) *Plan {
+	return &Plan{store: store, snapshots: map[string][]Record{}, staged: map[string]Change{}}
+}
+
+// Update lets stage fill a plan, and commits the plan in one atomic write. If another request
+// changes one of the same settings first, Update calls stage again with a new plan. So stage must
+// leave side effects to Plan.AfterCommit.
+func Update(ctx context.Context, store Store, actor string, stage func(*Plan) error) (Result, error) {
+	for range maxAttempts {
+		// A plan made from stale settings would conflict, or fail for a reason that no longer holds.
+		if err := store.Sync(ctx); err != nil {
+			return Result{}, err
+		}
+		p := NewPlan(store)
+		p.actor = actor
+		if err := stage(p); err != nil {
+			return Result{}, err
+		}
+		result := Result{Everywhere: true, Warnings: p.warnings}
+		if len(p.staged) > 0 {
+			var err error
+			result.Everywhere, err = store.Change(ctx, actor, p.sortedChanges()...)
+			if errors.Is(err, oci.ErrConflict) {
+				continue
+			} else if err != nil {
+				return Result{}, err
+			}
+		}
+		for _, followUp := range p.followUps {
+			if err := followUp(ctx, &result); err != nil {
+				return result, err
+			}
+		}
+		return result, nil
+	}
+	return Result{}, oci.ErrConflict.Because("other requests keep changing the same settings; try again")
+}
+
+func (p *Plan) sortedChanges() []Change {
+	return slices.SortedFunc(maps.Values(p.staged), func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
+}
+
+// List returns the settings under prefix as they will be after the commit, sorted by key. A staged
+// setting has the revision of the one that it replaces, or 0 if it is new.
+func (p *Plan) List(prefix string) ([]Record, error) {
+	snapshot, ok := p.snapshots[prefix]
+	if !ok {
+		var err error
+		if snapshot, err = p.store.List(prefix); err != nil {
+			return nil, err
+		}
+		p.snapshots[prefix] = snapshot
+	}
+	records := slices.DeleteFunc(slices.Clone(snapshot), func(r Record) bool {
+		_, isStaged := p.staged[r.Key]
+		return isStaged
+	})
+	for key, c := range p.staged {
+		if c.Value != nil && strings.HasPrefix(key, prefix) {
+			r := Record{Key: key, Value: c.Value}
+			if c.If != nil {
+				r.Revision = *c.If
+			}
+			records = append(records, r)
+		}
+	}
+	slices.SortFunc(records, func(a, b Record) int { return strings.Compare(a.Key, b.Key) })
+	return records, nil
+}
+
+// Stage adds changes to the plan. A second change of a key replaces the value and keeps the first
+// change's condition, which is the one that refers to the store.
+func (p *Plan) Stage(changes ...Change) {
+	for _, c := range changes {
+		if first, ok := p.staged[c.Key]; ok {
+			c.If = first.If
+		}
+		p.staged[c.Key] = c
+	}
+}
+
+// Actor returns the account that makes the change.
+func (p *Plan) Actor() string { return p.actor }
+
+// Warnf adds a warning for the operator to the result.
+func (p *Plan) Warnf(format string, args ...any) {
+	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+}
+
+// AfterCommit schedules fn to run once the plan is committed. Functions run in the order in which
+// they were added, and never in a dry run. An error fails the request but undoes nothing.
+func (p *Plan) AfterCommit(fn func(context.Context, *Result) error) {
+	p.followUps = append(p.followUps, fn)
+}

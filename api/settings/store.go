@@ -1,0 +1,36 @@
+package settings
+
+import "context"
+
+// Record is a stored setting.
+type Record struct {
+	Key      string
+	Value    []byte
+	Revision uint64 // increases with every write of the key
+}
+
+// Change writes or deletes one setting.
+type Change struct {
+	Key   string
+	Value []byte  // nil deletes the setting
+	If    *uint64 // required revision; 0 requires the key to be absent, nil makes the write unconditional
+}
+
+// Store holds the settings of a mesh. Reads use this node's replica.
+type Store interface {
+	// Version changes whenever this node applies a change. It is called on every request, so it
+	// must be cheap.
+	Version() uint64
+	// List returns all settings whose keys begin with prefix.
+	List(prefix string) ([]Record, error)
+	// Change makes all changes or none, and returns once this node has applied them. everywhere
+	// reports whether every live node has. It returns ErrConflict if a revision does not match.
+	Change(ctx context.Context, actor string, changes ...Change) (everywhere bool, err error)
+	// Sync waits until this node's replica has every change that was committed before the call.
+	Sync(ctx context.Context) error
+}
+
+// Reader lists settings. A Store lists what is committed; a Plan includes its staged changes.
+type Reader interface {
+	List(prefix string) ([]Record, error)
+}
