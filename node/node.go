@@ -186,6 +186,7 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 		n.warnOfAccess(life)
 		if life.Err() == nil {
 			n.warnOfIgnored()
+			n.resealPasswords(life)
 		}
 	})
 	if !n.cfg.Quick { // such a node takes few blobs, and its data folder is often removed soon

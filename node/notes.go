@@ -46,6 +46,7 @@ func (n *Node) notes(s Status, seen seen) []note {
 		noted(n.unreachablePins(s), "", seePins),
 		noted(betterVotes(s), "", seeStatus),
 		noted(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),
+		noted(n.mirror.Warnings(), "an upstream needs attention", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}),
 		noted(n.audit.notes(), "the audit log needs attention", seeStatus),
 		noted(wrongClocks(s), "a clock is wrong", seeNodes),
 	)

@@ -291,6 +291,7 @@ func (n *Node) servePublic() (err error) {
 		Admin: api.Admin{
 			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
 			Members: n, Collector: n, Archive: n, Checker: n, Pinner: n, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
+			Sections: n.mirror.Sections(),
 		},
 		Auth:       n.auth,
 		Mirror:     n.mirror,

@@ -3,18 +3,13 @@ package node
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
-
-// levelUpstreams is a feature level that only members with upstreams have.
-const levelUpstreams = 6
 
 func (n *Node) openMirror() *mirror.Mirror {
 	var pause time.Duration // the default
@@ -37,6 +32,9 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Pause:     pause,
 		Rate:      n.cfg.sizes.repair,
 		Log:       n.log,
+
+		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
+		AdviseOnUpstream:   n.whoSees,
 	})
 }
 
@@ -58,14 +56,7 @@ func (n *Node) CheckUpstream(u Upstream) (Upstream, error) { return mirror.Check
 
 // AddUpstream implements api.UpstreamKeeper.
 func (n *Node) AddUpstream(ctx context.Context, actor string, u Upstream) (UpstreamChange, error) {
-	if u.Host == "*" && slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.Level < levelUpstreams }) {
-		return UpstreamChange{}, oci.ErrUnsupported.Because("an upstream for all names needs members of this release only: others take pushes to its names")
-	}
-	done, err := n.mirror.Add(ctx, actor, u)
-	if err == nil {
-		done.Warnings = append(done.Warnings, n.whoSees(u)...)
-	}
-	return done, err
+	return n.mirror.Add(ctx, actor, u)
 }
 
 // whoSees tells who may pull what is mirrored of u.
@@ -93,4 +84,16 @@ func (n *Node) whoSees(u Upstream) (notes []string) {
 // RemoveUpstream implements api.UpstreamKeeper.
 func (n *Node) RemoveUpstream(ctx context.Context, actor, host string) (UpstreamChange, error) {
 	return n.mirror.Remove(ctx, actor, host)
+}
+
+// resealPasswords moves the upstreams' passwords to this node's first secret. It retries until the
+// mesh has a quorum or ctx ends.
+func (n *Node) resealPasswords(ctx context.Context) {
+	for n.mirror.ResealPasswords(ctx) != nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(retryJoin):
+		}
+	}
 }

@@ -6,9 +6,7 @@
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
 // to fetcher.go. For syncs, begin with schedule.go.
 //
-//	upstreams.go    which registries are mirrored: settings of the mesh
-//	names.go        what repository a client means
-//	everything.go   the upstream for all names that are not the mesh's own
+//	upstreams.go    the admin API of upstreams, and lookups in package upstreams
 //	mirror.go       what the public port asks: a manifest, a blob
 //	coordinator.go  the one node that asks an upstream about names
 //	move.go         when a tag moves: a synced or pinned one waits for its image
@@ -19,7 +17,8 @@
 //	peers.go        how nodes ask each other for either
 //	failover.go     trying the next node when one fails
 //	access.go       what the account of the mesh may read no more
-//	origins.go      this node's clients of the upstreams
+//	upstream_clients.go  this node's registry client for each upstream
+//	sync_settings.go     adding and removing syncs
 //	keep.go         what a zone pins is held like pushed images
 //	release.go      until no pin is for it any more
 //	want.go         and looked for outside, where the pin names one image

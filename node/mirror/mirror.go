@@ -16,9 +16,12 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/time/rate"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // Catalog is what names mean; metadata.Catalog is one.
@@ -68,6 +71,9 @@ type Config struct {
 	// Seal and Unseal are for passwords, see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, current bool, err error)
+	// CheckUpstreamLevel and AdviseOnUpstream are optional; see upstreams.Config.
+	CheckUpstreamLevel func() error
+	AdviseOnUpstream   func(admin.Upstream) []string
 	// Immutable says which tags never move, so that no upstream need be asked.
 	Immutable func(repo, tag string) bool
 	// Pinned reports whether any zone pins an image with these tags.
@@ -92,14 +98,16 @@ type Config struct {
 // Mirror is this node's part in mirroring. It satisfies api.Mirror and mesh.Outside.
 type Mirror struct {
 	Config
-	blobs    Blobs
-	settings settings
-	clients  clientPool
-	bringing work // blobs that some node is to fetch for this one
-	fetching work // blobs that this node fetches
-	holding  work // blobs that this node has the mesh hold
-	syncs    syncer
-	pace     *rate.Limiter // of what comes from outside for no client
+	blobs     Blobs
+	store     settings.Store
+	upstreams *upstreams.Store
+	syncCache settings.Cache[[]*syncPlan]
+	clients   clientPool
+	bringing  work // blobs that some node is to fetch for this one
+	fetching  work // blobs that this node fetches
+	holding   work // blobs that this node has the mesh hold
+	syncs     syncer
+	pace      *rate.Limiter // of what comes from outside for no client
 
 	tags    memory[reference, answered] // what the coordinator said
 	granted memory[reference, int64]    // blobs that a repository has outside, and their sizes
@@ -128,6 +136,7 @@ func New(cfg Config) *Mirror {
 	m.Pause, m.Withdrawn = cmp.Or(m.Pause, firstPause), cmp.Or(m.Withdrawn, deniedTime)
 	m.Loose, m.loose.most = cmp.Or(m.Loose, maxLoose), maxLooseBlobs
 	m.Failover = cmp.Or(m.Failover, failoverTime)
+	m.openSettings()
 	m.life, m.end = context.WithCancel(context.Background())
 	return m
 }

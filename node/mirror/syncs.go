@@ -5,9 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -16,7 +13,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // Both settings of a sync end with the same hash of its repositories.
@@ -25,6 +23,7 @@ const (
 	syncedPrefix = "synced/" // an outcome in JSON: how its last run ended
 
 	maxSyncs     = 256
+	maxPatterns  = 100 // of tags
 	maxPlatforms = 20
 	usualEvery   = 6 * time.Hour
 	leastEvery   = 5 * time.Minute
@@ -63,40 +62,42 @@ func syncKey(repo string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// syncPlans returns the syncs as this node knows them, by repositories.
+// syncTable stores the syncs, and outcomeTable the result of each sync's last run. Both use
+// syncKey as the ID.
+func (m *Mirror) syncTable() settings.Table[api.Sync] {
+	return settings.Table[api.Sync]{Prefix: syncPrefix, Noun: "syncs", Max: maxSyncs, Log: m.Log}
+}
+
+// outcomeTable has no log: a sync whose outcome cannot be read simply runs again. It has room for
+// rows that older versions left behind.
+func outcomeTable() settings.Table[syncOutcome] {
+	return settings.Table[syncOutcome]{Prefix: syncedPrefix, Noun: "results of syncs", Max: 16 * maxSyncs}
+}
+
+// syncPlans returns the syncs in this node's replica, sorted by repository pattern. Callers share
+// the result and must not modify it.
 func (m *Mirror) syncPlans() ([]*syncPlan, error) {
-	all, err := m.Catalog.Settings(syncPrefix)
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-	ends, err := m.Catalog.Settings(syncedPrefix)
+	return m.syncCache.Get(m.store.Version, func() ([]*syncPlan, error) { return m.loadSyncPlans(m.store) })
+}
+
+func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
+	rows, err := outcomeTable().Rows(from)
 	if err != nil {
 		return nil, err
 	}
-	last := map[string]syncOutcome{}
-	for _, one := range ends {
-		var o syncOutcome
-		if json.Unmarshal(one.Value, &o) == nil { // else it is run anew
-			last[strings.TrimPrefix(one.Key, syncedPrefix)] = o
-		}
+	outcomes := map[string]syncOutcome{}
+	for _, row := range rows {
+		outcomes[row.ID] = row.Value
 	}
-	var plans []*syncPlan
-	for _, one := range all {
-		var s api.Sync
-		err := json.Unmarshal(one.Value, &s)
-		var p *syncPlan
+	plans, err := settings.Compile(m.syncTable(), from, func(row settings.Row[api.Sync]) (*syncPlan, error) {
+		p, err := newPlan(row.Value)
 		if err == nil {
-			p, err = newPlan(s)
+			p.revision, p.last = row.Revision, outcomes[p.key]
 		}
-		if err != nil {
-			m.Log.Error("a sync that this version cannot read is not run", "key", one.Key, "error", err)
-			continue
-		}
-		p.revision, p.last = one.Revision, last[p.key]
-		plans = append(plans, p)
-	}
+		return p, err
+	})
 	slices.SortFunc(plans, func(a, b *syncPlan) int { return cmp.Compare(a.Repo, b.Repo) })
-	return plans, nil
+	return plans, err
 }
 
 // newPlan checks a sync whose repositories Resolve has seen.
@@ -141,11 +142,14 @@ func (p *syncPlan) isSingleRepo() bool { return !strings.Contains(p.Repo, "*") }
 
 // syncUpstream returns the upstream of a sync, or nil.
 func (m *Mirror) syncUpstream(p *syncPlan) *upstreamConfig {
-	all := m.upstreamSet()
+	return p.upstreamIn(m.upstreams.Current())
+}
+
+func (p *syncPlan) upstreamIn(set upstreams.Set) *upstreamConfig {
 	if p.isSingleRepo() {
-		return all.Lookup(p.Repo)
+		return set.Lookup(p.Repo)
 	}
-	return cmp.Or(all.byFolder[p.folder], all.byFolder[everything])
+	return cmp.Or(set.ByFolder(p.folder), set.ByFolder(upstreams.Wildcard))
 }
 
 // matchesTag reports whether a tag is copied for its own sake.
@@ -166,102 +170,10 @@ func (m *Mirror) Syncs(ctx context.Context) ([]api.Sync, error) {
 	return all, err
 }
 
-// syncName returns the repositories of a sync as the mesh calls them.
-func (m *Mirror) syncName(text string) (string, error) {
-	host, rest, _ := strings.Cut(text, "/")
-	repo, ok := m.Resolve("", text)
-	switch {
-	case rest == "":
-		return "", oci.ErrUnsupported.Because("%.80q names no repositories of an upstream, such as docker.io/library/alpine or registry.example/**", text)
-	case !ok:
-		return "", oci.ErrUnsupported.Because("%.80s is no upstream: begin with the host of one, or add it first with flotilla upstream add", host)
-	case rest == "**":
-		return folderOf(host) + "/**", nil
-	}
-	return repo, nil
-}
-
-// AddSync implements api.Syncer.
-func (m *Mirror) AddSync(ctx context.Context, actor string, s api.Sync) (done api.SyncChange, err error) {
-	if err := m.Catalog.Sync(ctx); err != nil {
-		return done, err
-	}
-	if s.Repo, err = m.syncName(s.Repo); err != nil {
-		return done, err
-	}
-	p, err := newPlan(s)
-	if err != nil {
-		return done, err
-	}
-	u := m.syncUpstream(p)
-	if u == nil {
-		return done, oci.ErrUnsupported.Because("%.80s is no upstream", p.folder)
-	}
-	if p.isSingleRepo() {
-		if err := oci.CheckName(s.Repo); err != nil {
-			return done, err
-		}
-		if _, _, err := m.upstreamFor(s.Repo); err != nil {
-			return done, err
-		}
-	}
-	if !u.IsOnline() {
-		done.Warnings = append(done.Warnings, u.Host+" is not asked now: the sync begins once it is")
-	}
-	plans, err := m.syncPlans()
-	if err != nil {
-		return done, err
-	}
-	if i := slices.IndexFunc(plans, func(o *syncPlan) bool { return o.key == p.key }); i >= 0 {
-		p.revision = plans[i].revision
-	} else if len(plans) >= maxSyncs {
-		return done, oci.ErrDenied.Because("there are %d syncs already, which is the most", len(plans))
-	}
-	value, err := json.Marshal(p.Sync)
-	if err != nil {
-		return done, fmt.Errorf("encode sync: %w", err)
-	}
-	if done.Everywhere, err = m.changeSync(ctx, actor, metadata.Change{Key: syncPrefix + p.key, Value: value, If: &p.revision}); err != nil {
-		return done, err
-	}
-	if err := m.RunSync(ctx, s.Repo); err != nil {
-		m.Log.Info("a new sync begins later", "repositories", s.Repo, "error", err, "request", oci.RequestID(ctx))
-	}
-	return done, nil
-}
-
-func (m *Mirror) changeSync(ctx context.Context, actor string, changes ...metadata.Change) (everywhere bool, err error) {
-	everywhere, err = m.Catalog.Change(ctx, actor, changes...)
-	if errors.Is(err, oci.ErrConflict) {
-		err = oci.ErrConflict.Because("another request changed this sync at the same time; try again")
-	}
-	return everywhere, err
-}
-
-// findSync returns a sync by its repositories, in any form that names them.
-func (m *Mirror) findSync(ctx context.Context, text string) (*syncPlan, error) {
+// findSync returns the sync of a repository pattern, in any spelling.
+func (m *Mirror) findSync(ctx context.Context, pattern string) (*syncPlan, error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	plans, err := m.syncPlans()
-	if err != nil {
-		return nil, err
-	}
-	named, _ := m.syncName(text) // its upstream may have been removed
-	for _, p := range plans {
-		if p.Repo == text || p.Repo == named {
-			return p, nil
-		}
-	}
-	return nil, oci.ErrNotFound.Because("there is no sync of %.255s", text)
-}
-
-// RemoveSync implements api.Syncer. What was copied stays, and keeps its copies.
-func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (done api.SyncChange, err error) {
-	p, err := m.findSync(ctx, repo)
-	if err != nil {
-		return done, err
-	}
-	done.Everywhere, err = m.changeSync(ctx, actor, metadata.Change{Key: syncPrefix + p.key, If: &p.revision}, metadata.Change{Key: syncedPrefix + p.key})
-	return done, err
+	return syncKind{m}.findPlan(m.store, pattern)
 }

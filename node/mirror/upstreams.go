@@ -1,324 +1,119 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
-	"net/url"
-	"regexp"
-	"slices"
-	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/textfile"
-	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-const (
-	settingPrefix = "upstream/" // and the folder of an upstream: a record in JSON
-	maxUpstreams  = 100
-	maxPatterns   = 100 // of each kind, and zones
-	maxCA         = 64 << 10
-	maxPassword   = 16 << 10 // tokens of cloud providers are long
-)
+type upstreamConfig = upstreams.Upstream
 
-// record is an upstream as the mesh keeps it.
-type record struct {
-	api.Upstream
-	Sealed  []byte `json:"sealed,omitempty"`  // the password
-	Removed bool   `json:"removed,omitempty"` // it is asked no more, and what is here is still served
-	exceptions
+// openSettings prepares the access to the stored upstreams and syncs.
+func (m *Mirror) openSettings() {
+	m.store = api.SettingsOf(m.Catalog)
+	m.upstreams = upstreams.New(upstreams.Config{
+		Settings: m.store, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
+		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
+	})
 }
 
-// upstreamConfig is a record made ready to be used.
-type upstreamConfig struct {
-	record
-	Folder      string
-	Revision    uint64
-	allow, deny []oci.Pattern
+// Sections returns the mirror's sections of the configuration document: upstreams, then syncs.
+func (m *Mirror) Sections() []settings.Section {
+	return []settings.Section{settings.ListSection("upstreams", m.upstreams), settings.ListSection("syncs", syncKind{m})}
 }
 
-// IsOnline reports whether the registry may be asked.
-func (u *upstreamConfig) IsOnline() bool { return !u.Offline && !u.Removed }
+func (m *Mirror) upstreamSet() upstreams.Set { return m.upstreams.Current() }
 
-// upstreams is one reading of the settings; it never changes.
-type upstreams struct {
-	version  uint64
-	byFolder map[string]*upstreamConfig
+func (m *Mirror) loadUpstreams() (upstreams.Set, error) { return m.upstreams.Load() }
+
+// Resolve implements api.Mirror.
+func (m *Mirror) Resolve(host, name string) (repo string, ok bool) {
+	return m.upstreams.Current().Resolve(host, name)
 }
 
-// settings reads the upstreams when they have changed.
-type settings struct {
-	last    atomic.Pointer[upstreams]
-	loading sync.Mutex // held while the next is made
+// Pushes implements api.Mirror.
+func (m *Mirror) Pushes(repo string) error {
+	return m.upstreams.Current().CheckPush(repo, func() bool { return m.Catalog.Cluster().AllowSparse })
 }
 
-// loadUpstreams returns the upstreams as this node knows them now.
-func (m *Mirror) loadUpstreams() (*upstreams, error) {
-	s := &m.settings
-	if last := s.last.Load(); last != nil && last.version == m.Catalog.SettingsVersion() {
-		return last, nil
-	}
-	s.loading.Lock()
-	defer s.loading.Unlock()
-	version := m.Catalog.SettingsVersion() // first: what is read after it is as new at least
-	if last := s.last.Load(); last != nil && last.version == version {
-		return last, nil
-	}
-	all, err := m.Catalog.Settings(settingPrefix)
-	if err != nil {
-		return nil, err
-	}
-	next := &upstreams{version: version, byFolder: map[string]*upstreamConfig{}}
-	for _, one := range all {
-		u, err := readEntry(one)
-		if err != nil {
-			m.Log.Error("an upstream that this version cannot read is not mirrored", "key", one.Key, "error", err)
-			continue
-		}
-		next.byFolder[u.Folder] = u
-	}
-	s.last.Store(next)
-	return next, nil
+// Names returns a function that reports whether a repository is mirrored. The function uses a
+// snapshot of the settings, so it may be called while the metadata is locked.
+func (m *Mirror) Names() func(repo string) bool {
+	set := m.upstreams.Current()
+	return func(repo string) bool { return set.Lookup(repo) != nil }
 }
 
-func readEntry(one metadata.Setting) (*upstreamConfig, error) {
-	u := &upstreamConfig{Folder: strings.TrimPrefix(one.Key, settingPrefix), Revision: one.Revision}
-	err := json.Unmarshal(one.Value, &u.record)
-	if err == nil {
-		u.allow, err = patterns("allow", u.Allow)
-	}
-	if err == nil {
-		u.deny, err = patterns("deny", u.Deny)
-	}
-	u.CheckAfter = cmp.Or(u.CheckAfter, time.Minute)
-	if u.Folder == everything {
-		u.Host = home(u.URL)
-	}
-	return u, err
+// upstreamFor returns the upstream of a mirrored repository and the repository's name there.
+func (m *Mirror) upstreamFor(repo string) (*upstreamConfig, string, error) {
+	return m.upstreams.Current().Locate(repo)
 }
 
-func patterns(what string, list []string) ([]oci.Pattern, error) {
-	if len(list) > maxPatterns {
-		return nil, oci.ErrUnsupported.Because("%s: more than %d patterns", what, maxPatterns)
+// upstreamForPeer is upstreamFor for a request from another node. That node may know an upstream
+// which this replica lacks, because this node has just joined.
+func (m *Mirror) upstreamForPeer(ctx context.Context, repo string) (*upstreamConfig, string, error) {
+	u, name, err := m.upstreamFor(repo)
+	if !errors.Is(err, oci.ErrNameUnknown) {
+		return u, name, err
 	}
-	var all []oci.Pattern
-	for _, text := range list {
-		p, err := oci.ParsePattern(text)
-		if err != nil {
-			return nil, oci.ErrUnsupported.Because("%s %.80q: %v", what, text, err)
-		}
-		all = append(all, p)
+	if err := m.Catalog.Sync(ctx); err != nil {
+		return nil, "", err
 	}
-	return all, nil
-}
-
-// upstreamSet returns the upstreams as this node knows them now. Where the settings cannot
-// be read, the last ones count.
-func (m *Mirror) upstreamSet() *upstreams {
-	all, err := m.loadUpstreams()
-	if err != nil {
-		if all = m.settings.last.Load(); all == nil {
-			return &upstreams{}
-		}
-	}
-	return all
-}
-
-// hostGrammar is that of a host that can be the first component of a repository,
-// with a port or without.
-var hostGrammar = regexp.MustCompile(`^[a-z0-9]+(?:[.-][a-z0-9]+)*(?::[0-9]{1,5})?$`)
-
-var helperGrammar = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
-
-// check returns ErrUnsupported saying what is wrong with u, or nil.
-func check(u api.Upstream) error {
-	bad := func(format string, args ...any) error { return oci.ErrUnsupported.Because(format, args...) }
-	if u.Host == everything {
-		if u.URL == "" {
-			return bad("an upstream for all names needs the URL of the registry")
-		}
-	} else if !hostGrammar.MatchString(u.Host) || !strings.ContainsAny(u.Host, ".:") && u.Host != "localhost" {
-		return bad("%.80q is no host of a registry, such as docker.io or registry.example:5000", u.Host)
-	}
-	if at, err := url.Parse(u.URL); err != nil || u.URL != "" && (at.Host == "" || at.Scheme != "https" && at.Scheme != "http" || at.User != nil) {
-		return bad("the URL must begin with https:// or http://, and hold no password")
-	}
-	switch {
-	case u.Helper != "" && !helperGrammar.MatchString(u.Helper):
-		return bad("%.80q is not the name of a credential helper, such as ecr-login", u.Helper)
-	case u.Helper != "" && (u.Username != "" || u.Password != ""):
-		return bad("either a user or a credential helper")
-	case u.Password != "" && u.Username == "":
-		return bad("a password without a user")
-	case len(u.Username) > maxPassword || len(u.Password) > maxPassword || len(u.CA) > maxCA:
-		return bad("user, password or authorities are too long")
-	case u.CheckAfter < 0:
-		return bad("tags are checked after %s: that is no time", u.CheckAfter)
-	case len(u.Zones) > maxPatterns:
-		return bad("more than %d zones", maxPatterns)
-	}
-	_, err := patterns("allow", u.Allow)
-	if err == nil {
-		_, err = patterns("deny", u.Deny)
-	}
-	return err
+	return m.upstreamFor(repo)
 }
 
 // Check implements api.UpstreamKeeper.CheckUpstream.
-func Check(u api.Upstream) (api.Upstream, error) {
-	u.Host = strings.ToLower(u.Host)
-	if folderOf(u.Host) == dockerHub {
-		u.Host = dockerHub
-	}
-	u.CheckAfter = cmp.Or(u.CheckAfter, time.Minute)
-	if err := check(u); err != nil || u.CA == "" {
-		return u, err
-	}
-	ca, err := textfile.Certificates([]byte(u.CA)) // without a key, which policy get would print
-	if err != nil {
-		return u, oci.ErrUnsupported.Because("the ca of %s %v", u.Host, err)
-	}
-	u.CA = string(ca)
-	return u, nil
-}
+func Check(u admin.Upstream) (admin.Upstream, error) { return upstreams.Normalize(u) }
 
 // Settings implements api.UpstreamKeeper.UpstreamSettings.
-func (m *Mirror) Settings() (list []api.Upstream, err error) {
-	all, err := m.loadUpstreams()
-	if err != nil {
-		return nil, err
-	}
-	for _, u := range all.byFolder {
+func (m *Mirror) Settings() (specs []admin.Upstream, err error) {
+	set, err := m.upstreams.Load()
+	for _, u := range set.All() {
 		if !u.Removed {
-			list = append(list, u.Spec())
+			specs = append(specs, u.Spec())
 		}
 	}
-	return list, nil
+	return specs, err
 }
 
 // Add implements api.UpstreamKeeper.AddUpstream.
-func (m *Mirror) Add(ctx context.Context, actor string, u api.Upstream) (done api.UpstreamChange, err error) {
-	if u, err = Check(u); err != nil {
-		return done, err
-	}
-	if err := m.Catalog.Sync(ctx); err != nil {
-		return done, err
-	}
-	all, err := m.loadUpstreams()
-	if err != nil {
-		return done, err
-	}
-	folder := folderOf(u.Host)
-	was := all.byFolder[folder]
-	switch {
-	case was != nil || folder == everything:
-	case len(all.byFolder) >= maxUpstreams:
-		return done, oci.ErrDenied.Because("there are %d upstreams already, which is the most", maxUpstreams)
-	default:
-		if repo, err := m.within(ctx, folder, all.byFolder[everything]); err != nil {
-			return done, err
-		} else if repo != "" {
-			return done, oci.ErrConflict.Because("the mesh has repositories of its own under %s/, such as %s", folder, repo)
-		}
-	}
-	if was != nil && !was.IsOnline() && !u.Offline { // one that was removed may have been offline before
-		done.Warnings = append(done.Warnings, u.Host+" is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, add it again with --offline")
-	}
-	r := record{Upstream: u}
-	r.Password = ""
-	switch {
-	case u.Password != "":
-		if r.Sealed, err = m.Seal(sealedFor(folder), u.Password); err != nil {
-			return done, err
-		}
-	case was != nil && u.Username != "" && was.Username == u.Username && was.URL == u.URL:
-		r.Sealed = was.Sealed // other settings changed
-	}
-	if folder == everything {
-		done.Everywhere, err = m.addEverything(ctx, actor, all, r)
-		return done, err
-	}
-	var revision uint64
-	if was != nil {
-		revision = was.Revision
-	}
-	done.Everywhere, err = m.write(ctx, actor, folder, &r, revision)
-	return done, err
+func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
+	result, err := settings.Put(ctx, m.store, actor, m.upstreams, u)
+	return admin.UpstreamChange(result), err
 }
 
-// sealedFor says what the password of an upstream is for.
-func sealedFor(folder string) string { return "upstream " + folder }
-
-// within returns a repository under a folder that is not mirrored from another upstream,
-// or "".
-func (m *Mirror) within(ctx context.Context, folder string, other *upstreamConfig) (string, error) {
-	list, err := m.Catalog.Repositories(ctx, metadata.Page{N: 1}, func(repo string) bool {
-		return strings.HasPrefix(repo, folder+"/") && (other == nil || !other.covers(repo))
-	})
-	if err != nil || len(list.Items) == 0 {
-		return "", err
-	}
-	return list.Items[0], nil
+// Remove implements api.UpstreamKeeper.RemoveUpstream.
+func (m *Mirror) Remove(ctx context.Context, actor, host string) (admin.UpstreamChange, error) {
+	result, err := settings.Delete(ctx, m.store, actor, m.upstreams, admin.Upstream{Host: host})
+	return admin.UpstreamChange(result), err
 }
 
-func (m *Mirror) write(ctx context.Context, actor, folder string, r *record, revision uint64) (everywhere bool, err error) {
-	var value []byte
-	if r != nil {
-		if value, err = json.Marshal(r); err != nil {
-			return false, fmt.Errorf("encode upstream: %w", err)
-		}
-	}
-	everywhere, err = m.Catalog.Change(ctx, actor, metadata.Change{Key: settingPrefix + folder, Value: value, If: &revision})
-	if errors.Is(err, oci.ErrConflict) {
-		err = oci.ErrConflict.Because("another request changed this upstream at the same time; try again")
-	}
-	return everywhere, err
-}
-
-// Remove implements api.UpstreamKeeper.RemoveUpstream. While there are images of the
-// upstream, its record says that they are mirrored: they are served, and nobody may
-// push to them.
-func (m *Mirror) Remove(ctx context.Context, actor, host string) (done api.UpstreamChange, err error) {
-	if err := m.Catalog.Sync(ctx); err != nil {
-		return done, err
-	}
-	folder, all := folderOf(host), m.upstreamSet()
-	if folder == everything {
-		return m.removeEverything(ctx, actor, all)
-	}
-	u := all.byFolder[folder]
-	if u == nil {
-		return done, oci.ErrNotFound.Because("%.80q is not mirrored", host)
-	}
-	repo, err := m.within(ctx, folder, all.byFolder[everything])
-	if err != nil {
-		return done, err
-	}
-	var left *record
-	if repo != "" {
-		left = &record{Upstream: api.Upstream{Host: u.Host, Allow: u.Allow, Deny: u.Deny}, Removed: true}
-		done.Warnings = append(done.Warnings, fmt.Sprintf("images of %s that are here stay, and are served; delete them, and remove it again, to use the names under %s/ for others", u.Host, folder))
-	}
-	done.Everywhere, err = m.write(ctx, actor, folder, left, u.Revision)
-	return done, err
-}
-
-// Upstreams returns all upstreams by host, as this node knows them.
-func (m *Mirror) Upstreams(ctx context.Context) ([]api.UpstreamStatus, error) {
+// Upstreams returns the state of all upstreams, sorted by host.
+func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	all, err := m.loadUpstreams()
+	set, err := m.upstreams.Load()
 	if err != nil {
 		return nil, err
 	}
-	return m.statuses(ctx, slices.Collect(maps.Values(all.byFolder))), nil
+	statuses := m.statuses(ctx, set.All())
+	for i := range statuses {
+		s := &statuses[i]
+		_, err := m.upstreams.Password(set.ByFolder(upstreams.FolderOf(s.Host)))
+		if known, ok := errors.AsType[*oci.Error](err); ok {
+			s.PasswordUnreadable, s.Reachable, s.Answer = true, false, known.Message
+		}
+	}
+	return statuses, nil
 }
+
+// Warnings returns a line for each upstream that needs the operator's attention.
+func (m *Mirror) Warnings() []string { return m.upstreams.Warnings() }
+
+// ResealPasswords encrypts the upstreams' passwords with the secret that this node uses first.
+func (m *Mirror) ResealPasswords(ctx context.Context) error { return m.upstreams.ResealPasswords(ctx) }

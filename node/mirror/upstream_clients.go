@@ -51,10 +51,8 @@ func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 		return nil, err
 	}
 	cfg.Tokens, cfg.Username, cfg.Helper = nil, u.Username, u.Helper
-	if len(u.Sealed) > 0 {
-		if cfg.Password, _, err = m.Unseal(sealedFor(u.Folder), u.Sealed); err != nil {
-			return nil, oci.ErrUnavailable.Because("the password for %s cannot be read: add the upstream again", u.Host).Wrap(err)
-		}
+	if cfg.Password, err = m.upstreams.Password(u); err != nil {
+		return nil, err
 	}
 	if o.registry, err = upstream.New(cfg); err != nil {
 		return nil, err

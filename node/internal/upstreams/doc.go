@@ -1,0 +1,12 @@
+// Package upstreams stores which registries the mesh mirrors, and decides which of them serves a
+// repository name. It never contacts an upstream; package mirror does.
+//
+//	set.go       the upstreams at one moment, and the mapping of names to them; begin here
+//	store.go     reading, adding and removing upstreams, as a settings.Kind
+//	validate.go  the checks of an upstream's settings
+//	wildcard.go  the upstream "*", which serves every name that nothing else claims
+//	password.go  passwords, which are stored encrypted with the mesh's secret
+//
+// A mirrored repository is named FOLDER/NAME, where the folder is the upstream's host with "_"
+// for a port's colon. Repositories of the wildcard upstream keep their names.
+package upstreams

@@ -1,0 +1,85 @@
+package upstreams
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// sealContext binds an encrypted password to its upstream, so that it cannot be copied to another.
+func sealContext(folder string) string { return "upstream " + folder }
+
+// Password returns the decrypted password of an upstream, or "" if it has none. The error is
+// ErrUnavailable if the password was encrypted with a secret that this node does not have.
+func (s *Store) Password(u *Upstream) (string, error) {
+	if len(u.Sealed) == 0 {
+		return "", nil
+	}
+	password, _, err := s.cfg.Unseal(sealContext(u.Folder), u.Sealed)
+	if err != nil {
+		return "", oci.ErrUnavailable.Because("%s", describeUnreadable(u)).Wrap(err)
+	}
+	return password, nil
+}
+
+func describeUnreadable(u *Upstream) string {
+	return fmt.Sprintf("the password for %s cannot be read: add the upstream again with its password", u.Host)
+}
+
+// Warnings returns a line for each upstream whose password cannot be decrypted.
+func (s *Store) Warnings() (lines []string) {
+	for _, u := range s.Current().byFolder {
+		if _, err := s.Password(u); err != nil && u.IsOnline() {
+			lines = append(lines, describeUnreadable(u))
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+// sealPassword returns the encrypted password to store with spec. If spec has none, the old
+// password is kept, unless the user or the URL changes: it must not be sent to another server.
+func (s *Store) sealPassword(p *settings.Plan, spec admin.Upstream, old *Upstream) ([]byte, error) {
+	if spec.Password != "" {
+		return s.cfg.Seal(sealContext(FolderOf(spec.Host)), spec.Password)
+	}
+	if old == nil || spec.Username == "" || old.Username != spec.Username || old.URL != spec.URL {
+		return nil, nil
+	}
+	if _, err := s.Password(old); err != nil {
+		p.Warnf("%s", describeUnreadable(old))
+	}
+	return old.Sealed, nil
+}
+
+// ResealPasswords encrypts each password that depends on this node's second secret with its first
+// one, so that the second can be retired.
+//
+// A node calls it once after each start, which is when its secrets can have changed. Calling it
+// periodically would let nodes with opposite orders of the secrets undo each other's work.
+func (s *Store) ResealPasswords(ctx context.Context) error {
+	_, err := settings.Update(ctx, s.cfg.Settings, "", func(p *settings.Plan) error {
+		rows, err := s.table.Rows(p)
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			password, isCurrentKey, err := s.cfg.Unseal(sealContext(row.ID), row.Value.Sealed)
+			if err != nil || isCurrentKey { // no password, or one that Warnings reports
+				continue
+			}
+			if row.Value.Sealed, err = s.cfg.Seal(sealContext(row.ID), password); err != nil {
+				return err
+			}
+			if err := s.table.Put(p, row.ID, row.Value); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return err
+}

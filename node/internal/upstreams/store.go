@@ -1,0 +1,176 @@
+package upstreams
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const maxUpstreams = 100
+
+// Catalog lists the repositories of the mesh.
+type Catalog interface {
+	Repositories(ctx context.Context, p metadata.Page, include func(repo string) bool) (metadata.List[string], error)
+}
+
+// Config holds the dependencies of a Store. CheckLevel and Advise are optional.
+type Config struct {
+	Settings settings.Store
+	Catalog  Catalog
+	// Seal and Unseal encrypt and decrypt passwords with the mesh's secret; see trust.Trust.
+	Seal   func(use, text string) ([]byte, error)
+	Unseal func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
+	// CheckLevel returns an error while a member is too old to mirror upstreams.
+	CheckLevel func() error
+	// Advise returns warnings about an upstream that was just added or changed. It runs after the
+	// commit, so it sees an access policy from the same document.
+	Advise func(admin.Upstream) []string
+	Log    *slog.Logger
+}
+
+// Store reads and changes the upstreams. It implements settings.Kind.
+type Store struct {
+	cfg   Config
+	table settings.Table[record] // by folder
+	cache settings.Cache[Set]
+}
+
+// New returns a Store.
+func New(cfg Config) *Store {
+	return &Store{cfg: cfg, table: settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: cfg.Log}}
+}
+
+// Load returns the upstreams in this node's replica. It may read the metadata, so it must not be
+// called from a callback that holds the metadata's lock.
+func (s *Store) Load() (Set, error) {
+	return s.cache.Get(s.cfg.Settings.Version, func() (Set, error) { return s.LoadFrom(s.cfg.Settings) })
+}
+
+// Current is Load, but returns the last known upstreams if the settings cannot be read.
+func (s *Store) Current() Set {
+	if set, err := s.Load(); err == nil {
+		return set
+	}
+	return s.cache.Last()
+}
+
+// LoadFrom returns the upstreams that a reader has, such as a plan with its staged changes.
+func (s *Store) LoadFrom(from settings.Reader) (Set, error) {
+	all, err := settings.Compile(s.table, from, compileUpstream)
+	set := Set{byFolder: map[string]*Upstream{}}
+	for _, u := range all {
+		set.byFolder[u.Folder] = u
+	}
+	return set, err
+}
+
+// List implements settings.Kind. It leaves out removed upstreams and default values.
+func (s *Store) List(p *settings.Plan) (specs []admin.Upstream, err error) {
+	set, err := s.LoadFrom(p)
+	for _, u := range set.byFolder {
+		if u.Removed {
+			continue
+		}
+		spec := u.Spec()
+		spec.CA = strings.TrimSpace(spec.CA)
+		if spec.CheckAfter == defaultCheckAfter {
+			spec.CheckAfter = 0
+		}
+		specs = append(specs, spec)
+	}
+	return specs, err
+}
+
+// Normalize implements settings.Kind.
+func (s *Store) Normalize(_ *settings.Plan, u admin.Upstream) (admin.Upstream, error) {
+	return Normalize(u)
+}
+
+// Describe implements settings.Kind.
+func (s *Store) Describe(u admin.Upstream) (id, line string) { return u.Host, u.Describe() }
+
+// Put implements settings.Kind. It returns ErrConflict if a new upstream would take over
+// repositories of the mesh's own.
+func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) error {
+	if s.cfg.CheckLevel != nil {
+		if err := s.cfg.CheckLevel(); err != nil {
+			return err
+		}
+	}
+	set, err := s.LoadFrom(p)
+	if err != nil {
+		return err
+	}
+	folder := FolderOf(spec.Host)
+	old := set.byFolder[folder]
+	if old == nil && folder != Wildcard {
+		if repo, err := s.findRepositoryIn(ctx, folder, set); err != nil {
+			return err
+		} else if repo != "" {
+			return oci.ErrConflict.Because("the mesh has repositories of its own under %s/, such as %s", folder, repo)
+		}
+	}
+	if old != nil && !old.IsOnline() && !spec.Offline { // a removed upstream may have been offline before
+		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, add it again with --offline", spec.Host)
+	}
+	next := record{Upstream: spec}
+	next.Password = ""
+	if next.Sealed, err = s.sealPassword(p, spec, old); err != nil {
+		return err
+	}
+	if folder == Wildcard {
+		err = s.putWildcard(ctx, p, set, next)
+	} else {
+		err = s.table.Put(p, folder, next)
+	}
+	if err == nil && s.cfg.Advise != nil {
+		p.AfterCommit(func(_ context.Context, result *settings.Result) error {
+			result.Warnings = append(result.Warnings, s.cfg.Advise(spec)...)
+			return nil
+		})
+	}
+	return err
+}
+
+// Delete implements settings.Kind; it uses only the Host. While images of the upstream remain, a
+// record marked Removed stays, so that they are served and clients cannot push over them.
+func (s *Store) Delete(ctx context.Context, p *settings.Plan, spec admin.Upstream) error {
+	set, err := s.LoadFrom(p)
+	if err != nil {
+		return err
+	}
+	folder := FolderOf(spec.Host)
+	if folder == Wildcard {
+		return s.deleteWildcard(ctx, p, set)
+	}
+	u := set.byFolder[folder]
+	if u == nil {
+		return oci.ErrNotFound.Because("%.80q is not mirrored", spec.Host)
+	}
+	repo, err := s.findRepositoryIn(ctx, folder, set)
+	if err != nil {
+		return err
+	}
+	if repo == "" {
+		return s.table.Delete(p, folder)
+	}
+	p.Warnf("images of %s that are here stay, and are served; delete them, and remove it again, to use the names under %s/ for others", u.Host, folder)
+	return s.table.Put(p, folder, record{Upstream: admin.Upstream{Host: u.Host, Allow: u.Allow, Deny: u.Deny}, Removed: true})
+}
+
+// findRepositoryIn returns a repository under folder that the wildcard upstream does not serve,
+// or "" if there is none.
+func (s *Store) findRepositoryIn(ctx context.Context, folder string, set Set) (string, error) {
+	list, err := s.cfg.Catalog.Repositories(ctx, metadata.Page{N: 1}, func(repo string) bool {
+		return strings.HasPrefix(repo, folder+"/") && !set.byFolder[Wildcard].covers(repo)
+	})
+	if err != nil || len(list.Items) == 0 {
+		return "", err
+	}
+	return list.Items[0], nil
+}

@@ -1,0 +1,130 @@
+package upstreams
+
+import (
+	"context"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Wildcard is the host and folder of the upstream that serves every name which belongs neither to
+// another upstream nor to the mesh. Repositories have the same names on both sides, so it must be
+// another mesh, or a registry that mirrors no other.
+//
+// The mesh's own names are fixed when the upstream is added or changed: the names that its
+// patterns exclude, and the repositories that exist then and did not come from it. Every other
+// name is the upstream's, even if it does not exist there yet. Otherwise a push to a new name
+// could hide a repository that the upstream gets later.
+const Wildcard = "*"
+
+// maxExceptions limits each list of exceptions.
+const maxExceptions = 10_000
+
+// exceptions lists, sorted, the repositories for which the wildcard upstream's patterns do not apply.
+type exceptions struct {
+	Own  []string `json:"own,omitempty"`  // match the patterns, but belong to the mesh
+	Left []string `json:"left,omitempty"` // no longer match, but hold images from the upstream
+}
+
+// covers reports whether the wildcard upstream u, which may be nil, serves a repository.
+func (u *Upstream) covers(repo string) bool {
+	if u == nil {
+		return false
+	}
+	if _, isLeft := slices.BinarySearch(u.Left, repo); isLeft {
+		return true
+	}
+	_, isOwn := slices.BinarySearch(u.Own, repo)
+	return !isOwn && !u.Removed && u.Allows(repo)
+}
+
+// wildcardHost returns the host of the wildcard upstream's URL. Messages use it, and so do clients
+// that also pull from that registry directly.
+func wildcardHost(rawURL string) string {
+	u, err := url.Parse(rawURL)
+	if err != nil {
+		return Wildcard
+	}
+	return strings.ToLower(u.Host)
+}
+
+// findExceptions returns the exceptions that next needs, so that no existing repository changes
+// its owner when next replaces the wildcard upstream of current.
+func (s *Store) findExceptions(ctx context.Context, current Set, next record) (found exceptions, err error) {
+	wildcard, err := compileUpstream(settings.Row[record]{ID: Wildcard, Value: next})
+	if err != nil {
+		return found, err
+	}
+	for page := (metadata.Page{N: 1000}); ; {
+		list, err := s.cfg.Catalog.Repositories(ctx, page, func(string) bool { return true })
+		if err != nil {
+			return found, err
+		}
+		for _, repo := range list.Items {
+			switch u, matches := current.Lookup(repo), !next.Removed && wildcard.Allows(repo); {
+			case matches && u == nil:
+				found.Own = append(found.Own, repo)
+			case !matches && u != nil && u.Folder == Wildcard:
+				found.Left = append(found.Left, repo)
+			}
+		}
+		switch {
+		case len(found.Own) > maxExceptions:
+			return found, oci.ErrUnsupported.Because("the mesh has more than %d repositories of its own that this upstream would cover: leave their names out with --deny", maxExceptions)
+		case len(found.Left) > maxExceptions:
+			return found, oci.ErrUnsupported.Because("the mesh has images of more than %d repositories that this upstream would not cover any more: delete them first", maxExceptions)
+		case !list.More || len(list.Items) == 0:
+			slices.Sort(found.Own)
+			slices.Sort(found.Left)
+			return found, nil
+		}
+		page.Last = list.Items[len(list.Items)-1]
+	}
+}
+
+// putWildcard stages a new or changed wildcard upstream.
+//
+// A new one takes two commits. Clients can create repositories until every node refuses pushes to
+// its names, so the first commit stores it offline. The second lists the exceptions again, and
+// brings it online.
+func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, next record) error {
+	stage := func(ctx context.Context, p *settings.Plan, r record) (err error) {
+		if r.exceptions, err = s.findExceptions(ctx, current, r); err != nil {
+			return err
+		}
+		return s.table.Put(p, Wildcard, r)
+	}
+	if current.byFolder[Wildcard] != nil {
+		return stage(ctx, p, next)
+	}
+	p.AfterCommit(func(ctx context.Context, result *settings.Result) error {
+		second, err := settings.Update(ctx, s.cfg.Settings, p.Actor(), func(p *settings.Plan) error { return stage(ctx, p, next) })
+		result.Merge(second)
+		return err
+	})
+	offline := next
+	offline.Offline = true
+	return stage(ctx, p, offline)
+}
+
+// deleteWildcard stages the removal of the wildcard upstream. Its images stay, and are served.
+func (s *Store) deleteWildcard(ctx context.Context, p *settings.Plan, current Set) (err error) {
+	u := current.byFolder[Wildcard]
+	if u == nil {
+		return oci.ErrNotFound.Because("there is no upstream for all names")
+	}
+	removed := record{Upstream: admin.Upstream{Host: Wildcard, URL: u.URL, Allow: u.Allow, Deny: u.Deny}, Removed: true}
+	if removed.exceptions, err = s.findExceptions(ctx, current, removed); err != nil {
+		return err
+	}
+	if len(removed.Left) == 0 {
+		return s.table.Delete(p, Wildcard)
+	}
+	p.Warnf("images of %s that are here stay, and are served; delete them, and remove it again, to push to their names, such as %s", u.Host, removed.Left[0])
+	return s.table.Put(p, Wildcard, removed)
+}

@@ -1,0 +1,153 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+)
+
+// AddSync implements api.Syncer.
+func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
+	result, err := settings.Put(ctx, m.store, actor, syncKind{m}, s)
+	return admin.SyncChange(result), err
+}
+
+// RemoveSync implements api.Syncer. The images that the sync copied stay, and keep their copies.
+func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error) {
+	result, err := settings.Delete(ctx, m.store, actor, syncKind{m}, admin.Sync{Repo: repo})
+	return admin.SyncChange(result), err
+}
+
+// syncKind validates and stages syncs. It implements settings.Kind.
+type syncKind struct{ m *Mirror }
+
+// List implements settings.Kind.
+func (k syncKind) List(p *settings.Plan) (syncs []admin.Sync, err error) {
+	plans, err := k.m.loadSyncPlans(p)
+	for _, plan := range plans {
+		syncs = append(syncs, plan.Sync)
+	}
+	return syncs, err
+}
+
+// Normalize implements settings.Kind. A stored sync keeps its pattern even if its upstream was
+// removed, so that an exported document can be applied again.
+func (k syncKind) Normalize(p *settings.Plan, s admin.Sync) (admin.Sync, error) {
+	set, err := k.m.upstreams.LoadFrom(p)
+	if err != nil {
+		return s, err
+	}
+	if pattern, err := resolveSyncPattern(set, s.Repo); err == nil {
+		s.Repo = pattern
+	} else if _, notStored := k.findPlan(p, s.Repo); notStored != nil {
+		return s, err
+	}
+	plan, err := newPlan(s)
+	if err != nil {
+		return s, err
+	}
+	return plan.Sync, nil
+}
+
+// Describe implements settings.Kind.
+func (syncKind) Describe(s admin.Sync) (id, line string) {
+	line = fmt.Sprintf("sync: %s, every %s", s.Repo, s.Every)
+	if len(s.Tags) > 0 {
+		line += ", tags [" + strings.Join(s.Tags, ", ") + "]"
+	}
+	if len(s.Platforms) > 0 {
+		line += ", platforms [" + strings.Join(s.Platforms, ", ") + "]"
+	}
+	if s.Prune {
+		line += ", prune"
+	}
+	return s.Repo, line
+}
+
+// Put implements settings.Kind. The sync starts after the commit.
+func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
+	set, err := k.m.upstreams.LoadFrom(p)
+	if err != nil {
+		return err
+	}
+	plan, err := newPlan(s)
+	if err != nil {
+		return err
+	}
+	u := plan.upstreamIn(set)
+	if u == nil {
+		return errNotUpstream(plan.folder)
+	}
+	if plan.isSingleRepo() {
+		if err := oci.CheckName(s.Repo); err != nil {
+			return err
+		}
+		if _, _, err := set.Locate(s.Repo); err != nil {
+			return err
+		}
+	}
+	if !u.IsOnline() {
+		p.Warnf("%s is not asked now: the sync begins once it is", u.Host)
+	}
+	p.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
+		if err := k.m.RunSync(ctx, s.Repo); err != nil {
+			k.m.Log.Info("a new sync begins later", "repositories", s.Repo, "error", err, "request", oci.RequestID(ctx))
+		}
+		return nil
+	})
+	return k.m.syncTable().Put(p, plan.key, s)
+}
+
+// Delete implements settings.Kind; it uses only the Repo.
+func (k syncKind) Delete(_ context.Context, p *settings.Plan, s admin.Sync) error {
+	plan, err := k.findPlan(p, s.Repo)
+	if err != nil {
+		return err
+	}
+	// The outcome goes unconditionally: a run may store its first one at this moment.
+	p.Stage(settings.Change{Key: syncedPrefix + plan.key})
+	return k.m.syncTable().Delete(p, plan.key)
+}
+
+// findPlan returns the stored sync of a repository pattern, in any spelling, or ErrNotFound.
+func (k syncKind) findPlan(from settings.Reader, pattern string) (*syncPlan, error) {
+	set, err := k.m.upstreams.LoadFrom(from)
+	if err != nil {
+		return nil, err
+	}
+	plans, err := k.m.loadSyncPlans(from)
+	if err != nil {
+		return nil, err
+	}
+	resolved, _ := resolveSyncPattern(set, pattern) // its upstream may have been removed
+	for _, plan := range plans {
+		if plan.Repo == pattern || plan.Repo == resolved {
+			return plan, nil
+		}
+	}
+	return nil, oci.ErrNotFound.Because("there is no sync of %.255s", pattern)
+}
+
+// resolveSyncPattern returns a sync's repository pattern in the mesh's names.
+func resolveSyncPattern(set upstreams.Set, pattern string) (string, error) {
+	host, rest, _ := strings.Cut(pattern, "/")
+	repo, isMirrored := set.Resolve("", pattern)
+	switch {
+	case rest == "":
+		return "", oci.ErrUnsupported.Because("%.80q names no repositories of an upstream, such as docker.io/library/alpine or registry.example/**", pattern)
+	case !isMirrored:
+		return "", errNotUpstream(host)
+	case rest == "**":
+		return upstreams.FolderOf(host) + "/**", nil
+	}
+	return repo, nil
+}
+
+func errNotUpstream(host string) error {
+	return oci.ErrUnsupported.Because("%.80s is no upstream: begin with the host of one, or add it first with flotilla upstream add", host)
+}
