@@ -347,6 +347,7 @@ func TestUpstreamsWaitForAllMembers(t *testing.T) {
 		if answer.status != 400 || !strings.Contains(answer.body, why) {
 			t.Errorf("level %d: %d %s, want %q", level, answer.status, answer.body, why)
 		}
+		n.do(t, "PUT", "/flotilla/v1/policy", as(root), "upstreams: [{host: docker.io}]").want(t, 400, nil)
 	}
 }
 
