@@ -99,7 +99,7 @@ type Config struct {
 type Mirror struct {
 	Config
 	blobs     Blobs
-	store     settings.Store
+	settings  settings.Store
 	upstreams *upstreams.Store
 	syncCache settings.Cache[[]*syncPlan]
 	clients   clientPool

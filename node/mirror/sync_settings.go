@@ -13,13 +13,13 @@ import (
 
 // AddSync implements api.Syncer.
 func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	result, err := settings.Put(ctx, m.store, actor, syncKind{m}, s)
+	result, err := settings.Put(ctx, m.settings, actor, syncKind{m}, s)
 	return admin.SyncChange(result), err
 }
 
 // RemoveSync implements api.Syncer. The images that the sync copied stay, and keep their copies.
 func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error) {
-	result, err := settings.Delete(ctx, m.store, actor, syncKind{m}, admin.Sync{Repo: repo})
+	result, err := settings.Delete(ctx, m.settings, actor, syncKind{m}, admin.Sync{Repo: repo})
 	return admin.SyncChange(result), err
 }
 

@@ -77,7 +77,7 @@ func outcomeTable() settings.Table[syncOutcome] {
 // syncPlans returns the syncs in this node's replica, sorted by repository pattern. Callers share
 // the result and must not modify it.
 func (m *Mirror) syncPlans() ([]*syncPlan, error) {
-	return m.syncCache.Get(m.store.Version, func() ([]*syncPlan, error) { return m.loadSyncPlans(m.store) })
+	return m.syncCache.Get(m.settings.Version, func() ([]*syncPlan, error) { return m.loadSyncPlans(m.settings) })
 }
 
 func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
@@ -175,5 +175,5 @@ func (m *Mirror) findSync(ctx context.Context, pattern string) (*syncPlan, error
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return nil, err
 	}
-	return syncKind{m}.findPlan(m.store, pattern)
+	return syncKind{m}.findPlan(m.settings, pattern)
 }

@@ -15,9 +15,9 @@ type upstreamConfig = upstreams.Upstream
 
 // openSettings prepares the access to the stored upstreams and syncs.
 func (m *Mirror) openSettings() {
-	m.store = api.SettingsOf(m.Catalog)
+	m.settings = api.SettingsOf(m.Catalog)
 	m.upstreams = upstreams.New(upstreams.Config{
-		Settings: m.store, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
+		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
 		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
 	})
 }
@@ -82,13 +82,13 @@ func (m *Mirror) Settings() (specs []admin.Upstream, err error) {
 
 // Add implements api.UpstreamKeeper.AddUpstream.
 func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
-	result, err := settings.Put(ctx, m.store, actor, m.upstreams, u)
+	result, err := settings.Put(ctx, m.settings, actor, m.upstreams, u)
 	return admin.UpstreamChange(result), err
 }
 
 // Remove implements api.UpstreamKeeper.RemoveUpstream.
 func (m *Mirror) Remove(ctx context.Context, actor, host string) (admin.UpstreamChange, error) {
-	result, err := settings.Delete(ctx, m.store, actor, m.upstreams, admin.Upstream{Host: host})
+	result, err := settings.Delete(ctx, m.settings, actor, m.upstreams, admin.Upstream{Host: host})
 	return admin.UpstreamChange(result), err
 }
 
