@@ -201,7 +201,7 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 
 func (b *blockWriter) writeStoredBlock(data []byte, tokens int) error {
 	if len(data) > 0xffff || data == nil && tokens > 0 {
-		return fmt.Errorf("%w: a stored block without its text", errCorruptLayout)
+		return fmt.Errorf("%w: a stored block without its data", errCorruptLayout)
 	}
 	b.out.alignToByte()
 	b.out.writeBits(uint64(len(data))|uint64(^uint16(len(data)))<<16, 32)
@@ -270,7 +270,7 @@ func (b *blockWriter) Close() error {
 		return err
 	}
 	if len(b.pending) > 0 || len(b.tokens) > 0 || !b.sawFinal {
-		return fmt.Errorf("%w: blocks and text do not end together", errCorruptLayout)
+		return fmt.Errorf("%w: blocks and data do not end together", errCorruptLayout)
 	}
 	return nil
 }

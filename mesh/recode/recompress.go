@@ -50,7 +50,7 @@ func (w *recompressor) Write(p []byte) (int, error) {
 		}
 		if w.dataLeft == 0 {
 			if w.err = w.applyNextRecord(); w.err == io.EOF {
-				w.err = fmt.Errorf("%w: it ends before the text", errCorruptLayout)
+				w.err = fmt.Errorf("%w: it ends before the data", errCorruptLayout)
 			}
 			continue
 		}
@@ -69,7 +69,7 @@ func (w *recompressor) Write(p []byte) (int, error) {
 func (w *recompressor) Close() error {
 	for w.err == nil && w.recipe.Family != Plain {
 		if w.err = w.applyNextRecord(); w.err == nil && w.dataLeft > 0 || w.err == io.EOF && w.inMember {
-			w.err = fmt.Errorf("the text ends too early: %w", io.ErrUnexpectedEOF)
+			w.err = fmt.Errorf("the uncompressed data ends too early: %w", io.ErrUnexpectedEOF)
 		}
 	}
 	if w.err != nil && w.err != io.EOF {

@@ -9,7 +9,7 @@ import (
 	"io"
 )
 
-var errChecksumMismatch = errors.New("the layer is damaged: its text has not the checksum that it states")
+var errChecksumMismatch = errors.New("the layer is damaged: its content does not match its gzip checksum")
 
 // Split decompresses blob into data, and writes to layout the other information that NewWriter
 // needs. The layout for each piece of data is written before that piece.
@@ -132,7 +132,7 @@ func (s *splitter) expandTokens(tokens []token) error {
 		pos := len(out)
 		from, end := pos-t.distance(), pos+t.length()
 		if from < 0 {
-			return fmt.Errorf("%w: a copy from before the text", errCorruptDeflate)
+			return fmt.Errorf("%w: a match starts before the data", errCorruptDeflate)
 		}
 		s.hasMatches = true
 		out = out[:end]
