@@ -20,17 +20,20 @@ import (
 )
 
 func userCommand() *cobra.Command {
-	return accountCommands(admin.UserAccount, "Manage the accounts of people", `Manage the accounts of people. They are the same on every node.
+	return accountCommands(admin.UserAccount, "Manage user accounts", `Manage user accounts. Accounts are shared by all nodes.
 
-While there is no account, anyone may do everything. From the first account on,
-a client may do only what a rule allows it (see flotilla policy apply). Accounts added
-with --admin may do everything.`, userAddCommand())
+A mesh without accounts lets anyone do everything. Once it has an account, a client
+may do only what the access policy allows (see flotilla policy apply). Administrators
+may do everything: these are accounts added with --admin, and the first account.`, userAddCommand())
 }
 
 func robotCommand() *cobra.Command {
-	return accountCommands(admin.RobotAccount, "Manage the accounts of programs",
-		`Manage the accounts of programs, such as CI jobs. The registry makes the secret
-of such an account and shows it once. The account may expire.`, robotAddCommand())
+	return accountCommands(admin.RobotAccount, "Manage robot accounts, for CI jobs and other programs",
+		`Manage robot accounts, for CI jobs and other programs. The registry generates a
+robot's secret and shows it once. A robot account can have an expiry date.
+
+The first account of a mesh always becomes an administrator. Add a user before you
+add a robot that should be limited by the access policy.`, robotAddCommand())
 }
 
 // accountCommands builds the user or robot command, with the subcommands that both share.
@@ -46,7 +49,7 @@ func userAddCommand() *cobra.Command {
 	var isAdmin, stdin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a user; asks for the password",
+		Short: "Add a user, and prompt for the password",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			password, err := readPassword(c, stdin)
@@ -64,7 +67,7 @@ func userAddCommand() *cobra.Command {
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
+	c.Flags().BoolVar(&isAdmin, "admin", false, "make the account an administrator, which the access policy does not restrict")
 	addPasswordStdinFlag(c, &stdin)
 	return c
 }
@@ -94,8 +97,8 @@ func robotAddCommand() *cobra.Command {
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: it does not expire)")
-	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
+	c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: no expiry)")
+	c.Flags().BoolVar(&isAdmin, "admin", false, "make the account an administrator, which the access policy does not restrict")
 	return c
 }
 
@@ -120,7 +123,7 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			}
 			for _, a := range list.Accounts {
 				if a.Kind == kind && a.Ending(time.Now()) {
-					fmt.Fprintf(c.ErrOrStderr(), "%s %s; flotilla robot rotate %s gives it a new secret and renews it for the same time\n", a.Name, formatExpiry(a.Expires), a.Name)
+					fmt.Fprintf(c.ErrOrStderr(), "%s %s; flotilla robot rotate %s issues a new secret with the same lifetime\n", a.Name, formatExpiry(a.Expires), a.Name)
 				}
 			}
 			return nil
@@ -173,7 +176,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	var expires time.Duration
 	c := &cobra.Command{
 		Use:   "rotate NAME",
-		Short: "Give a " + string(kind) + " a new " + credentialNoun(kind) + "; the old one and its tokens stop working at once",
+		Short: "Replace a " + string(kind) + "'s " + credentialNoun(kind) + "; the old one and its tokens stop working immediately",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			in := admin.NewSecret{}
@@ -214,7 +217,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	if kind == admin.UserAccount {
 		addPasswordStdinFlag(c, &stdin)
 	} else {
-		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 if it does not expire (default: as long as with the old secret)")
+		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
 	}
 	return c
 }
@@ -224,15 +227,15 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	var yes, asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NAME",
-		Short: "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working at once",
+		Short: "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working immediately",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if r.login != nil && r.login.Account == args[0] && !yes {
-				return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it all the same", args[0])}
+				return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", args[0])}
 			}
 			done, err := r.client().RemoveAccount(c.Context(), args[0], yes)
 			if client.StatusCode(err) == http.StatusConflict {
-				return fmt.Errorf("%w; add --yes to remove it all the same", err)
+				return fmt.Errorf("%w; add --yes to remove it anyway", err)
 			}
 			if err != nil {
 				return err
@@ -242,7 +245,7 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "remove even the last account, after which anyone may do everything")
+	c.Flags().BoolVar(&yes, "yes", false, "allow removing your own account, or the last one; without accounts, anyone may do everything")
 	return c
 }
 
@@ -302,7 +305,7 @@ func readPassword(c *cobra.Command, stdin bool) (string, error) {
 		return "", usageError{errors.New("no terminal to ask for the password; use --password-stdin")}
 	}
 	var entered [2]string
-	for i, prompt := range []string{"Password: ", "Again: "} {
+	for i, prompt := range []string{"Password: ", "Repeat password: "} {
 		fmt.Fprint(c.ErrOrStderr(), prompt)
 		line, err := readWithoutEcho(c.Context(), int(os.Stdin.Fd()))
 		fmt.Fprintln(c.ErrOrStderr())

@@ -24,10 +24,10 @@ func backupCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Back up the metadata, and optionally the blobs, to a tar archive",
-		Long: `Back up the metadata (repositories, tags, manifests, accounts, access policy and
-pins) to a tar archive, as of one moment and while the mesh is in use. With
---with-blobs the archive holds the blobs too. The file appears once it is
-complete.`,
+		Long: `Back up the metadata to a tar archive: repositories, tags, manifests, accounts, the
+access policy, pins, upstreams and syncs. The backup is a consistent snapshot, and the
+mesh stays in use. With --with-blobs the archive also contains the blobs. The file is
+created only when the backup is complete.`,
 		Args: oneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
 			body, err := r.client().Backup(c.Context(), blobs)
@@ -134,9 +134,12 @@ func restoreCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore a backup into a new mesh",
-		Long: `Restore the metadata of a backup, and the blobs if it has them, into a mesh that
-has no repositories. The mesh keeps its own identity and members. Blobs that the
-archive does not hold must be pushed again: until then, pulls of them fail.`,
+		Long: `Restore a backup into a mesh that has no repositories. The mesh keeps its own identity
+and members. If the archive does not contain the blobs, push them again: until then,
+pulls of them fail.
+
+Upstream passwords are encrypted with the secret of the mesh that made the backup. If
+this mesh has another secret, enter them again with flotilla upstream add.`,
 		Args: oneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
 			f, err := os.Open(args[0])
@@ -164,7 +167,7 @@ archive does not hold must be pushed again: until then, pulls of them fail.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "restore; without this flag, the command only says what it would do")
+	c.Flags().BoolVar(&yes, "yes", false, "restore; without this flag, the command only shows what it would do")
 	return c
 }
 

@@ -18,7 +18,7 @@ func benchCommand() *cobra.Command {
 	}
 	c := &cobra.Command{
 		Use:   "bench [NAME=]URL[,URL...]...",
-		Short: "Measure any OCI registry, or several against each other",
+		Short: "Benchmark an OCI registry, or compare several",
 		Long: `Measure any OCI registry. Several registries are measured in turn within each
 round, so that other load on the machine affects all of them alike. The table
 shows medians, and the median of each round's ratio to the first registry.
@@ -37,7 +37,7 @@ Workloads:` + about.String(),
 	}
 	f, d := c.Flags(), bench.Defaults()
 	f.StringSliceVar(&o.Workloads, "workloads", nil, "workloads to measure (default all)")
-	f.StringArrayVar(&o.PIDs, "pid", nil, "process ids of the server, in the order of the URLs: shows its CPU and memory (Linux)")
+	f.StringArrayVar(&o.PIDs, "pid", nil, "process IDs of each registry's server, in the order of the URLs, to report its CPU time and memory (Linux)")
 	f.BoolVar(&o.Quick, "quick", false, "use small sizes, to check that everything works")
 	f.BoolVar(&o.JSON, "json", false, "print the report as JSON")
 	f.BoolVar(&o.InsecureTLS, "insecure-tls", false, "do not verify certificates")

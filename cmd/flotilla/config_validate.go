@@ -38,12 +38,12 @@ func configValidateCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "validate [FILE]",
-		Short: "Check the settings that serve would use, and print those that were given",
-		Long: `Check the settings that flotilla serve would use, and print those that are set. The
-command takes the flags of serve, and reads the same environment and the
-configuration file that --config or FILE names. FILE may also have lines such as
-FLOTILLA_ZONE=paris, if its name ends with .env. Unknown names are errors here, while
-serve only warns about them. The command starts nothing, and reads no other file.`,
+		Short: "Validate the settings that serve would use, and print those that are set",
+		Long: `Validate the settings that flotilla serve would use, and print those that are set. The
+command takes the flags of serve, and reads the same environment variables and the
+configuration file given by --config or FILE. A FILE whose name ends in .env contains
+lines such as FLOTILLA_ZONE=paris. Unknown settings are errors here, whereas serve
+only warns about them. The command does not start a node, and reads no other file.`,
 		Example: `  flotilla config validate /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {

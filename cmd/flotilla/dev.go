@@ -28,12 +28,12 @@ func devCommand() *cobra.Command {
 	var d devMesh
 	c := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a mesh of several nodes in one process on this machine, to try things out",
+		Short: "Run a local mesh of several nodes in one process, for testing",
 		RunE:  func(c *cobra.Command, _ []string) error { return d.run(c.Context(), c.OutOrStdout()) },
 	}
 	c.Flags().IntVar(&d.nodes, "nodes", 3, "number of nodes")
-	c.Flags().StringVar(&d.data, "data", "", "directory for the nodes' data (default: a temporary one, removed at the end)")
-	c.Flags().StringVar(&d.listen, "listen", "127.0.0.1:5000", "public port of the first node; node i has this port plus 10 x (i-1)")
+	c.Flags().StringVar(&d.data, "data", "", "directory for the nodes' data (default: a temporary directory that is removed on exit)")
+	c.Flags().StringVar(&d.listen, "listen", "127.0.0.1:5000", "public address of the first node; each further node adds 10 to the port")
 	return c
 }
 
@@ -128,7 +128,7 @@ func waitForNodes(ctx context.Context, out io.Writer, nodes []*node.Node) error 
 		switch {
 		case ctx.Err() != nil:
 		case e.err != nil:
-			fmt.Fprintf(out, "%s ended: %v\n", e.node, e.err)
+			fmt.Fprintf(out, "%s stopped: %v\n", e.node, e.err)
 			errs = append(errs, fmt.Errorf("%s: %w", e.node, e.err))
 		default:
 			fmt.Fprintf(out, "%s has left the mesh\n", e.node)

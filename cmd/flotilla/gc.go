@@ -19,19 +19,21 @@ func gcCommand() *cobra.Command {
 	keep := ""
 	c := &cobra.Command{
 		Use:   "gc",
-		Short: "Delete unused data now, or list it",
-		Long: `Delete data that nothing uses any more. The mesh does this by itself, while it
-is in use. A repository loses its link to a blob once no manifest has needed it
-for a day, and a blob is deleted once nothing has named or used it for a day.
-This command starts a round now, and says what goes when. With --dry-run it lists
-what a round would delete, and why.
+		Short: "Run garbage collection now, or list what it would delete",
+		Long: `Delete unused data. The mesh collects garbage automatically while it is in use: a
+repository drops a blob that no manifest has needed for a day, and the blob is deleted
+once nothing has referred to it or used it for a day. This command starts a round now,
+and shows what is deleted now and later. With --dry-run it lists what a round would
+delete, and why.
 
-flotilla gc --deleted frees the space of deleted images now, instead of after
-these two days. Pushes that run at that moment may fail, and must be repeated.
+With --deleted the space of deleted images is freed now, without these waiting
+periods. Pushes that are running at that moment may fail, and must be repeated.
 
-Manifests without a tag are kept, unless --keep-untagged sets for how long.
-Manifests that an index lists, or that refer to an existing manifest, are always
-kept. Without --yes, --keep-untagged only says what would change.`,
+Manifests without a tag are kept forever, unless --keep-untagged sets a retention
+period of 24h or more. Manifests that an index lists, or that refer to an existing
+manifest, are always kept.
+
+Without --yes, --deleted and --keep-untagged only show what would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case deleted && (dryRun || keep != ""):
@@ -56,7 +58,7 @@ kept. Without --yes, --keep-untagged only says what would change.`,
 	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be deleted and why, and delete nothing")
 	c.Flags().StringVar(&keep, "keep-untagged", "", "how long the whole mesh keeps manifests without a tag, such as 720h, or forever")
-	c.Flags().BoolVar(&deleted, "deleted", false, "delete the contents of deleted images a day earlier than usual")
+	c.Flags().BoolVar(&deleted, "deleted", false, "free the space of deleted images now")
 	c.Flags().BoolVar(&yes, "yes", false, "apply --keep-untagged or --deleted")
 	return c
 }
@@ -68,7 +70,7 @@ func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
 		return err
 	}
 	if listErr != nil {
-		fmt.Fprintf(messageWriter(c, asJSON), "started; what is deleted is not known: %v\n", listErr)
+		fmt.Fprintf(messageWriter(c, asJSON), "garbage collection started, but its list could not be read: %v\n", listErr)
 		if !asJSON {
 			return nil
 		}
@@ -104,7 +106,7 @@ func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(messageWriter(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Pushes that run now may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
+		fmt.Fprintf(messageWriter(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
 		return errNotConfirmed
 	}
 	done, err := r.client().PurgeDeleted(c.Context())
@@ -112,7 +114,7 @@ func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
 		return err
 	}
 	return printResult(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
-		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks together\n", pluralize(done.Links, "blob"), formatSize(done.Bytes))
+		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks in total\n", pluralize(done.Links, "blob"), formatSize(done.Bytes))
 		if len(done.Unfinished) > 0 {
 			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", formatShortList(done.Unfinished))
 		}
@@ -147,7 +149,7 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, yes, asJSON
 		}
 		fmt.Fprintf(messageWriter(c, asJSON), "Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
 			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted at once, and could not be pulled by digest any more. Today %s.\n", r.displayServer(), d, now)
+			"past that age would be deleted immediately, and could no longer be pulled by digest. Currently %s.\n", r.displayServer(), d, now)
 		return errNotConfirmed
 	}
 	if err := r.client().SetUntaggedRetention(c.Context(), d); err != nil {
@@ -185,10 +187,10 @@ func printGarbage(out io.Writer, g admin.Garbage) error {
 		return err
 	}
 	for _, name := range g.Silent {
-		fmt.Fprintf(out, "%s did not answer: the list lacks what it would delete\n", name)
+		fmt.Fprintf(out, "%s did not answer: its garbage is not listed\n", name)
 	}
 	if g.More {
-		fmt.Fprintln(out, "the list is not complete: there is more")
+		fmt.Fprintln(out, "the list is truncated")
 	}
 	printPendingGarbage(out, g)
 	return nil

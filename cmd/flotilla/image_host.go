@@ -42,7 +42,7 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 		if theirs.MeshID == ours.MeshID {
 			return nil
 		}
-		why = "is another registry than"
+		why = "is a different registry from"
 		break
 	}
 	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.displayServer())}

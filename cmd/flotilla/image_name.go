@@ -50,7 +50,7 @@ var digestPrefix = regexp.MustCompile(`^(sha256:[0-9a-f]{4,64}|sha512:[0-9a-f]{4
 // withDigest returns i with its tag replaced by a digest or digest prefix.
 func (i imageName) withDigest(sum string) (imageName, error) {
 	if !digestPrefix.MatchString(sum) {
-		return i, usageError{fmt.Errorf("invalid digest %.160q: must be sha256: and its first 4 digits or more", sum)}
+		return i, usageError{fmt.Errorf("invalid digest %.160q: must be sha256: followed by at least 4 hex digits", sum)}
 	}
 	if i.hasRef {
 		i.tagWithDigest = i.ref.Tag
@@ -175,7 +175,7 @@ func (r *remote) explainMissingTag(ctx context.Context, err error, i imageName) 
 	var refusal *client.Error
 	switch {
 	case errors.As(listErr, &refusal) && refusal.Code == "NAME_UNKNOWN":
-		return fmt.Errorf("there is no repository %s; flotilla images lists those that there are", i.repo)
+		return fmt.Errorf("there is no repository %s; flotilla images lists the repositories", i.repo)
 	case listErr != nil || slices.ContainsFunc(tags.Tags, func(t admin.TagInfo) bool { return t.Tag == i.ref.Tag }):
 		return err
 	case len(tags.Tags) == 0:

@@ -24,11 +24,11 @@ func imagesCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "images [PATTERN]",
-		Short: "List the images, with their newest tags",
-		Long: `List the images that you may list: how many tags each has, and the tag that was
-pushed last, with its size, platforms, time and account. PATTERN is a name, or a
-pattern: * matches within a path component, ** any number of components. With :TAG or
-@DIGEST after it, only that tag or image is shown.`,
+		Short: "List the repositories, each with its newest tag",
+		Long: `List the repositories that you have permission to list. Each row shows the number of
+tags, and the most recently pushed tag with its size, platforms, time and account.
+PATTERN is a name or a pattern: * matches within a path component, ** matches any
+number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 		Example: `  flotilla images
   flotilla images 'team/**'`,
 		Args: atMostOneArgument("pattern"),
@@ -115,7 +115,7 @@ func tagsCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "tags IMAGE",
-		Short: "List the tags of an image, newest first",
+		Short: "List the tags of a repository, newest first",
 		Args:  oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			i, err := r.parseImageArg(args[0])
@@ -159,9 +159,9 @@ func historyCommand() *cobra.Command {
 		Use:   "history [IMAGE]",
 		Short: "Show who set, moved or deleted which tag, and how to undo it",
 		Long: `Show who set, moved or deleted which tag, newest first. IMAGE is a name with or
-without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the changes of
-30 days, and at least the newest 5,000. For tags that were moved or removed, the command
-prints the line that sets them back.`,
+without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
+of changes, and at least the newest 5,000. For tags that were moved or removed, the
+command prints the commands that restore them.`,
 		Args: atMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
@@ -180,7 +180,7 @@ prints the line that sets them back.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().IntVar(&n, "last", 50, "how many changes to show, 10000 at most")
+	c.Flags().IntVar(&n, "last", 50, "number of changes to show, at most 10000")
 	return c
 }
 
@@ -277,10 +277,11 @@ func tagCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "tag IMAGE TAG",
-		Short: "Set a tag to an image that the repository holds",
-		Long: `Set a tag to an image that the repository holds. IMAGE is NAME@DIGEST or NAME:TAG.
-TAG may have the same NAME in front, as docker tag needs it.
-This also undoes a push that overwrote a tag: flotilla history prints the line to use.`,
+		Short: "Point a tag at an image in the same repository",
+		Long: `Point a tag at an image in the same repository. IMAGE is NAME@DIGEST or NAME:TAG.
+TAG may also be written as NAME:TAG, as with docker tag.
+
+To undo a push that overwrote a tag, run the command that flotilla history prints.`,
 		Example: `  flotilla tag team/app:1.4 stable`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 2 {
@@ -326,7 +327,7 @@ func (r *remote) parseNewTag(ctx context.Context, repo, text string) (string, er
 	case to.repo != repo:
 		return "", usageError{fmt.Errorf("the tag must be in %s too; copy the image to %s with docker, crane or skopeo", repo, to.repo)}
 	case !to.hasRef || to.ref.Tag == "":
-		return "", usageError{fmt.Errorf("say which tag to set, such as %s:latest", repo)}
+		return "", usageError{fmt.Errorf("specify the tag to set, such as %s:latest", repo)}
 	}
 	return to.ref.Tag, nil
 }

@@ -107,7 +107,7 @@ func TestImageCommands(t *testing.T) {
 	}
 
 	l.fails("add --yes", "", "rm", "team/app:1.9")
-	l.fails("say which tag", "", "rm", "team/app", "--yes")
+	l.fails("specify a tag", "", "rm", "team/app", "--yes")
 	l.says([]string{"keeps 1 other tag", "team/app:1.9 was removed"}, "", "rm", "team/app:1.9", "--yes")
 	l.fails("no tag 1.9; there are: latest\n", "", "rm", "team/app:1.9", "--yes")
 	l.says([]string{"with 1 tag: latest"}, "", "rm", "team/app@"+tags.Tags[0].Digest.String(), "--yes")

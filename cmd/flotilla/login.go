@@ -91,7 +91,7 @@ func (r *remote) applySavedLogin(isFlagSet func(flag string) bool) error {
 	all, err := readLogins()
 	if r.hasSecret = isFlagSet("secret-file") || isReadable(r.secretFile); r.hasSecret {
 		if err == nil && all.Server != "" && serverOrigin(all.Server) != serverOrigin(r.server) && !isFlagSet("server") && !isFlagSet("secret-file") {
-			r.warnings.print(fmt.Sprintf("asking the node on this machine, because %s is here; your login to %s is not used", r.secretFile, serverOrigin(all.Server)))
+			r.warnings.print(fmt.Sprintf("using the node on this machine, because %s exists; your login to %s is not used", r.secretFile, serverOrigin(all.Server)))
 		}
 		return nil
 	}
@@ -136,11 +136,10 @@ func loginCommand() *cobra.Command {
 	account := ""
 	c := &cobra.Command{
 		Use:   "login [SERVER]",
-		Short: "Log in to a mesh with an account, for all further commands",
-		Long: `Log in to a mesh with an account, for all further commands. They then ask this
-server, and do what the account may do: an administrator needs no copy of the mesh's
-secret. The account and its password are stored in a file that only you can read, until
-flotilla logout.`,
+		Short: "Log in to a mesh, and use that account for later commands",
+		Long: `Log in to a mesh. Later commands use this server and account, so an administrator
+needs no copy of the mesh's secret. The account and its password are stored in a file
+that only you can read, until you run flotilla logout.`,
 		Example: `  flotilla login https://registry.example --user ann`,
 		Args:    atMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -192,7 +191,7 @@ flotilla logout.`,
 				return err
 			})
 			if c.Flags().Changed("secret-file") || isReadable(secret) {
-				fmt.Fprintf(c.ErrOrStderr(), "commands that find the secret of a mesh, as here in %s, use that instead\n", secret)
+				fmt.Fprintf(c.ErrOrStderr(), "note: %s holds the secret of a mesh; commands on this machine use that instead of the login\n", secret)
 			}
 			return err
 		},
@@ -202,7 +201,7 @@ flotilla logout.`,
 	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore saved logins
 		return setFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"})
 	}
-	c.Flags().StringVarP(&account, "user", "u", "", "name of the account (default: asks for it)")
+	c.Flags().StringVarP(&account, "user", "u", "", "account name (default: prompt for it)")
 	addPasswordStdinFlag(c, &stdin)
 	return c
 }
@@ -219,7 +218,7 @@ func (r *remote) verifyLogin(c *cobra.Command) error {
 	anonymous := *r
 	anonymous.login = nil
 	if _, err := anonymous.client().Status(c.Context()); err == nil {
-		return errors.New("this mesh has no accounts, so there is nothing to log in with; flotilla user add makes the first")
+		return errors.New("this mesh has no accounts, so no login is needed; flotilla user add creates the first account")
 	}
 	_, err := r.client().Status(c.Context())
 	return err
@@ -230,7 +229,7 @@ func promptCredentials(c *cobra.Command, account *string, stdin bool) (password 
 	terminal := term.IsTerminal(int(os.Stdin.Fd()))
 	if *account == "" {
 		if stdin || !terminal {
-			return "", usageError{errors.New("--user is required where there is no terminal to ask for it")}
+			return "", usageError{errors.New("--user is required with --password-stdin, or without a terminal")}
 		}
 		fmt.Fprint(c.ErrOrStderr(), "Account: ")
 		line, err := bufio.NewReader(io.LimitReader(os.Stdin, 1024)).ReadString('\n')
@@ -252,7 +251,7 @@ func logoutCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "logout [SERVER]",
-		Short: "Forget the account of flotilla login",
+		Short: "Remove a saved login",
 		Args:  atMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
 			all, err := readLogins()
@@ -275,7 +274,7 @@ func logoutCommand() *cobra.Command {
 				all.Server = ""
 			}
 			if err := all.write(); err != nil {
-				return fmt.Errorf("forget the login: %w", err)
+				return fmt.Errorf("remove the login: %w", err)
 			}
 			return printResult(c, asJSON, loginResult{server, old.Account}, func(out io.Writer, l loginResult) error {
 				_, err := fmt.Fprintf(out, "logged out of %s\n", l.Server)

@@ -40,11 +40,12 @@ func rootCommand() *cobra.Command {
 	}{
 		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), pinCommand(), gcCommand()}},
-		{"Accounts:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
-		{"Other registries:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
+		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
+		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
+		{"Configuration as a document:", []*cobra.Command{policyGetCommand("Print the access policy and other mesh-wide configuration"),
+			policyApplyCommand("Apply a document with the access policy and other mesh-wide configuration")}},
 		{"Backup and recovery:", []*cobra.Command{backupCommand(), restoreCommand(), recoverCommand()}},
-		{"Names of earlier releases:", []*cobra.Command{policyApplyCommand("Same as flotilla policy apply"), policyGetCommand("Same as flotilla policy get"),
-			revokeTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
+		{"Names of earlier releases:", []*cobra.Command{revokeTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {

@@ -18,7 +18,7 @@ func manualCommand() *cobra.Command {
 		Use:    "manual DIRECTORY",
 		Short:  "Write a man page for each command into a directory",
 		Hidden: true,
-		Args:   oneArgument("folder"),
+		Args:   oneArgument("directory"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err

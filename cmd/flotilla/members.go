@@ -21,11 +21,11 @@ func drainCommand() *cobra.Command {
 	var cancel, detach, asJSON bool
 	c := &cobra.Command{
 		Use:   "drain NODE",
-		Short: "Take a node out of service: the others take over its blobs, then it leaves the mesh and stops",
+		Short: "Take a node out of service after the others have copied its blobs",
 		Long: `Take a node out of service. The other nodes take over the blobs that it owns,
 while it continues to serve clients. Then it leaves the mesh and its process
-ends. The command shows the progress. You may interrupt it: the node continues,
-and the same command shows the progress again.`,
+exits. The command shows the progress. If you interrupt it, the drain continues;
+run the command again to see the progress.`,
 		Args: oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, isServer, err := r.findMember(c.Context(), args[0])
@@ -59,8 +59,8 @@ and the same command shows the progress again.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node owns blobs again")
-	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return at once")
+	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node returns to service")
+	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return immediately")
 	return c
 }
 
@@ -197,7 +197,7 @@ func removeNodeCommand() *cobra.Command {
 			}
 			if !yes {
 				out := messageWriter(c, asJSON)
-				fmt.Fprintf(out, "%s (%s) is %s. It would be removed from the mesh permanently and could not return with its data directory.\n"+
+				fmt.Fprintf(out, "%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
 					"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.\n", member.Name, member.ID, member.State)
 				if member.State == "up" {
 					fmt.Fprintf(out, "The node is up: use flotilla drain %s instead, so that it hands over its blobs first.\n", member.Name)
@@ -215,6 +215,6 @@ func removeNodeCommand() *cobra.Command {
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "remove the node; without this flag, the command only says what it would do")
+	c.Flags().BoolVar(&yes, "yes", false, "remove the node; without this flag, the command only shows what it would do")
 	return c
 }

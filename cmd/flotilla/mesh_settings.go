@@ -53,9 +53,10 @@ func setCopiesCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set copies NUMBER",
 		Short: "Change how many copies the mesh keeps of each blob",
-		Long: `Change how many copies the mesh keeps of each blob, from 1 to 15. Nodes make missing
-copies at once, at the rate of repairs; flotilla status shows the progress. With
-fewer copies, the others are kept as a cache, and evicted when space is needed.`,
+		Long: `Change how many copies the mesh keeps of each blob, from 1 to 15. Nodes start to
+create missing copies immediately, limited by --repair-rate; flotilla status shows the
+progress. If you lower the number, surplus copies become cached copies, and are evicted
+when space is needed.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 || args[0] != "copies" {
 				return usageError{errors.New("use flotilla settings set copies NUMBER")}

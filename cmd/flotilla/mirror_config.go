@@ -27,7 +27,7 @@ import (
 const maxMirrorNodes = 3
 
 func mirrorCommand() *cobra.Command {
-	c := &cobra.Command{Use: "mirror", Short: "Have clients pull other registries' images from the mesh", Args: noArguments}
+	c := &cobra.Command{Use: "mirror", Short: "Configure container runtimes to use the mesh as a mirror", Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(mirrorConfigCommand())
 	return c
@@ -47,18 +47,18 @@ func mirrorConfigCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "config containerd|docker|podman|buildkit|k3s|talos",
 		Short: "Print or install a client's configuration for this mesh",
-		Long: `Print a client's configuration that has it pull images of outside registries from
-the mesh. It names up to three nodes, that of --server first and then those of its
-zone. Where none has an answer, the client asks the registry itself, or with --only
-nobody.
+		Long: `Print the configuration that makes a client pull images of other registries through
+the mesh. It lists up to three nodes: the --server first, then nodes of its zone. If no
+node can serve an image, the client falls back to the registry itself, unless you pass
+--only.
 
-With --write the command installs this on the machine where it runs, in place of
-what it wrote there before. What others wrote stays as it is, and where both cannot
-be had, nothing is changed. --remove takes everything back.
+--write installs the configuration on this machine, and replaces what an earlier
+--write installed. Other settings in the files are preserved. If they conflict with the
+new configuration, nothing is changed. --remove uninstalls it.
 
-podman stands for buildah, skopeo and CRI-O too. Docker reads these files with the
-containerd image store, which new installations of Docker 29 have. Talos, from 1.12,
-takes what is printed as a patch.`,
+Use podman also for buildah, skopeo and CRI-O. Docker reads these files only with the
+containerd image store, the default for new installations of Docker 29. For Talos 1.12
+and later, apply the output as a patch.`,
 		Example: `  flotilla mirror config containerd --registry docker.io,ghcr.io
   flotilla mirror config podman --node https://a.example:5000 --node https://b.example:5000 --write
   flotilla mirror config podman --remove
@@ -69,18 +69,18 @@ takes what is printed as a patch.`,
 	m.addFlags(c)
 	addJSONFlag(c, &m.asJSON)
 	f := c.Flags()
-	f.StringSliceVar(&m.registries, "registry", nil, `hosts of the registries, or "*" for all (default the upstreams of the mesh)`)
-	f.StringSliceVar(&m.nodes, "node", nil, "URLs of the nodes as the client reaches them (default --server, and other nodes at the same port)")
-	f.BoolVar(&m.only, "only", false, "never let the client ask the registries themselves")
-	f.BoolVar(&m.write, "write", false, "install it where the client looks")
-	f.BoolVar(&m.remove, "remove", false, "take back what --write installed")
-	f.StringVar(&m.root, "root", "/", "the folder that is / for the client, such as that of an image of a machine")
+	f.StringSliceVar(&m.registries, "registry", nil, `registry hosts to mirror, or "*" for all (default: the upstreams of the mesh)`)
+	f.StringSliceVar(&m.nodes, "node", nil, "URLs at which the client reaches the nodes (default: --server, and other nodes on the same port)")
+	f.BoolVar(&m.only, "only", false, "never fall back to the registries themselves")
+	f.BoolVar(&m.write, "write", false, "install the configuration in the client's files")
+	f.BoolVar(&m.remove, "remove", false, "remove what --write installed")
+	f.StringVar(&m.root, "root", "/", "root directory of the client's file system, such as a mounted machine image")
 	return c
 }
 
 func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if m.write && m.remove {
-		return usageError{errors.New("say --write or --remove, not both")}
+		return usageError{errors.New("--write and --remove cannot be used together")}
 	}
 	runtime, err := runtimeconfig.Lookup(name, m.root)
 	if errors.Is(err, runtimeconfig.ErrUnknownRuntime) {
@@ -122,7 +122,7 @@ func (m *mirrorConfig) install(c *cobra.Command, runtime runtimeconfig.Runtime, 
 		return err
 	}
 	if len(done) > 0 && runtime.RestartHint != "" {
-		fmt.Fprintf(c.ErrOrStderr(), "note: %s, which reads this when it starts\n", runtime.RestartHint)
+		fmt.Fprintf(c.ErrOrStderr(), "note: %s to apply the change\n", runtime.RestartHint)
 	}
 	return nil
 }
@@ -190,7 +190,7 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 		return s, err
 	}
 	if s.Nodes = selectMirrorNodes(server, status, !runtime.HasFiles()); len(s.Nodes) > 1 {
-		fmt.Fprintf(c.ErrOrStderr(), "note: the other nodes are taken to serve clients at port %s too; --node says it where they do not\n", server.Port())
+		fmt.Fprintf(c.ErrOrStderr(), "note: assuming that the other nodes also serve clients on port %s; use --node if they do not\n", server.Port())
 	}
 	return s, nil
 }
@@ -199,7 +199,7 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 func (m *mirrorConfig) fetchUpstreamHosts(ctx context.Context) (hosts []string, err error) {
 	list, err := m.client().Upstreams(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("ask for the upstreams, since there is no --registry: %w", err)
+		return nil, fmt.Errorf("list the upstreams, because --registry was not given: %w", err)
 	}
 	for _, u := range list.Upstreams {
 		if !u.Removed {
@@ -207,7 +207,7 @@ func (m *mirrorConfig) fetchUpstreamHosts(ctx context.Context) (hosts []string, 
 		}
 	}
 	if len(hosts) == 0 {
-		return nil, errors.New("the mesh mirrors no registry yet; flotilla upstream add docker.io changes that")
+		return nil, errors.New("the mesh mirrors no registry yet; add one with flotilla upstream add docker.io")
 	}
 	return hosts, nil
 }

@@ -17,7 +17,7 @@ import (
 
 // addJSONFlag adds the flag --json.
 func addJSONFlag(c *cobra.Command, asJSON *bool) {
-	c.Flags().BoolVar(asJSON, "json", false, "print the full answer as JSON")
+	c.Flags().BoolVar(asJSON, "json", false, "print the result as JSON")
 }
 
 // printResult writes a command's result to standard output, as JSON or with printText.

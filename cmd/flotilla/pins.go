@@ -21,14 +21,14 @@ func pinCommand() *cobra.Command {
 		Use:   "pin",
 		Short: "Keep images in a zone (site or datacenter) permanently",
 		Long: `Keep images in a zone (site or datacenter) permanently, even if no client there
-pulls them. One node of the zone, the keeper of a blob, fetches it as soon as the
-image is pushed, at the rate of repairs (--repair-rate), and never evicts it. If
-the keeper is drained, removed or down for long, another node of the zone takes
-over. Once a pin is removed, the copies are evicted when space is needed.
+pulls them. For each blob, one node of the zone fetches it as soon as the image is
+pushed, limited by --repair-rate, and never evicts it. If that node is drained, removed
+or down for a long time, another node of the zone takes over. After a pin is removed,
+its copies are evicted when space is needed.
 
-A pin covers an image's config and layers, all images of an index, and what
-refers to any of these, such as signatures. Pins are the same on every node. You
-may pin for a zone that has no node yet.`,
+A pin covers an image's config and layers, all images of an index, and their referrers,
+such as signatures. Pins are shared by all nodes. You can add a pin for a zone that has
+no nodes yet.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -74,7 +74,7 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 	addJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&p.Zone, "zone", "", "zone that keeps the images")
 	c.Flags().StringVar(&p.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
-	c.Flags().StringVar(&p.Tag, "tag", "", "pattern of tags; * matches any characters; covers the images that have such a tag now (default: all images, with or without a tag)")
+	c.Flags().StringVar(&p.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
 	return c
 }
 

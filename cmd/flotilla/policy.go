@@ -18,11 +18,11 @@ import (
 func policyCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "policy",
-		Short: "Show or replace the access policy: who may do what",
+		Short: "Show or replace the access policy",
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(policyGetCommand("Print the access policy, as flotilla policy apply takes it"),
+	c.AddCommand(policyGetCommand("Print the access policy in the format of flotilla policy apply"),
 		policyApplyCommand("Replace the access policy: who may do what, immutable tags, limits"))
 	return c
 }
@@ -122,8 +122,8 @@ func policyGetCommand(short string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "get",
 		Short: short,
-		Long: `Print the access policy as flotilla policy apply takes it. The first line names the
-revision, so that changes of others are not lost. As JSON, the policy has no such line.`,
+		Long: `Print the access policy in the format of flotilla policy apply. The first line holds
+the revision, which lets apply detect a concurrent change. --json omits that line.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			text, err := r.client().Policy(c.Context())
 			if err != nil {
@@ -148,11 +148,11 @@ revision, so that changes of others are not lost. As JSON, the policy has no suc
 func tokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
-		Short: "Revoke the tokens that clients got when they logged in",
+		Short: "Revoke the tokens issued to clients",
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(revokeTokensCommand("revoke-all", "Revoke all issued tokens; clients that keep a password log in again by themselves"))
+	c.AddCommand(revokeTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
 	return c
 }
 
@@ -162,8 +162,8 @@ func revokeTokensCommand(name, short string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   name,
 		Short: short,
-		Long: `Revoke all tokens that the registry has issued, and end all logins to web pages.
-Clients that keep a password log in again by themselves.`,
+		Long: `Revoke all tokens that the registry has issued, and end all web sessions.
+Clients with a stored password log in again automatically.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			done, err := r.client().RevokeTokens(c.Context())

@@ -19,16 +19,20 @@ func recoverCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "recover",
 		Short: "Recover after permanent loss of quorum",
-		Long: `Recover the mesh after the permanent loss of its quorum, that is, of most voters.
+		Long: `Recover the mesh after it has permanently lost its quorum, the majority of its voters.
 
-Stop all remaining nodes. Run this command without --yes on each of them, and
-compare the lines "log". Then run it with --yes on each, with the same --voters:
-the names of all remaining nodes, the one whose log reaches furthest first. Start
-the nodes again.
+1. Stop all remaining nodes.
 
-The mesh continues with the metadata of the first node: changes that this node
-had not received are lost. Members that --voters does not name are removed, and
-cannot return with their data directories.`,
+2. Run this command without --yes on each of them, and compare the "log" lines.
+
+3. Run it with --yes on each, with the same --voters: the names of all remaining
+nodes, starting with the one that has the most recent log.
+
+4. Start the nodes.
+
+The mesh continues with the metadata of the first node, so changes that this node
+had not received are lost. Members that are not in --voters are removed, and cannot
+rejoin with their data directories.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			if len(r.Voters) == 0 {
@@ -54,9 +58,9 @@ cannot return with their data directories.`,
 		},
 	}
 	addJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&r.Data, "data", localDataDir, "data directory of this node, which must be stopped; if there is none by default, that of a node from a Linux package")
+	c.Flags().StringVar(&r.Data, "data", localDataDir, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
-	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only says what it would do")
+	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only shows what it would do")
 	return c
 }
 
@@ -85,9 +89,9 @@ func printRecovered(out io.Writer, r recoverResult) error {
 	case r.First:
 		fmt.Fprintf(out, "metadata   kept: changes that this node has not received are lost\n")
 	case r.Aside == "":
-		fmt.Fprintf(out, "metadata   to be set aside: this node copies that of the first one\n")
+		fmt.Fprintf(out, "metadata   to be set aside: this node will copy the first node's\n")
 	default:
-		fmt.Fprintf(out, "metadata   set aside at %s: this node copies that of the first one\n", r.Aside)
+		fmt.Fprintf(out, "metadata   set aside at %s: this node will copy the first node's\n", r.Aside)
 	}
 	_, err := fmt.Fprintf(out, "kept       %s\nremoved    %s\n", joinOrNone(r.Kept), joinOrNone(r.Removed))
 	return err

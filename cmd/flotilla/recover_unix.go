@@ -21,7 +21,7 @@ func switchToDirOwner(dir string) error {
 	}
 	for _, err := range []error{syscall.Setgroups(nil), syscall.Setgid(int(owner.Gid)), syscall.Setuid(int(owner.Uid))} {
 		if err != nil {
-			return fmt.Errorf("become the user that %s belongs to: %w", dir, err)
+			return fmt.Errorf("switch to the owner of %s: %w", dir, err)
 		}
 	}
 	return nil

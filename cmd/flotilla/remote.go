@@ -37,8 +37,8 @@ type remote struct {
 // addFlags adds the connection flags to c, and a PreRunE that completes them from the environment
 // and the saved login.
 func (r *remote) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&r.secretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if there is none by default, that of a node from a Linux package")
-	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "send the token over plain HTTP to another machine")
+	c.Flags().StringVar(&r.secretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if the default does not exist, the Linux package's file is used")
+	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "allow sending credentials over plain HTTP to another machine")
 	c.Flags().StringVar(&r.server, "server", "http://127.0.0.1:5000", "URL of any node")
 	c.Flags().StringVar(&r.ca, "ca", "", "PEM file of the certificate authorities to trust (default: the system's)")
 	c.Flags().BoolVar(&r.insecure, "insecure-tls", false, "do not verify the node's certificate")

@@ -26,13 +26,13 @@ func rmCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rm IMAGE...",
 		Short: "Remove tags, or delete images with all their tags",
-		Long: `Remove a tag (NAME:TAG), or delete an image with all tags on it (NAME@DIGEST). The
-command says what would go, and asks first. An image whose last tag is removed can
-still be pulled by its digest, and the tag set back: see flotilla history. How long
-such images are kept is set with flotilla gc --keep-untagged.
+		Long: `Remove a tag (NAME:TAG), or delete an image with all its tags (NAME@DIGEST). The
+command shows what would be removed, and asks for confirmation. After its last tag is
+removed, an image can still be pulled by digest, and the tag can be restored: see
+flotilla history. flotilla gc --keep-untagged sets how long such images are kept.
 
-An index is deleted with the manifests of its platforms, unless they have a tag or are
-in another index. A manifest is not deleted while an index needs it.`,
+Deleting an index also deletes the manifests of its platforms, unless they have a tag
+or belong to another index. A manifest cannot be deleted while an index lists it.`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return usageError{fmt.Errorf("%s needs an image, as NAME:TAG or NAME@DIGEST", c.CommandPath())}
@@ -58,7 +58,7 @@ in another index. A manifest is not deleted while an index needs it.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return c
 }
 
@@ -188,7 +188,7 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		return removal{}, err
 	}
 	if !i.hasRef {
-		return removal{}, usageError{fmt.Errorf("say which tag of %s, such as %s:latest; flotilla tags %s lists them", i.repo, i.repo, i.repo)}
+		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %s:latest; flotilla tags %s lists them", i.repo, i.repo, i.repo)}
 	}
 	o, err := r.fetchOutline(ctx, i)
 	if err != nil {

@@ -105,9 +105,9 @@ func TestOtherRegistry(t *testing.T) {
 	defer proxy.Close()
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
-	r.no("rm --yes "+other.addr+"/app:1", "is another registry")
-	r.no("tag "+other.addr+"/app:1 4", "is another registry")
-	r.no("tag app:1 "+other.addr+"/app:4", "is another registry")
+	r.no("rm --yes "+other.addr+"/app:1", "is a different registry")
+	r.no("tag "+other.addr+"/app:1 4", "is a different registry")
+	r.no("tag app:1 "+other.addr+"/app:4", "is a different registry")
 	r.no("rm --yes "+plain.Listener.Addr().String()+"/app:1", "could not be identified")
 	for n, host := range []string{r.addr, public, proxy.Listener.Addr().String()} {
 		r.ok(fmt.Sprintf("rm --yes %s/app:%d", host, n+1), "was removed")

@@ -22,8 +22,8 @@ func serveCommand() *cobra.Command {
 		Use:   "serve",
 		Short: "Run a node",
 		Long: `Run a node. If the data directory is empty and neither --join nor --expect is
-given, the node creates a mesh of one. With --join it joins the mesh of any member
-named there, and needs that mesh's secret.
+given, the node creates a mesh of one. With --join it joins the mesh of the listed
+members, and needs that mesh's secret.
 
 Each flag can also be set in the environment, --peer-listen as
 FLOTILLA_PEER_LISTEN, or in a YAML file named by --config, as "peer-listen: :5001".
@@ -79,17 +79,17 @@ func explainPermissionError(err error) error {
 // addServeFlags declares every setting of a node as a flag, and sets cfg to the defaults.
 func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	*cfg = node.Defaults()
-	f.String("config", "", "YAML file with settings, by the names of these flags")
+	f.String("config", "", "YAML file with settings; its keys are the names of these flags")
 	f.StringVar(&cfg.Name, "name", "", "node name (default: the host name)")
 	f.StringVar(&cfg.Data, "data", cfg.Data, "data directory")
 	f.StringVar(&cfg.Listen, "listen", cfg.Listen, "address of the public port, for clients and commands")
-	f.StringVar(&cfg.MetricsListen, "metrics-listen", "", "address of a port of its own for /metrics, plain HTTP; the public port then has none")
+	f.StringVar(&cfg.MetricsListen, "metrics-listen", "", "address of a separate plain HTTP port for /metrics; the public port then does not serve them")
 	f.StringVar(&cfg.TLSCert, "tls-cert", "", "TLS certificate of the public port, a PEM file; reloaded when it changes")
 	f.StringVar(&cfg.TLSKey, "tls-key", "", "private key of the TLS certificate, a PEM file")
-	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of authorities for client certificates; the common name is the account")
+	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of the CAs for client certificates; a certificate's common name is the account")
 	f.StringVar(&cfg.PublicURL, "public-url", "", "URL that clients use if the nodes are behind a proxy, such as https://registry.example")
 	f.StringSliceVar(&cfg.TrustedProxies, "trusted-proxies", nil, "addresses or networks (10.0.0.0/8) of proxies whose X-Forwarded-For header gives the client's address for logs and rate limits")
-	f.Var(negatedBool{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false serves none")
+	f.Var(negatedBool{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false turns them off")
 	f.Lookup("web").NoOptDefVal = "true"
 	f.StringVar(&cfg.Htpasswd, "htpasswd", "", "htpasswd file with additional accounts for this node, bcrypt only")
 	f.StringVar(&cfg.AuditLog, "audit-log", "", "file for the audit log: a line of JSON for each change and each refused request; - for standard output")
@@ -101,14 +101,14 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringSliceVar(&cfg.Expect, "expect", nil, "names of the initial nodes; if they have no mesh yet, the alphabetically first creates it")
 	f.BoolVar(&cfg.Found, "found", false, "keep the new mesh that this node has created, although another mesh lists it as a member")
 	f.StringVar(&cfg.Zone, "zone", cfg.Zone, "site or datacenter of the node")
-	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "whether new versions of layers cross slow links between zones as their difference: auto, always (on fast links too) or never")
+	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "when to transfer layers between zones as deltas: auto (on slow links), always or never")
 	f.StringVar(&cfg.ZoneRate, "zone-rate", cfg.ZoneRate, "bandwidth limit for blobs from each other zone, for all nodes of this zone together, in bytes per second (2MiB); at least 16KiB, or 0 for no limit")
 	f.Int64Var(&cfg.Weight, "weight", cfg.Weight, "share of the blobs that the node owns, in GiB; 0 for none (default: the size of the data disk)")
 	f.Var(negatedBool{&cfg.NoVote}, "voter", "whether the node may vote and lead; use --voter=false for nodes that are far away or often offline")
 	f.Lookup("voter").NoOptDefVal = "true"
-	f.Var(negatedBool{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the outside registries that the mesh mirrors")
+	f.Var(negatedBool{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the external registries that the mesh mirrors")
 	f.Lookup("outside").NoOptDefVal = "true"
-	f.IntVar(&cfg.Replicas, "replicas", cfg.Replicas, "copies of each blob; set when the mesh is created, ignored later")
+	f.IntVar(&cfg.Replicas, "replicas", cfg.Replicas, "copies of each blob in a new mesh; change it later with flotilla settings set copies")
 	f.StringVar(&cfg.SecretFile, "secret-file", "", "file with the mesh's secret: at least 32 random bytes in base64; a second line may hold another accepted secret (default <data>/mesh.secret, written when the mesh is created)")
 	f.StringVar(&cfg.CacheSize, "cache-size", cfg.CacheSize, "maximum size of cached blobs, in bytes (500GiB) or as a share of the disk")
 	f.StringVar(&cfg.RepairRate, "repair-rate", cfg.RepairRate, "bandwidth limit for background replication, in bytes per second")
@@ -116,7 +116,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.DurationVar(&cfg.OutAfter, "out-after", cfg.OutAfter, "re-replicate a node's blobs after it has been down this long; the leader's value is used")
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
-	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; set when the mesh is created, ignored later")
+	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; used only when the mesh is created")
 	f.Lookup("weight").DefValue = "0" // hides the default in the help; the usage text describes it
 	logs := new(logOptions)
 	logs.addFlags(f)

@@ -93,7 +93,7 @@ func setFlagsFromFile(f *pflag.FlagSet, path string) ([]unknownSetting, error) {
 		flag := f.Lookup(name)
 		switch {
 		case name == "config":
-			err = errors.New("a configuration file cannot name another one")
+			err = errors.New("a configuration file cannot include another one")
 		case flag == nil:
 			unknownNames = append(unknownNames, unknownSetting{fmt.Sprintf("%s, line %d", path, key.Line), key.Value, closestName(name, known)})
 			continue

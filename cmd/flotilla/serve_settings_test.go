@@ -79,7 +79,7 @@ func TestWrongSettings(t *testing.T) {
 		"zone: a\nn\x00a\x00m\x00e\x00":     "line 2 has a control character",
 		"```yaml\nzone: a\n```\n":           "line 1: remove the fence",
 		"// Paris\n{\n\"zone\": \"a\"\n}\n": "line 1: comments begin with #",
-		"config: other.yaml\n":              "cannot name another",
+		"config: other.yaml\n":              "cannot include another",
 		"zone: \"a\n":                       "line",
 		"zone: &a b\nname: *a\n":            "line 2: name: must be a single value",
 		strings.Repeat("#", 2<<20):          "larger than",
@@ -116,13 +116,13 @@ func TestUnknownCommands(t *testing.T) {
 		{"statu", `unknown command "statu"; did you mean "flotilla status"?`},
 		{"user passwd", `unknown command "passwd"; did you mean "flotilla user rotate"?`},
 		{"pin ad", `unknown command "ad"; did you mean "flotilla pin add"?`},
-		{"config check", `unknown command "check"; flotilla config --help lists them`},
+		{"config check", `unknown command "check"; flotilla config --help lists the commands`},
 		{"completion bahs", `unknown command "bahs"; did you mean "flotilla completion bash"?`},
 		{"ls", `unknown command "ls"; did you mean "flotilla images"?`},
 		{"delete app:v1", `unknown command "delete"; did you mean "flotilla rm"?`},
 		{"passwd", `unknown command "passwd"; did you mean "flotilla user rotate"?`},
 		{"push app:v1", `unknown command "push"; images are pushed`},
-		{"sail", `unknown command "sail"; flotilla --help lists them`},
+		{"sail", `unknown command "sail"; flotilla --help lists the commands`},
 	} {
 		out, err := output(t, bin, strings.Fields(row.args)...)
 		if exitCode(err) != exitUsage || !strings.Contains(out, row.want) {

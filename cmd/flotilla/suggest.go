@@ -42,7 +42,7 @@ func suggestSubcommandError(c *cobra.Command, name string, synonyms map[string]s
 		meant = other
 	}
 	if meant == "" {
-		return usageError{fmt.Errorf("unknown command %q; %s --help lists them", name, c.CommandPath())}
+		return usageError{fmt.Errorf("unknown command %q; %s --help lists the commands", name, c.CommandPath())}
 	}
 	return usageError{fmt.Errorf("unknown command %q; did you mean \"%s %s\"?", name, c.CommandPath(), meant)}
 }

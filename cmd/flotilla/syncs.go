@@ -19,13 +19,13 @@ func syncCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "sync",
 		Short: "Copy images from upstreams on a schedule",
-		Long: `Copy images from upstreams on a schedule, before any client asks for them. One node
-compares the tags of the upstream with those here, and the mesh fetches what is new,
-with signatures, attestations and Helm charts. It holds copies as of pushed images,
-and never evicts them. Clients go first: syncs leave them a tenth of the upstream's
-pull budget.
+		Long: `Copy images from upstreams on a schedule, before any client pulls them. One node
+compares the upstream's tags with the mesh's, and the mesh fetches what is new,
+including signatures, attestations and Helm charts. Synced images are replicated like
+pushed images, and are never evicted. Client pulls have priority: syncs leave a tenth
+of the upstream's rate limit for them.
 
-Syncs are the same on every node, and are called by their repositories.`,
+Syncs are shared by all nodes. A sync is named after its repository or pattern.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -40,10 +40,10 @@ func syncAddCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "add IMAGE|PATTERN | --all HOST",
-		Short: "Copy images on a schedule, or change how they are copied",
-		Long: `Copy images on a schedule, beginning now, or change how they are copied: the flags say
-all of it anew. The upstream must be there (flotilla upstream add). A pattern needs
-an upstream that lists its repositories, which Docker Hub does not.`,
+		Short: "Add a sync, or replace its settings",
+		Long: `Add a sync and start it, or replace the settings of an existing one. Omitted flags
+return to their defaults. Add the upstream first, with flotilla upstream add. A pattern
+requires an upstream that lists its repositories, which Docker Hub does not.`,
 		Example: `  flotilla sync add docker.io/library/alpine --tag '3.*' --platform linux/arm64 --every 6h
   flotilla sync add ghcr.io/acme/app:v2
   flotilla sync add --all registry.example`,
@@ -74,11 +74,11 @@ an upstream that lists its repositories, which Docker Hub does not.`,
 	r.addFlags(c)
 	f := c.Flags()
 	addJSONFlag(c, &asJSON)
-	f.StringVar(&all, "all", "", "copy every repository of this upstream, as for moving from another registry")
+	f.StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
-	f.DurationVar(&s.Every, "every", 6*time.Hour, "how often the upstream is looked at")
-	f.BoolVar(&s.Prune, "prune", false, "remove tags here that the upstream has removed")
+	f.DurationVar(&s.Every, "every", 6*time.Hour, "interval between runs")
+	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
 	return c
 }
 
@@ -95,7 +95,7 @@ func syncRemoveCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NAME",
-		Short: "End a sync; what it copied stays",
+		Short: "Remove a sync; the images that it copied are kept",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := r.client().RemoveSync(c.Context(), args[0])
@@ -115,7 +115,7 @@ func syncRunCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "run NAME",
-		Short: "Begin a sync now; flotilla sync status shows how far it is",
+		Short: "Start a sync now; flotilla sync status shows its progress",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
@@ -151,9 +151,9 @@ func syncStatusCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "status",
-		Short: "Show how far the syncs are, and what is behind",
-		Long: `Show how far the syncs are: the run that is under way, or the last one, and each tag
-that it could not copy. The command fails (exit code 1) if any sync is behind.`,
+		Short: "Show the progress and failures of the syncs",
+		Long: `Show the current or last run of each sync, and each tag that it could not copy.
+The command fails (exit code 1) if any sync is behind.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			s, err := r.client().SyncStatus(c.Context())

@@ -18,14 +18,14 @@ import (
 func upstreamCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "upstream",
-		Short: "Manage the outside registries that the mesh mirrors",
-		Long: `Manage the outside registries that the mesh mirrors. Their images are in
-repositories called HOST/NAME, such as docker.io/library/alpine. Each node serves what
-the mesh has of them; what it lacks, one node fetches for all. What the mesh has is
-served also while the registry cannot be reached, or has it no more.
+		Short: "Manage the external registries that the mesh mirrors",
+		Long: `Manage the external registries that the mesh mirrors. Their images appear in
+repositories named HOST/NAME, such as docker.io/library/alpine. Every node serves the
+images that the mesh has; one node fetches a missing image for the whole mesh. Cached
+images are also served while the upstream is unreachable, or after it has deleted them.
 
-Upstreams are the same on every node. Nodes that may not ask registries outside
-the mesh run with --outside=false.`,
+Upstreams are shared by all nodes. Run a node with --outside=false if it must not
+connect to them.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -43,17 +43,19 @@ func upstreamAddCommand() *cobra.Command {
 	var stdin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add HOST",
-		Short: "Mirror a registry, or change how it is mirrored",
-		Long: `Mirror a registry, by the host that references to images have for it, or change how
-it is mirrored: the flags say all of it anew, but for a password, which stays as long
-as --username and --url do.
+		Short: "Start mirroring a registry, or replace its settings",
+		Long: `Start mirroring a registry, or replace its settings. HOST is the registry's host as
+it appears in image references. Omitted flags return to their defaults, except that an
+omitted password is kept if --username and --url are unchanged.
 
-Repeat --offline to keep an upstream offline. Without it, the registry's tags replace
-those that were pushed here, and a sync with --prune removes those that it lacks.
+To keep an upstream offline, pass --offline each time. Once it is online, its tags
+replace those that were pushed to the mesh, and a sync with --prune removes tags that
+the upstream does not have.
 
-The host '*' is another mesh that has, under the same names, all that this one does not
-hold itself and no other upstream has. Clients can push only to what this mesh had
-before, and to names that --allow and --deny leave out.`,
+The host '*' is a fallback to another mesh. It serves, under unchanged names, every
+repository that this mesh does not hold and no other upstream covers. Clients can then
+push only to repositories that already existed, and to names that --allow and --deny
+exclude.`,
 		Example: `  flotilla upstream add docker.io
   flotilla upstream add docker.io --username ann --password-stdin < password
   flotilla upstream add ghcr.io --allow 'acme/**' --allow 'cilium/*'
@@ -84,16 +86,16 @@ before, and to names that --allow and --deny leave out.`,
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	f := c.Flags()
-	f.StringVar(&u.URL, "url", "", "where the registry is (default https://HOST); say http:// for one without TLS")
-	f.StringVar(&u.Username, "username", "", "the account that the mesh uses there (default none)")
-	f.BoolVar(&stdin, "password-stdin", false, "read its password from standard input")
-	f.StringVar(&u.Helper, "helper", "", "have docker-credential-HELPER at the nodes say the account, such as ecr-login")
-	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories that are mirrored, without the host (default all)")
-	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories that are not")
-	f.DurationVar(&u.CheckAfter, "check-after", time.Minute, "how old the registry's answer about a tag may be")
-	f.StringVar(&authorities, "upstream-ca", "", "PEM file of authorities that the registry's certificate may be of, beside the system's")
-	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may ask the registry (default all)")
-	f.BoolVar(&u.Offline, "offline", false, "ask nothing outside, and let clients push to its names")
+	f.StringVar(&u.URL, "url", "", "URL of the registry (default: https://HOST); http:// is required for plain HTTP")
+	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
+	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
+	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
+	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
+	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
+	f.DurationVar(&u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
+	f.StringVar(&authorities, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
+	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
+	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
 	return c
 }
 
@@ -105,7 +107,7 @@ func readUpstreamPassword(in io.Reader) (string, error) {
 	case err != nil:
 		return "", fmt.Errorf("read the password: %w", err)
 	case text == "" || len(b) > maxUpstreamPasswordSize:
-		return "", usageError{fmt.Errorf("--password-stdin: want 1 to %d bytes", maxUpstreamPasswordSize)}
+		return "", usageError{fmt.Errorf("--password-stdin: the password must have 1 to %d bytes", maxUpstreamPasswordSize)}
 	}
 	return text, nil
 }
@@ -127,14 +129,14 @@ func upstreamRemoveCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "remove HOST",
-		Short: "Ask a registry no more; what the mesh has of it stays, and is served",
+		Short: "Stop mirroring a registry; cached images are still served",
 		Args:  oneArgument("host"),
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := r.client().RemoveUpstream(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return reportUpstreamChange(c, asJSON, done, "not mirroring "+args[0]+" any more")
+			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+args[0])
 		},
 	}
 	r.addFlags(c)
@@ -147,10 +149,11 @@ func upstreamListCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "list",
-		Short: "List the upstreams, and how they answer",
-		Long: `List the upstreams: the node that asks each for all others, how it last answered, how
-many pulls it says are left, and the bytes that came from it today (UTC). The command
-fails (exit code 1) unless each that is asked can be reached and lets the mesh in.`,
+		Short: "List the upstreams and their state",
+		Long: `List the upstreams. Each row shows the node that coordinates the requests, the last
+response, the pulls that remain in the rate limit, and the bytes downloaded today (UTC).
+The command fails (exit code 1) if an upstream that is not offline is unreachable,
+refuses the credentials, or has a stored password that cannot be read.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			list, err := r.client().Upstreams(c.Context())

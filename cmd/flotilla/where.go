@@ -23,12 +23,13 @@ func whereCommand() *cobra.Command {
 		Short: "Show which nodes and zones hold which layers of an image",
 		Long: `Show which nodes and zones (sites or datacenters) hold which layers of an image.
 IMAGE is NAME, NAME:TAG or NAME@DIGEST, with or without the registry's host. The
-default tag is latest. For an index, all images count, or those of --platform.
+default tag is latest. For a multi-platform image, all platforms are included unless
+--platform selects one.
 
-With --zone, the command succeeds only if that zone holds the whole image, and fails
-with the reason otherwise. --wait has it wait for that, as a pipeline does between
-push and rollout. --fetch has the zone fetch the image now; a pin (flotilla pin)
-does so for each push, and keeps it.
+With --zone, the command succeeds only if that zone holds the whole image, and
+otherwise fails with the reason. --wait waits for the image, for example in a pipeline
+between push and rollout. --fetch copies the image to the zone now. To copy every new
+push and keep it there, use flotilla pin.
 
 Anyone who may pull the image may use this command, with an account (see flotilla
 login) or with the mesh's secret.`,
@@ -96,10 +97,10 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		return err
 	}
 	if found.More {
-		fmt.Fprintln(out, "the list is not complete: there is more")
+		fmt.Fprintln(out, "the list is truncated")
 	}
 	for _, n := range found.Silent {
-		fmt.Fprintf(out, "%s did not answer: the list lacks its copies\n", formatNodeWithZone(n))
+		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", formatNodeWithZone(n))
 	}
 	var sums []string
 	for _, z := range found.Zones {

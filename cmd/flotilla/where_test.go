@@ -80,8 +80,8 @@ config                sha256:333333333333  2.0 KiB   a: n n n n n n n n and 3 mo
 layer                 sha256:444444444444  8.0 MiB   a: n1 n2                       b: -   c: -  missing at n4
 manifest linux/arm64  sha256:555555555555  7 B       none: the repository does not have it
 manifest              sha256:666666666666  7 B       unknown: the node is disconnected from the mesh
-the list is not complete: there is more
-n5 (c) did not answer: the list lacks its copies
+the list is truncated
+n5 (c) did not answer: its copies are not listed
 the mesh lacks the image for linux/arm64
 of the listed blobs, a: complete; b: 1 of 2 blobs, 8.0 MiB missing; c: at least 0 of 2 blobs, up to 8.0 MiB missing
 `

@@ -41,8 +41,8 @@ type zoneWait struct {
 func (a *zoneWait) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&a.zone, "zone", "", "succeed only if this zone holds the whole image")
 	c.Flags().DurationVar(&a.wait, "wait", 0, "wait this long for the zone to hold the image, such as 2h")
-	c.Flags().BoolVar(&a.fetch, "fetch", false, "have the zone fetch what it lacks now")
-	c.Flags().StringVar(&a.platform, "platform", "", "of a multi-platform image, only this platform, such as linux/arm64")
+	c.Flags().BoolVar(&a.fetch, "fetch", false, "copy the missing blobs to the zone now")
+	c.Flags().StringVar(&a.platform, "platform", "", "check only this platform of a multi-platform image, such as linux/arm64")
 }
 
 // query returns the request for the image, with the zone and platform of the flags.

@@ -131,7 +131,7 @@ func (r repository) download(ctx context.Context, s *session, rq request, b blob
 		return fmt.Errorf("GET %s: %d bytes instead of %d", rq.url.Path, a.size, b.size)
 	}
 	if verify && hash.Digest() != b.digest {
-		return fmt.Errorf("GET %s: other bytes than were pushed", rq.url.Path)
+		return fmt.Errorf("GET %s: the content does not match the pushed digest", rq.url.Path)
 	}
 	return nil
 }

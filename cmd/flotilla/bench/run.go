@@ -167,7 +167,7 @@ func (c *cell) runStep(ctx context.Context, step func(context.Context) error) {
 	if c.result.Failed != "" {
 		return
 	}
-	late := fmt.Errorf("not done within %s", c.opts.Limit)
+	late := fmt.Errorf("timed out after %s", c.opts.Limit)
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Limit, late)
 	defer cancel()
 	if err := step(ctx); err != nil {

@@ -232,7 +232,7 @@ func TestLimit(t *testing.T) {
 	o := tiny(r.URL)
 	o.Limit, o.Workloads = 300*time.Millisecond, []string{"blob-head"}
 	report, err := measureJSON(t, t.Context(), o)
-	if err == nil || !strings.Contains(report.Results[0].Failed, "not done within 300ms") {
+	if err == nil || !strings.Contains(report.Results[0].Failed, "timed out after 300ms") {
 		t.Errorf("error %v, report %+v", err, report.Results)
 	}
 	if left := r.left(); left != nothingLeft {

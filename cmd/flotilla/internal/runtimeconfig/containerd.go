@@ -31,16 +31,16 @@ func findContainerdHostsDir(config []byte) (folder, warning string) {
 	if len(folders) == 1 && path.IsAbs(folders[0]) {
 		return folders[0], ""
 	}
-	folder, why := defaultContainerdHostsDir, "names no folder"
+	folder, why := defaultContainerdHostsDir, "is not set to a directory"
 	switch {
 	case !readable:
 		why = "cannot be read"
 	case len(folders) > 1:
-		why = "names two folders, of which containerd 2 reads neither"
+		why = "lists two directories, and containerd 2 reads neither"
 		if !slices.Contains(folders, folder) {
 			folder = folders[0]
 		}
 	}
-	return folder, fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may not ask the mesh before it says\n  [plugins.%q.registry]\n    config_path = %q",
+	return folder, fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may bypass the mesh until you set\n  [plugins.%q.registry]\n    config_path = %q",
 		why, section, folder)
 }

@@ -56,10 +56,10 @@ func addFragment(old []byte, f Fragment) ([]byte, error) {
 	}
 	added := insertMarkedBlock(old, place, text)
 	if err := read(added, &after); err != nil {
-		return nil, fmt.Errorf("says something else of the same already: %w", err)
+		return nil, fmt.Errorf("already has a conflicting setting: %w", err)
 	}
 	if !containsTree(after, before) {
-		return nil, errors.New("has no place for it that would leave the rest as it is")
+		return nil, errors.New("cannot take the new settings without changing existing ones")
 	}
 	return added, nil
 }
@@ -118,7 +118,7 @@ func yamlInsertion(b []byte, f Fragment) (place int, text string, err error) {
 	}
 	root := document.Content[0]
 	if root.Kind != yaml.MappingNode || root.Style&yaml.FlowStyle != 0 || len(root.Content) == 0 {
-		return 0, "", errors.New("has no keys on lines of their own")
+		return 0, "", errors.New("is not a YAML mapping with one key per line")
 	}
 	for i := 0; i < len(root.Content); i += 2 {
 		key, value := root.Content[i], root.Content[i+1]
@@ -127,7 +127,7 @@ func yamlInsertion(b []byte, f Fragment) (place int, text string, err error) {
 		case value.Tag == "!!null":
 			return lineOffset(b, key.Line+1), indentLines(f.text, key.Column+1), nil
 		case value.Kind != yaml.MappingNode || value.Style&yaml.FlowStyle != 0 || value.Line == key.Line:
-			return 0, "", fmt.Errorf("has %s in one line: write its keys on lines of their own first", f.parentKey)
+			return 0, "", fmt.Errorf("has %s on a single line: rewrite it with one key per line", f.parentKey)
 		default:
 			return lineOffset(b, key.Line+1), indentLines(f.text, value.Column-1), nil
 		}
@@ -159,7 +159,7 @@ func insertMarkedBlock(old []byte, place int, text string) []byte {
 	if bytes.Contains(old, []byte("\r\n")) {
 		end = "\r\n"
 	}
-	block := beginMarker + " (flotilla mirror config --remove takes this part back)\n" + text + endMarker + "\n"
+	block := beginMarker + " (flotilla mirror config --remove deletes this block)\n" + text + endMarker + "\n"
 	block = strings.ReplaceAll(block, "\n", end)
 	if place > 0 && old[place-1] != '\n' { // the file has no final newline; removeFragments restores that
 		block = end + strings.TrimSuffix(block, end)
@@ -175,7 +175,7 @@ func removeFragments(b []byte) (rest []byte, found bool, err error) {
 		begins, ends := bytes.HasPrefix(text, []byte(beginMarker)), bytes.HasPrefix(text, []byte(endMarker))
 		switch {
 		case begins && inside, ends && !inside:
-			return nil, false, fmt.Errorf("has %q without the other of the two lines around flotilla's part", text)
+			return nil, false, fmt.Errorf("has the marker %q without its matching begin or end marker", text)
 		case begins:
 			inside, found, end = true, true, "\n"
 			if bytes.HasSuffix(line, []byte("\r\n")) {
@@ -191,7 +191,7 @@ func removeFragments(b []byte) (rest []byte, found bool, err error) {
 		}
 	}
 	if inside {
-		return nil, false, fmt.Errorf("has %q without the other of the two lines around flotilla's part", beginMarker)
+		return nil, false, fmt.Errorf("has the marker %q without its matching begin or end marker", beginMarker)
 	}
 	return rest, found, nil
 }

@@ -106,7 +106,7 @@ func checkNoHiddenCertificates(file string) error {
 	}
 	for _, kind := range []string{"*.crt", "*.cert"} {
 		if found, _ := filepath.Glob(filepath.Join(filepath.Dir(file), kind)); len(found) > 0 {
-			return fmt.Errorf("would switch off %s, which is read only where there is no hosts.toml: name it in one first", found[0])
+			return fmt.Errorf("would disable %s, which is read only if there is no hosts.toml: create a hosts.toml that refers to it first", found[0])
 		}
 	}
 	return nil

@@ -278,12 +278,12 @@ func tree(t *testing.T, root string) map[string]string {
 
 func TestContainerdHosts(t *testing.T) {
 	for _, row := range []struct{ config, folder, warning string }{
-		{"", defaultContainerdHostsDir, "names no folder"},
+		{"", defaultContainerdHostsDir, "is not set to a directory"},
 		{"version = 3\n[plugins.\"io.containerd.cri.v1.images\".registry]\nconfig_path = \"/etc/containerd/certs.d\"\n", defaultContainerdHostsDir, ""},
 		{"version = 2\n[plugins.\"io.containerd.grpc.v1.cri\".registry]\nconfig_path = \"/srv/hosts\"\n", "/srv/hosts", ""},
-		{"version = 3\n[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = '/etc/containerd/certs.d:/etc/docker/certs.d'\n", defaultContainerdHostsDir, "two folders"},
+		{"version = 3\n[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = '/etc/containerd/certs.d:/etc/docker/certs.d'\n", defaultContainerdHostsDir, "two directories"},
 		{"version = 2\n", defaultContainerdHostsDir, "io.containerd.grpc.v1.cri"},
-		{"plugins = 1\n", defaultContainerdHostsDir, "names no folder"},
+		{"plugins = 1\n", defaultContainerdHostsDir, "is not set to a directory"},
 		{"=", defaultContainerdHostsDir, "cannot be read"},
 	} {
 		folder, warning := findContainerdHostsDir([]byte(row.config))

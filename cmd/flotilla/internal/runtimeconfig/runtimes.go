@@ -97,7 +97,7 @@ func supportedRuntimes(hostsDir string) []Runtime {
 }
 
 // errNoWildcard is returned for the registry "*" by runtimes that have no default mirror.
-var errNoWildcard = errors.New(`this client has no setting for all registries: name them in place of "*"`)
+var errNoWildcard = errors.New(`this client has no setting for all registries: list them instead of "*"`)
 
 // quoteString quotes s in a form that is valid in both TOML and YAML.
 func quoteString(s string) string {
@@ -172,7 +172,7 @@ func renderPodman(s Setup) ([]Fragment, error) {
 
 func renderBuildKit(s Setup) ([]Fragment, error) {
 	if s.Only {
-		return nil, errors.New("--only: BuildKit always asks the registry itself last")
+		return nil, errors.New("--only: BuildKit always falls back to the registry itself")
 	}
 	var b strings.Builder
 	var hosts []string
