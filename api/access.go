@@ -19,77 +19,78 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Every route that is not open to all clients has its handlers wrapped in one of the
-// functions below, which check access. A refused request has changed nothing, and
-// its answer does not depend on whether the resource exists.
+// The middleware in this file checks access for every route that is not public. A refused request
+// has no effect, and its response does not reveal whether the resource exists.
 
-// visit is what is known of the sender of a request. The wrapper writes it once, and
-// it is read when the request is over.
-type visit struct {
-	who     auth.Principal
-	name    string      // for the audit log
-	action  string      // "" for routes without access control
-	page    bool        // it is a request for a web page, where sessions count
-	subject string      // whom it is about, where the path does not say
-	proxy   string      // address of the trusted proxy that forwarded the request, if any
-	done    []slog.Attr // what a change did, for the audit log
+// requestState holds the sender and the audit details of one request. The access middleware and the
+// handler fill it in, and wrapEndpoint reads it after the handler returns.
+type requestState struct {
+	principal   auth.Principal
+	accountName string      // name of the sender in logs and in the history
+	action      string      // audited action; empty for routes without access control
+	isPage      bool        // the request is for a web page, so a session cookie is accepted
+	subject     string      // audited target of the request, if the path does not name it
+	proxy       string      // address of the trusted proxy that forwarded the request, if any
+	auditAttrs  []slog.Attr // extra audit log fields that describe the change
 
-	operator bool // the sender has the mesh's secret
+	isOperator bool // the sender has a token made from the mesh's secret
 
-	allowed func() error // checks access again; nil: every sender may
+	authorize func() error // repeats the access check; nil if the route has none to repeat
 }
 
-type visitKey struct{}
+type requestStateKey struct{}
 
-func visitOf(r *http.Request) *visit {
-	v, _ := r.Context().Value(visitKey{}).(*visit)
-	if v == nil {
-		return &visit{}
+// requestStateFrom returns the state attached to r, or an empty one if r did not pass through
+// wrapEndpoint.
+func requestStateFrom(r *http.Request) *requestState {
+	state, _ := r.Context().Value(requestStateKey{}).(*requestState)
+	if state == nil {
+		return &requestState{}
 	}
-	return v
+	return state
 }
 
-// requireAction admits accounts that may do act to the repository in the path.
+// requireAction allows only clients that may perform act on the repository in the path.
 func (s *server) requireAction(act auth.Action, h handler) handler {
-	name := act.String()
+	actionName := act.String()
 	return func(w http.ResponseWriter, r *http.Request) error {
-		v, repo := visitOf(r), mux.Vars(r)["name"]
-		v.allowed = func() error {
-			if err := s.pushes(repo, act); err != nil {
+		state, repo := requestStateFrom(r), mux.Vars(r)["name"]
+		state.authorize = func() error {
+			if err := s.checkMirrorAllowsPush(repo, act); err != nil {
 				return err
 			}
-			return s.challenge(w, r, s.Auth.Allow(v.who, repo, act), scope(repo, act))
+			return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, repo, act), requiredTokenScope(repo, act))
 		}
-		if err := s.pushes(repo, act); err != nil { // before a client logs in for nothing
+		if err := s.checkMirrorAllowsPush(repo, act); err != nil { // checked first, so that the client does not log in for a push that must fail
 			return err
 		}
-		identified := s.proven
-		if !v.page && s.freely(r, act) { // browsers have no session of an upstream to show
-			identified = s.anonymous
+		authenticate := s.syncAndAuthenticate
+		if !state.isPage && s.isPublicMirrorRead(r, act) { // pages are exempt, because a session cookie is never meant for an upstream
+			authenticate = s.syncAndTreatAsAnonymous
 		}
-		if err := identified(v, w, r, name, act&(auth.Pull|auth.List) == 0); err != nil {
-			return s.challenge(w, r, err, scope(repo, act))
+		if err := authenticate(state, w, r, actionName, act&(auth.Pull|auth.List) == 0); err != nil {
+			return s.addAuthChallenge(w, r, err, requiredTokenScope(repo, act))
 		}
-		if err := v.allowed(); err != nil {
+		if err := state.authorize(); err != nil {
 			return err
 		}
 		return h(w, r)
 	}
 }
 
-// pushes returns an error where act is a push to a repository that takes none, since an
-// upstream has it.
-func (s *server) pushes(repo string, act auth.Action) error {
-	if act == auth.Push && s.mirrored(repo) {
+// checkMirrorAllowsPush returns an error if act is a push to a mirrored repository that does not
+// accept pushes.
+func (s *server) checkMirrorAllowsPush(repo string, act auth.Action) error {
+	if act == auth.Push && s.isMirrored(repo) {
 		return s.Mirror.Pushes(repo)
 	}
 	return nil
 }
 
-// requireLogin admits every account and every token, including the token of an
-// anonymous client, whatever it may do.
+// requireLogin allows every account and every token, including an anonymous token, regardless of
+// permissions.
 func (s *server) requireLogin(h handler) handler {
-	login := s.requireLoginHere(h)
+	login := s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {
 		if err := s.Auth.Prove(r.Context(), false); err != nil {
 			return err
@@ -98,282 +99,289 @@ func (s *server) requireLogin(h handler) handler {
 	}
 }
 
-// requireLoginHere is requireLogin as far as this node knows, be that old or
-// nothing.
-func (s *server) requireLoginHere(h handler) handler {
+// requireLoginWithoutSync is like requireLogin, but does not first sync the settings. This node's
+// accounts may therefore be stale or missing.
+func (s *server) requireLoginWithoutSync(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		v := visitOf(r)
-		err := s.identify(v, w, r, "enter")
+		state := requestStateFrom(r)
+		err := s.authenticate(state, w, r, "enter")
 		if err == nil {
-			err = s.Auth.Enter(v.who)
+			err = s.Auth.Enter(state.principal)
 		}
 		if err != nil {
-			return s.challenge(w, r, err)
+			return s.addAuthChallenge(w, r, err)
 		}
 		return h(w, r)
 	}
 }
 
-// limitBodies, within requireAction, bounds how many bodies of blobs and
-// manifests an account sends to this node at once.
-func (s *server) limitBodies(h handler) handler {
+// limitConcurrentUploads limits how many blobs and manifests one account uploads to this node at a
+// time. It must run inside requireAction, which identifies the account.
+func (s *server) limitConcurrentUploads(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		name := visitOf(r).name
-		if s.Auth.Open() { // all clients are anonymous
+		name := requestStateFrom(r).accountName
+		if s.Auth.Open() { // without accounts, all clients would share one limit
 			return h(w, r)
 		}
-		if !s.bodies.enter(name, s.Auth.Limits().Uploads) {
+		if !s.uploadsByAccount.tryAcquire(name, s.Auth.Limits().Uploads) {
 			return oci.ErrTooManyRequests.Because("%s is uploading too many blobs and manifests at once", name)
 		}
-		defer s.bodies.leave(name)
+		defer s.uploadsByAccount.release(name)
 		return h(w, r)
 	}
 }
 
-// counter counts what goes on for each name; names with nothing are forgotten.
-type counter struct {
-	mu sync.Mutex
-	n  map[string]int
+// concurrencyLimiter counts running operations per name. It drops a name when its count reaches
+// zero.
+type concurrencyLimiter struct {
+	mu       sync.Mutex
+	inFlight map[string]int
 }
 
-func newCounter() counter { return counter{n: map[string]int{}} }
+func newConcurrencyLimiter() concurrencyLimiter {
+	return concurrencyLimiter{inFlight: map[string]int{}}
+}
 
-// enter counts one more, unless there are most already.
-func (c *counter) enter(name string, most int) bool {
+// tryAcquire counts one more operation for name, and reports false if limit is already reached.
+func (c *concurrencyLimiter) tryAcquire(name string, limit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.n[name] >= most {
+	if c.inFlight[name] >= limit {
 		return false
 	}
-	c.n[name]++
+	c.inFlight[name]++
 	return true
 }
 
-func (c *counter) leave(name string) {
+func (c *concurrencyLimiter) release(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.n[name]--; c.n[name] == 0 {
-		delete(c.n, name)
+	if c.inFlight[name]--; c.inFlight[name] == 0 {
+		delete(c.inFlight, name)
 	}
 }
 
-// requireAccount admits every account, whatever it may do, and the mesh's secret. An
-// anonymous token is not enough: it would reveal the mesh. While there are no
-// accounts, no token is checked, for instance one made of another mesh's secret.
-// Unlike the others, it does not first prove that the settings are current, so that
-// a node which is still joining can say so here.
+// requireAccount allows every account, regardless of permissions, and holders of the mesh's secret.
+// An anonymous token is refused, because these routes reveal the mesh's layout. A mesh without
+// accounts checks no tokens, so it also accepts one made from another mesh's secret.
+//
+// Unlike the other middleware, requireAccount does not first sync the settings. A node that is still
+// joining can therefore report its status.
 func (s *server) requireAccount(h handler) handler {
-	return s.orSecret(h, s.requireLoginHere(func(w http.ResponseWriter, r *http.Request) error {
-		if visitOf(r).who.Anonymous() && !s.Auth.Open() {
-			return s.challenge(w, r, oci.ErrUnauthorized.Because("this request needs an account"))
+	return s.branchOnOperatorToken(h, s.requireLoginWithoutSync(func(w http.ResponseWriter, r *http.Request) error {
+		if requestStateFrom(r).principal.Anonymous() && !s.Auth.Open() {
+			return s.addAuthChallenge(w, r, oci.ErrUnauthorized.Because("this request needs an account"))
 		}
 		return h(w, r)
 	}))
 }
 
-// requireActionOrSecret is requireAction, and lets in who has the mesh's secret.
-func (s *server) requireActionOrSecret(act auth.Action, h handler) handler {
-	return s.orSecret(h, s.requireAction(act, h))
+// requireActionOrOperator is like requireAction, but also allows holders of the mesh's secret.
+func (s *server) requireActionOrOperator(act auth.Action, h handler) handler {
+	return s.branchOnOperatorToken(h, s.requireAction(act, h))
 }
 
-// orSecret lets in to h who shows a token made of the mesh's secret, and others
-// as they are.
-func (s *server) orSecret(h, others handler) handler {
-	admin := s.requireAdmin(h)
+// branchOnOperatorToken verifies an operator token and calls forOperator. Requests without such a
+// token, and all requests to a mesh without accounts, go to forOthers unchecked.
+func (s *server) branchOnOperatorToken(forOperator, forOthers handler) handler {
+	checked := s.requireAdmin(forOperator)
 	return func(w http.ResponseWriter, r *http.Request) error {
-		if _, ok := operatorToken(r); ok && !s.Auth.Open() {
-			return admin(w, r)
+		if _, ok := extractOperatorToken(r); ok && !s.Auth.Open() {
+			return checked(w, r)
 		}
-		return others(w, r)
+		return forOthers(w, r)
 	}
 }
 
-// allowAnybody is for what shows each account, and who has none, another part of
-// itself.
-func (s *server) allowAnybody(h handler) handler {
+// withOptionalLogin authenticates the client but also allows anonymous ones. The handler must filter
+// its response by the client's permissions.
+func (s *server) withOptionalLogin(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		if err := s.proven(visitOf(r), w, r, auth.List.String(), false); err != nil {
-			return s.challenge(w, r, err, auth.Scope{})
+		if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.List.String(), false); err != nil {
+			return s.addAuthChallenge(w, r, err, auth.Scope{})
 		}
 		return h(w, r)
 	}
 }
 
-// requireAdminUnlessOpen is for answers about all repositories, some of which an
-// account may not see. While there are no accounts, it admits every client.
+// requireAdminUnlessOpen protects responses that cover all repositories, including ones that an
+// ordinary account may not see. A mesh without accounts allows every client.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
-	admin, login := s.requireAdmin(h), s.requireLoginHere(h)
+	asAdmin, login := s.requireAdmin(h), s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {
-		if err := s.Auth.Prove(r.Context(), false); err != nil { // else it may only seem that there are no accounts
+		if err := s.Auth.Prove(r.Context(), false); err != nil { // a node with stale settings could wrongly see no accounts
 			return err
 		}
 		if s.Auth.Open() {
 			return login(w, r)
 		}
-		return admin(w, r)
+		return asAdmin(w, r)
 	}
 }
 
-// requireAdmin asks for an operator's token (RFC 6750), which holders of the
-// mesh's secret make, or for an account that may administer the mesh.
+// requireAdmin allows administrators and operator tokens. An operator token is a bearer token (RFC
+// 6750) made from the mesh's secret.
 func (s *server) requireAdmin(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		v := visitOf(r)
-		v.action = auth.Admin.String()
-		if token, ok := operatorToken(r); ok {
+		state := requestStateFrom(r)
+		state.action = auth.Admin.String()
+		if token, ok := extractOperatorToken(r); ok {
 			if err := s.Admin.Check(token); err != nil {
-				v.name = v.who.Name() // anonymous, and counted as such
-				return s.challenge(w, r, cmp.Or(s.admitted(v, w, r), err))
+				state.accountName = state.principal.Name() // a bad token is logged and rate-limited as anonymous
+				return s.addAuthChallenge(w, r, cmp.Or(s.applyRateLimit(state, w, r), err))
 			}
-			v.name, v.operator = auth.OperatorName, true
+			state.accountName, state.isOperator = auth.OperatorName, true
 			return h(w, r)
 		}
-		v.allowed = func() error { return s.challenge(w, r, s.Auth.Allow(v.who, "", auth.Admin)) }
-		err := s.proven(v, w, r, v.action, true)
+		state.authorize = func() error { return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, "", auth.Admin)) }
+		err := s.syncAndAuthenticate(state, w, r, state.action, true)
 		if err == nil {
-			err = s.Auth.Allow(v.who, "", auth.Admin)
+			err = s.Auth.Allow(state.principal, "", auth.Admin)
 		}
 		if errors.Is(err, oci.ErrUnauthorized) && r.Header.Get("Authorization") == "" {
 			err = oci.ErrUnauthorized.Because("this request needs an administrator's account, or the mesh's secret")
 		}
 		if err != nil {
-			return s.challenge(w, r, err)
+			return s.addAuthChallenge(w, r, err)
 		}
 		return h(w, r)
 	}
 }
 
-// operatorToken returns the bearer's token where it has the two parts of an
-// operator's; those that accounts get have three.
-func operatorToken(r *http.Request) (string, bool) {
+// extractOperatorToken returns the bearer token if it has the form of an operator token, without
+// verifying it. Operator tokens have two dot-separated parts, and account tokens have three.
+func extractOperatorToken(r *http.Request) (string, bool) {
 	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	return token, ok && strings.Count(token, ".") == 1
 }
 
-// proven is identify by a node that may judge requests, see auth.Prove: change
-// says that r asks for one.
-func (s *server) proven(v *visit, w http.ResponseWriter, r *http.Request, action string, change bool) error {
-	if err := s.Auth.Prove(r.Context(), change); err != nil {
+// syncAndAuthenticate authenticates the sender after making sure that this node's settings are
+// recent enough; see auth.Authority.Prove.
+func (s *server) syncAndAuthenticate(state *requestState, w http.ResponseWriter, r *http.Request, action string, isWrite bool) error {
+	if err := s.Auth.Prove(r.Context(), isWrite); err != nil {
 		return err
 	}
-	return s.identify(v, w, r, action)
+	return s.authenticate(state, w, r, action)
 }
 
-// anonymous is proven for what anybody may do, without a look at who sent r.
-func (s *server) anonymous(v *visit, w http.ResponseWriter, r *http.Request, action string, change bool) error {
-	if err := s.Auth.Prove(r.Context(), change); err != nil {
+// syncAndTreatAsAnonymous is like syncAndAuthenticate, but ignores the request's credentials. It is
+// for actions that anonymous clients may perform.
+func (s *server) syncAndTreatAsAnonymous(state *requestState, w http.ResponseWriter, r *http.Request, action string, isWrite bool) error {
+	if err := s.Auth.Prove(r.Context(), isWrite); err != nil {
 		return err
 	}
-	v.action, v.name = action, v.who.Name()
-	return s.admitted(v, w, r)
+	state.action, state.accountName = action, state.principal.Name()
+	return s.applyRateLimit(state, w, r)
 }
 
-// identify finds out who sent r, and whether they ask too often.
-func (s *server) identify(v *visit, w http.ResponseWriter, r *http.Request, action string) error {
-	v.action = action
-	find := s.Auth.Identify
-	if v.page {
-		find = s.Auth.SessionOf
+// authenticate identifies the sender, records it in v, and applies the sender's rate limit.
+func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *http.Request, action string) error {
+	state.action = action
+	identify := s.Auth.Identify
+	if state.isPage {
+		identify = s.Auth.SessionOf
 	}
-	who, err := find(r)
-	v.who, v.name = who, who.Name()
+	principal, err := identify(r)
+	state.principal, state.accountName = principal, principal.Name()
 	if ping := strings.TrimSuffix(r.URL.Path, "/") == "/v2"; ping && !auth.ShowsCredentials(r) {
-		return err // each login begins so, and it costs nothing
+		return err // every login starts with this cheap request, so it is not rate-limited
 	}
-	return cmp.Or(s.admitted(v, w, r), err)
+	return cmp.Or(s.applyRateLimit(state, w, r), err)
 }
 
-// admitted counts a request against the limits of its sender.
-func (s *server) admitted(v *visit, w http.ResponseWriter, r *http.Request) error {
-	wait, err := s.Auth.Admit(r, v.who)
+// applyRateLimit counts the request against its sender's limit, and sets Retry-After if the limit is
+// exceeded.
+func (s *server) applyRateLimit(state *requestState, w http.ResponseWriter, r *http.Request) error {
+	wait, err := s.Auth.Admit(r, state.principal)
 	if wait > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(int(wait/time.Second)+1))
 	}
 	return err
 }
 
-// challenge has the answer say how to show who one is, where that may help.
-func (s *server) challenge(w http.ResponseWriter, r *http.Request, err error, scopes ...auth.Scope) error {
+// addAuthChallenge sets WWW-Authenticate if err is ErrUnauthorized. It returns err unchanged.
+func (s *server) addAuthChallenge(w http.ResponseWriter, r *http.Request, err error, scopes ...auth.Scope) error {
 	if errors.Is(err, oci.ErrUnauthorized) {
 		w.Header().Set("WWW-Authenticate", s.Auth.Challenge(r, err, scopes...))
 	}
 	return err
 }
 
-// scope returns the scope of a token that is enough for act and for what clients do
-// along with it: before a push, they check what exists.
-func scope(repo string, act auth.Action) auth.Scope {
+// requiredTokenScope returns the token scope that a client needs for act. A push includes pull,
+// because clients check which blobs exist before they upload.
+func requiredTokenScope(repo string, act auth.Action) auth.Scope {
 	if act == auth.Push {
 		act |= auth.Pull
 	}
 	return auth.Scope{Repository: repo, Actions: act}
 }
 
-// mayMount returns the repository from which the sender of r may mount d into repo:
-// the one that the request names, if the sender may pull from it, or one of those
-// that hold d. "" with ok means any that has it. If only the token keeps the sender
-// from the repository that the request names, the error is ErrUnauthorized, and the
-// answer lists the scopes of a token that would do, as other registries do. A
-// repository that the request does not name is not revealed to a token that does not
-// cover it.
-func (s *server) mayMount(w http.ResponseWriter, r *http.Request, repo, from string, d digest.Digest) (source string, ok bool, err error) {
+// findAllowedMountSource returns a repository from which the sender may mount d into repo. If from
+// is set, it is the only candidate; otherwise the candidates are the repositories that link d. The
+// sender must be allowed to pull from the source. An empty source with ok set means that any
+// repository may be used.
+//
+// If only the token's scope prevents pulling from from, the error is ErrUnauthorized, and the
+// challenge lists the required scopes, as other registries do. A repository that the request does
+// not name is never revealed to a token that does not cover it.
+func (s *server) findAllowedMountSource(w http.ResponseWriter, r *http.Request, repo, from string, d digest.Digest) (source string, ok bool, err error) {
 	if s.Auth.Open() {
 		return from, true, nil
 	}
-	const enough = 1000 // repositories to look at; beyond these the client sends the bytes
+	const maxCandidates = 1000 // if none of these is readable, the client uploads the blob
 	sources := []string{from}
 	if from == "" {
-		sources, err = s.Catalog.Linking(d, "", enough)
+		sources, err = s.Catalog.Linking(d, "", maxCandidates)
 		if err == nil && len(sources) == 0 && s.Catalog.Sync(r.Context()) == nil {
 			// The blob may have been pushed to another node a moment ago.
-			sources, err = s.Catalog.Linking(d, "", enough)
+			sources, err = s.Catalog.Linking(d, "", maxCandidates)
 		}
 		if err != nil {
 			return "", false, err
 		}
 	}
-	for _, one := range sources {
-		why := s.Auth.Allow(visitOf(r).who, one, auth.Pull)
-		if why == nil {
-			return one, true, nil
+	for _, candidate := range sources {
+		denied := s.Auth.Allow(requestStateFrom(r).principal, candidate, auth.Pull)
+		if denied == nil {
+			return candidate, true, nil
 		}
-		if from != "" && errors.Is(why, oci.ErrUnauthorized) && !visitOf(r).who.ByCertificate() {
-			return "", false, s.challenge(w, r, why, scope(repo, auth.Push), scope(from, auth.Pull))
+		if from != "" && errors.Is(denied, oci.ErrUnauthorized) && !requestStateFrom(r).principal.ByCertificate() {
+			return "", false, s.addAuthChallenge(w, r, denied, requiredTokenScope(repo, auth.Push), requiredTokenScope(from, auth.Pull))
 		}
 	}
 	return "", false, nil
 }
 
-// bound returns what an upload is bound to: the repository, and the account that
-// began it.
-func bound(r *http.Request, repo string) string {
-	if who := visitOf(r).who; !who.Anonymous() {
-		return oci.BindUpload(repo, who.Name())
+// bindUploadToAccount returns the oci.Upload.Repo that ties an upload session to both the repository
+// and the sender's account.
+func bindUploadToAccount(r *http.Request, repo string) string {
+	if principal := requestStateFrom(r).principal; !principal.Anonymous() {
+		return oci.BindUpload(repo, principal.Name())
 	}
 	return repo
 }
 
-// stillMay returns nil if the sender of r may still do what the request was admitted
-// for. A body can take hours to arrive. Its content is used only if the sender has
-// lost neither account nor right meanwhile.
-func stillMay(r *http.Request) error {
-	if allowed := visitOf(r).allowed; allowed != nil {
+// recheckAuthorization repeats the access check that admitted r. A body can take hours to arrive,
+// and must not be used if the sender has lost the account or the permission in the meantime.
+func recheckAuthorization(r *http.Request) error {
+	if allowed := requestStateFrom(r).authorize; allowed != nil {
 		return allowed()
 	}
 	return nil
 }
 
-// as returns the context for writes that the history keeps.
-func as(r *http.Request) context.Context {
-	v := visitOf(r)
-	if v.who.Anonymous() && !v.operator {
+// contextWithActor returns r's context with the sender's name, so that the history records who made
+// a change.
+func contextWithActor(r *http.Request) context.Context {
+	state := requestStateFrom(r)
+	if state.principal.Anonymous() && !state.isOperator {
 		return r.Context()
 	}
-	return metadata.WithActor(r.Context(), v.name)
+	return metadata.WithActor(r.Context(), state.accountName)
 }
 
-// withVisit returns the context of a request whose sender will be known.
-func withVisit(ctx context.Context) (context.Context, *visit) {
-	v := &visit{}
-	return context.WithValue(ctx, visitKey{}, v), v
+// withRequestState attaches a new, empty requestState to ctx.
+func withRequestState(ctx context.Context) (context.Context, *requestState) {
+	state := &requestState{}
+	return context.WithValue(ctx, requestStateKey{}, state), state
 }

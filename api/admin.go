@@ -14,106 +14,104 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// Members changes who belongs to the mesh, by the names that people call nodes.
+// Members changes the membership of the mesh. Members are identified by node name.
 type Members interface {
-	// Drain has the others take over what the member owns, after which it
-	// leaves; with on false, that is called off.
+	// Drain moves the member's blobs to other members, after which it leaves the mesh. With on set
+	// to false, it cancels the drain.
 	Drain(ctx context.Context, name string, on bool) error
-	// Remove buries the member at once, and what only it holds with it.
+	// Remove deletes the member immediately. Blobs that only this member holds are lost.
 	Remove(ctx context.Context, name string) error
 }
 
-// Collector drops what nothing needs any more.
+// Collector controls garbage collection.
 type Collector interface {
-	// Garbage returns at most n of the names and blobs that would go now, and
-	// why.
+	// Garbage returns at most n of the links, manifests and blobs that would be collected now, each
+	// with the reason.
 	Garbage(ctx context.Context, n int) (admin.Garbage, error)
-	// Collect begins a round at every node that can be reached.
+	// Collect starts garbage collection on every reachable node.
 	Collect(ctx context.Context) error
-	// KeepUntagged sets how long a manifest without a tag is kept; 0 means forever.
+	// KeepUntagged sets how long an untagged manifest is kept. Zero means forever.
 	KeepUntagged(ctx context.Context, d time.Duration) error
 }
 
-// Dropper is for operators who need the space of deleted images now.
+// Dropper frees the space of deleted images without the usual grace period.
 type Dropper interface {
-	// DropUnneeded has every repository forget the blobs that no manifest of it needs,
-	// also those of pushes under way, and every member delete the blobs that nothing names then.
+	// DropUnneeded removes each repository's links to blobs that none of its manifests refer to,
+	// including blobs of pushes in progress. Every member then deletes its unreferenced blobs.
 	DropUnneeded(ctx context.Context) (admin.Dropped, error)
 }
 
-// Tuner changes settings of the whole mesh that it was created with.
+// Tuner changes mesh-wide settings that were chosen when the mesh was created.
 type Tuner interface {
 	// SetCopies sets how many copies the mesh keeps of each blob.
 	SetCopies(ctx context.Context, actor string, n int) error
 }
 
-// Archive moves the whole registry out and in.
+// Archive backs up and restores the whole registry.
 type Archive interface {
-	// Backup writes a tar archive of all names, after the blobs where these
-	// are wanted.
+	// Backup writes a tar archive. It contains the blobs, if blobs is set, followed by the metadata.
 	Backup(ctx context.Context, w io.Writer, blobs bool) error
-	// Restore takes such an archive into a mesh that holds no names yet, and
-	// returns, as JSON, what it held.
+	// Restore loads an archive from Backup into a mesh that has no repositories yet. It returns a
+	// summary of the archive for the JSON response.
 	Restore(ctx context.Context, r io.Reader) (any, error)
 }
 
-// Checker compares what this node holds with what it should.
+// Checker verifies this node's stored data.
 type Checker interface {
-	// BeginScrub has this node read its blobs again now.
+	// BeginScrub starts rereading and verifying this node's blobs.
 	BeginScrub()
-	// StateHash returns the hash of all names as this node has them, in
-	// hexadecimal, and the index of the last entry in it: nodes that are as far
-	// must have the same hash.
+	// StateHash returns the hexadecimal hash of this node's metadata, and the index of the last log
+	// entry that it covers. Nodes at the same index must have the same hash.
 	StateHash(ctx context.Context) (index uint64, hash string, err error)
 }
 
-// Admin is what an operator may do to the mesh, on any node.
+// Admin holds the operations behind the admin API. They can be called on any node.
 type Admin struct {
-	// Check returns nil for a token that an operator may have, else why not.
+	// Check verifies an operator token, and returns the reason if it is invalid.
 	Check func(token string) error
 	Members
 	Collector
 	Archive
 	Checker
 	Pinner
-	UpstreamKeeper // nil where nothing can be mirrored
-	Syncer         // nil: the same
-	Dropper        // nil: not offered
-	Tuner          // nil: not offered
+	UpstreamKeeper // optional; nil if mirroring is not supported
+	Syncer         // optional; nil if mirroring is not supported
+	Dropper        // optional
+	Tuner          // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
 	Sections []settings.Section
 }
 
-func (a Admin) complete() bool {
+func (a Admin) hasRequiredFields() bool {
 	return a.Check != nil && a.Members != nil && a.Collector != nil && a.Archive != nil && a.Checker != nil && a.Pinner != nil
 }
 
-// maxGarbage bounds one answer of GET /flotilla/v1/gc.
-const maxGarbage = 10_000
+// maxGarbageEntries limits the entries in one response of GET /flotilla/v1/gc.
+const maxGarbageEntries = 10_000
 
-func (s *server) drain(w http.ResponseWriter, r *http.Request) error {
-	return accepted(w, s.Admin.Drain(r.Context(), mux.Vars(r)["member"], true))
+func (s *server) drainMember(w http.ResponseWriter, r *http.Request) error {
+	return writeAccepted(w, s.Admin.Drain(r.Context(), mux.Vars(r)["member"], true))
 }
 
-func (s *server) undrain(w http.ResponseWriter, r *http.Request) error {
-	return accepted(w, s.Admin.Drain(r.Context(), mux.Vars(r)["member"], false))
+func (s *server) cancelDrain(w http.ResponseWriter, r *http.Request) error {
+	return writeAccepted(w, s.Admin.Drain(r.Context(), mux.Vars(r)["member"], false))
 }
 
 func (s *server) removeMember(w http.ResponseWriter, r *http.Request) error {
-	return accepted(w, s.Admin.Remove(r.Context(), mux.Vars(r)["member"]))
+	return writeAccepted(w, s.Admin.Remove(r.Context(), mux.Vars(r)["member"]))
 }
 
-// garbage answers GET /flotilla/v1/gc?n=: what a round would drop now.
-func (s *server) garbage(w http.ResponseWriter, r *http.Request) error {
-	n := maxGarbage
+// listGarbage handles GET /flotilla/v1/gc?n=. It lists what garbage collection would delete now.
+func (s *server) listGarbage(w http.ResponseWriter, r *http.Request) error {
+	n := maxGarbageEntries
 	if text := r.URL.Query().Get("n"); text != "" {
 		asked, err := strconv.Atoi(text)
 		if err != nil || asked < 0 {
 			return oci.ErrUnsupported.Because("n must be a number, 0 or more")
 		}
-		n = min(asked, maxGarbage)
+		n = min(asked, maxGarbageEntries)
 	}
 	list, err := s.Admin.Garbage(r.Context(), n)
 	if err != nil {
@@ -122,32 +120,33 @@ func (s *server) garbage(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// collect answers POST /flotilla/v1/gc; with ?deleted= links go first that are too young
-// otherwise.
-func (s *server) collect(w http.ResponseWriter, r *http.Request) error {
+// startGarbageCollection handles POST /flotilla/v1/gc. With ?deleted= it also removes unused links
+// that are still within their grace period.
+func (s *server) startGarbageCollection(w http.ResponseWriter, r *http.Request) error {
 	if !r.URL.Query().Has("deleted") {
-		return accepted(w, s.Admin.Collect(r.Context()))
+		return writeAccepted(w, s.Admin.Collect(r.Context()))
 	}
 	if s.Admin.Dropper == nil {
 		return oci.ErrUnsupported
 	}
-	done, err := s.Admin.DropUnneeded(r.Context())
+	result, err := s.Admin.DropUnneeded(r.Context())
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusAccepted, done)
+	return writeJSON(w, http.StatusAccepted, result)
 }
 
-// keepUntagged answers PUT /flotilla/v1/gc/untagged?after=720h, or after=0.
-func (s *server) keepUntagged(w http.ResponseWriter, r *http.Request) error {
+// setUntaggedRetention handles PUT /flotilla/v1/gc/untagged?after=720h. after=0 keeps untagged
+// manifests forever.
+func (s *server) setUntaggedRetention(w http.ResponseWriter, r *http.Request) error {
 	d, err := time.ParseDuration(r.URL.Query().Get("after"))
 	if err != nil || d < 0 {
 		return oci.ErrUnsupported.Because("after must be a duration such as 720h, or 0")
 	}
-	return accepted(w, s.Admin.KeepUntagged(r.Context(), d))
+	return writeAccepted(w, s.Admin.KeepUntagged(r.Context(), d))
 }
 
-// setCopies answers PUT /flotilla/v1/settings/copies?value=3.
+// setCopies handles PUT /flotilla/v1/settings/copies?value=3.
 func (s *server) setCopies(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Tuner == nil {
 		return oci.ErrUnsupported
@@ -156,33 +155,32 @@ func (s *server) setCopies(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return oci.ErrUnsupported.Because("value must be a number, such as 3")
 	}
-	return accepted(w, s.Admin.SetCopies(r.Context(), visitOf(r).name, n))
+	return writeAccepted(w, s.Admin.SetCopies(r.Context(), requestStateFrom(r).accountName, n))
 }
 
-// backup answers POST /flotilla/v1/backup?blobs=. A failure after the first byte
-// ends the connection, and the archive lacks its last entry, the metadata.
-func (s *server) backup(w http.ResponseWriter, r *http.Request) error {
+// streamBackup handles POST /flotilla/v1/backup?blobs=. A failure after the first byte aborts the
+// connection. The truncated archive is recognisable because it lacks its last entry, the metadata.
+func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
 	return s.Admin.Backup(r.Context(), w, r.URL.Query().Has("blobs"))
 }
 
-func (s *server) restore(w http.ResponseWriter, r *http.Request) error {
-	held, err := s.Admin.Restore(r.Context(), r.Body)
+func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
+	summary, err := s.Admin.Restore(r.Context(), r.Body)
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, held)
+	return writeJSON(w, http.StatusOK, summary)
 }
 
-// scrub answers POST /flotilla/v1/scrub: a round begins at this node.
-func (s *server) scrub(w http.ResponseWriter, _ *http.Request) error {
+// startScrub handles POST /flotilla/v1/scrub, which scrubs only this node.
+func (s *server) startScrub(w http.ResponseWriter, _ *http.Request) error {
 	s.Admin.BeginScrub()
-	return accepted(w, nil)
+	return writeAccepted(w, nil)
 }
 
-// stateHash answers GET /flotilla/v1/statehash with
-// {"index": N, "sha256": "..."}.
-func (s *server) stateHash(w http.ResponseWriter, r *http.Request) error {
+// getStateHash handles GET /flotilla/v1/statehash.
+func (s *server) getStateHash(w http.ResponseWriter, r *http.Request) error {
 	index, hash, err := s.Admin.StateHash(r.Context())
 	if err != nil {
 		return err
@@ -190,8 +188,9 @@ func (s *server) stateHash(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, admin.StateHash{Index: index, SHA256: hash})
 }
 
-// accepted answers a change that the mesh has agreed on and goes on to act on.
-func accepted(w http.ResponseWriter, err error) error {
+// writeAccepted sends 202 for a change that is committed and takes effect in the background. If err
+// is not nil, it returns err instead.
+func writeAccepted(w http.ResponseWriter, err error) error {
 	if err != nil {
 		return err
 	}

@@ -19,79 +19,78 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Blobs is where bytes live: on one disk, or on all of a mesh. No method reads
-// from r after it has returned.
+// Blobs stores blob content, on one disk or across a mesh. No method reads from r after it has
+// returned.
 type Blobs interface {
-	// Open returns the blob's bytes and size. ErrBlobUnknown is proof that
-	// there is none; where proof cannot be had, ErrUnavailable. A blob that
-	// lies on this disk is a syscall.Conn, so that it leaves by sendfile.
+	// Open returns the blob's content and size. It returns ErrBlobUnknown only if the blob is proven
+	// not to exist, and ErrUnavailable if that cannot be determined. A blob on the local disk
+	// implements syscall.Conn, so that it can be sent with sendfile.
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-	// Put stores r as d, durably; a size below 0 is unknown. Bytes that are
-	// not those of d are ErrDigestInvalid or ErrSizeInvalid and not kept.
+	// Put stores r durably as the blob d. A negative size means unknown. Content that does not match
+	// is discarded, with ErrDigestInvalid or ErrSizeInvalid.
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
-	// Renew has what Put stored held durably still, as Put again would; where
-	// it went meanwhile, ErrOverdue.
+	// Renew has the effect of repeating Put, without sending the content again. It returns
+	// ErrOverdue if the blob has been deleted in the meantime.
 	Renew(ctx context.Context, d digest.Digest) error
 }
 
-// Uploads are blobs on their way in, under an opaque id that is bound to the
-// repository it was started in. No method reads from r after it has returned.
+// Uploads manages blob upload sessions. A session has an opaque ID, and is bound to the repository
+// in which it started. No method reads from r after it has returned.
 type Uploads interface {
 	Start(ctx context.Context, repo string, alg digest.Algorithm) (id string, err error)
-	// Append adds r at off, or at the end where off is below 0, and returns
-	// the size reached. Another off than the present size is
-	// ErrUploadOutOfOrder, before r is read. Where r fails midway, what came
-	// stays.
+	// Append writes r at offset off, or at the end if off is negative, and returns the new size. Any
+	// other offset than the current size gives ErrUploadOutOfOrder before r is read. If r fails, the
+	// bytes received so far are kept.
 	Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (size int64, err error)
 	Size(ctx context.Context, u oci.Upload) (int64, error)
-	// Finish appends r and makes the whole the blob d; it may be repeated.
+	// Finish appends r and stores the upload as the blob d. It is idempotent.
 	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (size int64, err error)
 	Cancel(ctx context.Context, u oci.Upload) error
 }
 
-// Health says whether this node can serve. Every client sees the messages of its
-// errors, which are of package oci, but not their causes.
+// Health reports whether this node can serve requests. Its errors are of package oci. Every client
+// can see their messages, but not their wrapped causes.
 type Health interface {
-	Ready() error                       // reads
-	Writable(ctx context.Context) error // writes: quorum, disk
+	Ready() error                       // returns nil if reads can be served
+	Writable(ctx context.Context) error // returns nil if there is a quorum and disk space for writes
 }
 
-// Config is what the public port is made of. All fields are
-// required but Sites, Web, Latest, Mirror, Metrics and the fields after Log.
+// Config configures the handler of the public port. Sites, Web, Latest, Mirror, Metrics and the
+// fields after Log are optional; the others are required.
 type Config struct {
-	Node    string // this node's name, answered in the header Flotilla-Node
+	Node    string // this node's name, sent in the Flotilla-Node header
 	Blobs   Blobs
 	Uploads Uploads
 	Catalog *metadata.Catalog
 	Health  Health
-	Room    func() error // ErrDiskFull while this node takes no pushes
-	// Status returns, as JSON, what GET /flotilla/v1/status shows: with digests,
-	// those of blobs of any repository.
+	Room    func() error // returns ErrDiskFull while this node has no space for pushes
+	// Status returns the JSON response of GET /flotilla/v1/status. It may include blob digests,
+	// which can belong to any repository, only if digests is set.
 	Status func(ctx context.Context, digests bool) any
-	// Where returns who holds what the reference names in the repository. It errs
-	// as a pull would.
+	// Where returns the nodes that hold an image. It fails with the same errors as a pull.
 	Where func(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error)
-	// Sites has images fetched where they are needed; nil: not offered.
+	// Sites prefetches images to zones. If it is nil, prefetching is unsupported.
 	Sites Sites
-	// Web returns what the web pages tell of the mesh; nil serves no pages.
+	// Web returns the mesh's status for the web pages. If it is nil, no pages are served.
 	Web func(ctx context.Context) web.Mesh
-	// Latest returns where images of the first web page are, as of some minutes ago,
-	// without those that are not known now; nil where no page tells it.
+	// Latest returns the locations of the images on the home page. The result may be a few minutes
+	// old, and omits images whose location is unknown. If Latest is nil, the page shows no
+	// locations.
 	Latest  func(ctx context.Context, images []ImageID) map[ImageID]admin.Whereabouts
-	Admin   Admin           // what an operator may do to the mesh
+	Admin   Admin           // operations of the admin API
 	Auth    *auth.Authority // access control
-	Mirror  Mirror          // of other registries; nil mirrors none
-	Metrics http.Handler    // GET /metrics; nil: another port has it
-	Observe func(Served)    // told of each request once it is over
+	Mirror  Mirror          // serves the repositories of upstreams; nil disables mirroring
+	Metrics http.Handler    // serves GET /metrics; nil if metrics have their own port
+	Observe func(Served)    // called once for each finished request
 	Log     *slog.Logger
 
-	// Deltas answers a GET of a blob of this size with the difference to another one, if
-	// the client asks for that and readable says that it may have the other one too.
-	// Otherwise it returns false; nil never gives any.
+	// Deltas tries to serve a GET of the blob d as a delta. It does so only if the client requests a
+	// delta and readable allows the base blob. Otherwise it returns false, and the blob is sent
+	// whole. If Deltas is nil, no deltas are served.
 	Deltas func(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool
 
-	// Audit takes a line about each change and each refusal, and with
-	// AuditPulls about each read; nil takes none.
+	// Audit receives an entry for each change and each refusal, and with AuditPulls for each read.
+	// If it is nil, there is no audit log.
 	Audit      *slog.Logger
 	AuditPulls bool
 
@@ -103,38 +102,37 @@ type Config struct {
 	// address, in logs and for rate limits.
 	TrustedProxies []netip.Prefix
 
-	// Idle is how long a client may neither send nor take a byte that it
-	// owes or is owed; 0 means a minute.
+	// Idle is how long a client may stall while it sends a request body or reads a response. Zero
+	// means one minute.
 	Idle time.Duration
 }
 
-// Served is one request that is over.
+// Served describes a finished request.
 type Served struct {
-	Route    string // name of a row in the table of routes
-	Method   string // a method of HTTP, or "other"
-	Status   int    // 499 where the client left before its answer
-	In, Out  int64  // bytes of the bodies
+	Route    string // name of the route in the route table
+	Method   string // HTTP method, or "other" for an unknown one
+	Status   int    // 499 if the client disconnected before the response
+	In, Out  int64  // bytes of the request body and of the response body
 	Duration time.Duration
-	Start    time.Duration // until the response began
+	Start    time.Duration // time until the response header was written
 }
 
 // server is the state shared by all handlers.
 type server struct {
 	Config
-	large     chan struct{}              // a token for each large manifest in memory
-	parsing   chan struct{}              // a token for each of them that is parsed
-	bodies    counter                    // blobs and manifests that accounts send now
-	manifests counter                    // the large manifests among them
-	sites     http.CrossOriginProtection // tells what browsers send for pages of other sites
-	pages     *web.Pages
+	largeManifestSlots      chan struct{}              // semaphore for large manifests held in memory
+	parseSlots              chan struct{}              // semaphore for large manifests being parsed
+	uploadsByAccount        concurrencyLimiter         // blob and manifest uploads in progress
+	largeManifestsByAccount concurrencyLimiter         // large manifests held in memory
+	crossOrigin             http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
+	pages                   *web.Pages
 }
 
-// New returns the handler of everything on the public port. It must be mounted
-// at the root of its http.Server, not under an http.ServeMux, which answers odd
-// paths with redirects.
+// New returns the handler for the public port. It must be the root handler of its http.Server,
+// because an http.ServeMux would redirect unclean paths.
 func New(cfg Config) (http.Handler, error) {
 	if cfg.Blobs == nil || cfg.Uploads == nil || cfg.Catalog == nil || cfg.Health == nil || cfg.Room == nil ||
-		!cfg.Admin.complete() || cfg.Status == nil || cfg.Where == nil || cfg.Auth == nil || cfg.Observe == nil || cfg.Log == nil {
+		!cfg.Admin.hasRequiredFields() || cfg.Status == nil || cfg.Where == nil || cfg.Auth == nil || cfg.Observe == nil || cfg.Log == nil {
 		return nil, errors.New("api: incomplete Config")
 	}
 	if cfg.Idle <= 0 {
@@ -154,18 +152,18 @@ func New(cfg Config) (http.Handler, error) {
 		cfg.Admin.Syncer = noSyncs{}
 	}
 	s := &server{
-		Config: cfg, large: make(chan struct{}, maxLarge), parsing: make(chan struct{}, maxParsing),
-		bodies: newCounter(), manifests: newCounter(),
+		Config: cfg, largeManifestSlots: make(chan struct{}, maxLargeManifests), parseSlots: make(chan struct{}, maxConcurrentParses),
+		uploadsByAccount: newConcurrencyLimiter(), largeManifestsByAccount: newConcurrencyLimiter(),
 	}
 	var err error
 	if s.pages, err = web.New(); err != nil {
 		return nil, err
 	}
 	if public := cfg.Auth.PublicURL(); public != "" {
-		// A proxy may not pass on the Host that a page there was loaded from.
-		if err := s.sites.AddTrustedOrigin(public); err != nil {
+		// A proxy may rewrite the Host header, which then no longer matches the browser's Origin.
+		if err := s.crossOrigin.AddTrustedOrigin(public); err != nil {
 			return nil, err
 		}
 	}
-	return s.byHost(s.routes()), nil
+	return s.withHostPrefixRewrite(s.newRouter()), nil
 }

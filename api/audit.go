@@ -12,69 +12,72 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// audit writes a line for each request that changes something or is refused because
-// of its sender, and with AuditPulls for all others but probes. The line has no
-// header, query or body, since these may hold secrets. For a refused request it has
-// the account name that the client gave, and the reason from err. A client without
-// credentials is asked to log in, which does not count as a refusal.
-func (s *server) audit(r *http.Request, id string, v *visit, served Served, err error) {
-	if s.Audit == nil || v.action == "" || served.Status == http.StatusUnauthorized && !auth.ShowsCredentials(r) {
+// writeAuditLog logs each write request, and each request that was refused because of its sender.
+// With AuditPulls it also logs all reads except probes. A 401 for a request without credentials only
+// asks the client to log in, and is not logged.
+//
+// The entry omits headers, query and body, which may contain secrets. For a refusal it includes the
+// claimed account name and the reason from err.
+func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, served Served, err error) {
+	if s.Audit == nil || state.action == "" || served.Status == http.StatusUnauthorized && !auth.ShowsCredentials(r) {
 		return
 	}
-	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-	refused := served.Status == http.StatusUnauthorized || served.Status == http.StatusForbidden ||
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isRefused := served.Status == http.StatusUnauthorized || served.Status == http.StatusForbidden ||
 		served.Status == http.StatusTooManyRequests
-	if reads && !refused && !s.AuditPulls {
+	if isRead && !isRefused && !s.AuditPulls {
 		return
 	}
 	attrs := []slog.Attr{
-		slog.String("account", v.name), slog.String("remote", r.RemoteAddr),
-		slog.String("action", v.action), slog.String("route", served.Route), slog.String("method", r.Method),
+		slog.String("account", state.accountName), slog.String("remote", r.RemoteAddr),
+		slog.String("action", state.action), slog.String("route", served.Route), slog.String("method", r.Method),
 	}
-	if v.proxy != "" {
-		attrs = append(attrs, slog.String("proxy", v.proxy))
+	if state.proxy != "" {
+		attrs = append(attrs, slog.String("proxy", state.proxy))
 	}
 	vars := mux.Vars(r)
-	for _, what := range []struct{ variable, key string }{
+	for _, field := range []struct{ variable, key string }{
 		{"name", "repository"}, {"reference", "reference"}, {"digest", "reference"}, {"id", "upload"},
 		{"member", "member"}, {"account", "subject"},
 	} {
-		if value := vars[what.variable]; value != "" {
-			attrs = append(attrs, slog.String(what.key, shorten(value)))
+		if value := vars[field.variable]; value != "" {
+			attrs = append(attrs, slog.String(field.key, truncateForLog(value)))
 		}
 	}
-	if v.subject != "" {
-		attrs = append(attrs, slog.String("subject", v.subject))
+	if state.subject != "" {
+		attrs = append(attrs, slog.String("subject", state.subject))
 	}
-	if refused && err != nil {
-		if name := auth.TriedName(r); name != "" && name != v.name {
+	if isRefused && err != nil {
+		if name := auth.TriedName(r); name != "" && name != state.accountName {
 			attrs = append(attrs, slog.String("tried", name))
 		}
-		attrs = append(attrs, slog.String("reason", told(err).Message))
+		attrs = append(attrs, slog.String("reason", toClientError(err).Message))
 	}
-	attrs = append(attrs, v.done...)
+	attrs = append(attrs, state.auditAttrs...)
 	attrs = append(attrs, slog.Int("status", served.Status), slog.String("request", id))
 	s.Audit.LogAttrs(context.WithoutCancel(r.Context()), slog.LevelInfo, "audit", attrs...)
 }
 
-// named is what a name meant before a request changed it: the manifest of a tag,
-// or the tags on a manifest. It is for the audit log alone, and empty without one
-// or where it cannot be told. Another push at the same time may come in between.
-type named struct {
+// previousTarget records what a reference pointed to before a request changed it: the manifest of a
+// tag, or the tags of a manifest. It is used only in the audit log, and a concurrent push can make
+// it inaccurate.
+type previousTarget struct {
 	digest digest.Digest
 	tags   []string
 }
 
-func (s *server) namedBefore(r *http.Request, repo string, ref oci.Reference) (was named) {
+// lookupPreviousTarget returns the current target of ref. The result is empty if there is no audit
+// log or the lookup fails.
+func (s *server) lookupPreviousTarget(r *http.Request, repo string, ref oci.Reference) (previous previousTarget) {
 	switch {
 	case s.Audit == nil:
 	case ref.Digest != "":
-		was.digest = ref.Digest
-		was.tags, _ = s.Catalog.TagsOn(r.Context(), repo, ref.Digest)
+		previous.digest = ref.Digest
+		previous.tags, _ = s.Catalog.TagsOn(r.Context(), repo, ref.Digest)
 	default:
 		if m, err := s.Catalog.Manifest(r.Context(), repo, ref); err == nil {
-			was.digest = m.Digest
+			previous.digest = m.Digest
 		}
 	}
-	return was
+	return previous
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// getBlob answers GET and HEAD (end-2). The link comes first: a blob that is in
-// another repository alone is unknown here. HEAD is answered from the link,
-// which every node has.
+// getBlob handles GET and HEAD of a blob (end-2). It looks up the repository's link first, so a blob
+// that exists only in another repository is unknown. HEAD needs only the link, which every node has.
 func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(mux.Vars(r)["digest"])
 	if err != nil {
@@ -23,7 +22,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	repo, open := mux.Vars(r)["name"], s.Blobs.Open
 	var link metadata.Blob
-	if s.mirrored(repo) { // what it names it has, without links
+	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
 		link.Size, err = s.Mirror.Blob(r.Context(), repo, d)
 		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 			return s.Mirror.Open(ctx, repo, d)
@@ -36,66 +35,68 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	if r.Method == http.MethodHead {
-		if link.Stale { // may expire before a manifest names it: have it offered again
+		if link.Stale { // the link may expire before a manifest uses it, so make the client upload again
 			return oci.ErrBlobUnknown
 		}
-		if s.unlinked(repo, d) { // a client that pushes skips the upload, so the bytes must be there
-			content, size, err := s.openSized(r.Context(), d, link.Size, s.Blobs.Open)
+		if s.needsLinkForPush(repo, d) { // a pushing client will skip the upload, so verify that the content exists
+			content, size, err := s.openWithSizeCheck(r.Context(), d, link.Size, s.Blobs.Open)
 			if err != nil {
 				return err
 			}
 			_ = content.Close()
 			link.Size = size
 		}
-		return serveSize(w, r, d, link.Size)
+		return serveHeadFromSize(w, r, d, link.Size)
 	}
-	readable := func(base digest.Digest) bool { return s.names(r.Context(), repo, base) }
+	readable := func(base digest.Digest) bool { return s.repoHasBlobLocally(r.Context(), repo, base) }
 	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
 		return nil
 	}
-	content, _, err := s.openSized(r.Context(), d, link.Size, open)
+	content, _, err := s.openWithSizeCheck(r.Context(), d, link.Size, open)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
 	if r.Header.Get("Range") == "" {
-		// Ollama before its version of 2026 expects to be sent elsewhere for the
-		// bytes, and fails without this header. With 200 it means nothing to others.
+		// Ollama versions before 2026 expect a redirect and fail without this header. Other clients
+		// ignore it in a 200 response.
 		w.Header().Set("Location", r.URL.Path)
 	}
 	return serveContent(w, r, d, content)
 }
 
-// opener returns the bytes of a blob and their size.
-type opener = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
+// openBlobFunc opens a blob and returns its content and size.
+type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
 
-// sizeChecker is a Blobs that replaces copies which have lost or gained bytes; mesh.Blobs is one.
-type sizeChecker interface {
-	OpenSized(ctx context.Context, d digest.Digest, want int64, open opener) (io.ReadSeekCloser, int64, error)
+// sizeCheckingOpener is an optional interface of Blobs that replaces a stored copy of the wrong
+// size. mesh.Blobs implements it.
+type sizeCheckingOpener interface {
+	OpenSized(ctx context.Context, d digest.Digest, want int64, open openBlobFunc) (io.ReadSeekCloser, int64, error)
 }
 
-// openSized opens a blob that the metadata says has want bytes. A truncated file would
-// otherwise make an answer that looks complete.
-func (s *server) openSized(ctx context.Context, d digest.Digest, want int64, open opener) (io.ReadSeekCloser, int64, error) {
-	if blobs, ok := s.Blobs.(sizeChecker); ok {
-		return blobs.OpenSized(ctx, d, want, open)
+// openWithSizeCheck opens a blob and, if the store supports it, checks its size against wantSize
+// from the metadata. Without the check, a truncated file would produce a response that looks
+// complete.
+func (s *server) openWithSizeCheck(ctx context.Context, d digest.Digest, wantSize int64, open openBlobFunc) (io.ReadSeekCloser, int64, error) {
+	if blobs, ok := s.Blobs.(sizeCheckingOpener); ok {
+		return blobs.OpenSized(ctx, d, wantSize, open)
 	}
 	return open(ctx, d)
 }
 
-// names reports whether a repository has a blob, as this replica knows it. A client that has
-// just been let in to one blob of the repository could get this one by a request of its own.
-// So a delta between the two tells it nothing that it may not know, whatever else it names:
-// what is in other repositories alone counts as unknown.
-func (s *server) names(ctx context.Context, repo string, d digest.Digest) bool {
-	if s.mirrored(repo) {
+// repoHasBlobLocally reports whether this node's metadata shows the blob in repo. It decides which
+// blobs may serve as delta bases. A client that may pull one blob of a repository may pull all of
+// them, so a delta within the repository reveals nothing new. A blob that exists only in other
+// repositories is treated as unknown.
+func (s *server) repoHasBlobLocally(ctx context.Context, repo string, d digest.Digest) bool {
+	if s.isMirrored(repo) {
 		return s.Mirror.HasHere(ctx, repo, d)
 	}
 	_, err := s.Catalog.BlobHere(repo, d)
 	return err == nil
 }
 
-// deleteBlob answers DELETE (end-10): the repository's link goes, others' stay.
+// deleteBlob handles DELETE of a blob (end-10). It removes only this repository's link.
 func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(mux.Vars(r)["digest"])
 	if err != nil {
@@ -109,54 +110,53 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	deleted(w, everywhere)
+	writeDeleteAccepted(w, everywhere)
 	return nil
 }
 
-// serveContent answers with bytes whose digest is d: whole, a range, or not at
-// all where the client has them. The bytes never change, so the digest is the
-// strongest ETag there is.
+// serveContent sends the content with digest d, with support for ranges and conditional requests.
+// The content never changes, so the digest is a strong ETag.
 func serveContent(w http.ResponseWriter, r *http.Request, d digest.Digest, content io.ReadSeeker) error {
 	h := w.Header()
 	h.Set("Docker-Content-Digest", d.String())
 	h.Set("ETag", `"`+d.String()+`"`)
 	if r.Method == http.MethodHead {
-		r.Header.Del("Range") // RFC 9110, 14.2: for GET alone, and Content-Length must be the whole
+		r.Header.Del("Range") // RFC 9110, 14.2: ranges apply only to GET, and HEAD must report the full length
 	}
-	to := &contentWriter{ResponseWriter: w}
-	http.ServeContent(to, r, "", time.Time{}, content)
-	if to.refused {
+	filtered := &rangeErrorFilter{ResponseWriter: w}
+	http.ServeContent(filtered, r, "", time.Time{}, content)
+	if filtered.isRangeRefused {
 		return oci.ErrRangeInvalid
 	}
 	return nil
 }
 
-// serveSize answers HEAD where the size alone is at hand.
-func serveSize(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64) error {
-	return serveContent(w, r, d, io.NewSectionReader(nil, 0, size)) // sought, never read
+// serveHeadFromSize responds to a HEAD request without opening the content.
+func serveHeadFromSize(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64) error {
+	return serveContent(w, r, d, io.NewSectionReader(nil, 0, size)) // http.ServeContent only seeks for HEAD, and never reads
 }
 
-// contentWriter holds back the plain text with which http.ServeContent refuses a
-// range: errors are written in one place.
-type contentWriter struct {
+// rangeErrorFilter suppresses the plain-text 416 response of http.ServeContent, so that writeError
+// can send the specification's JSON error instead.
+type rangeErrorFilter struct {
 	http.ResponseWriter
-	refused bool
+	isRangeRefused bool
 }
 
-func (w *contentWriter) WriteHeader(status int) {
-	if w.refused = status == http.StatusRequestedRangeNotSatisfiable; !w.refused {
+func (w *rangeErrorFilter) WriteHeader(status int) {
+	if w.isRangeRefused = status == http.StatusRequestedRangeNotSatisfiable; !w.isRangeRefused {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (w *contentWriter) Write(p []byte) (int, error) {
-	if w.refused {
+func (w *rangeErrorFilter) Write(p []byte) (int, error) {
+	if w.isRangeRefused {
 		return len(p), nil
 	}
 	return w.ResponseWriter.Write(p)
 }
 
-// ReadFrom keeps the way to sendfile open.
-func (w *contentWriter) ReadFrom(src io.Reader) (int64, error) {
+// ReadFrom forwards to the underlying writer, so that sendfile can still be used.
+func (w *rangeErrorFilter) ReadFrom(src io.Reader) (int64, error) {
 	return io.Copy(w.ResponseWriter, src)
 }

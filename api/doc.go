@@ -1,33 +1,56 @@
-// Package api serves the public port. It alone knows the HTTP status codes and
-// headers of the distribution specification, and it keeps no state. Names come
-// from the metadata (package metadata). Bytes go through two small interfaces,
-// Blobs and Uploads, which a single disk and the whole mesh both implement.
+// Package api serves the public port: the registry API, the admin API and the web pages. It is
+// the only package that knows the HTTP statuses and headers of the distribution specification,
+// and it stores nothing itself. Repositories, tags and manifests come from package metadata. Blob
+// content goes through the interfaces Blobs and Uploads, which both a single disk and the whole
+// mesh implement.
 //
-// A request passes these files in this order:
+// Every request passes through these files, in this order:
 //
-//	api.go        the server, its configuration and the interfaces that it needs
-//	routes.go     the table of routes, and the wrapper for request ids, logs and errors
-//	response.go   deadlines that are extended while bytes move, and counting
-//	namespace.go  which repository a request means
-//	access.go     access control: the wrappers that the table names, over package auth
-//	manifests.go, blobs.go, uploads.go, lists.go, health.go, accounts.go, admin.go, pins.go, where.go,
-//	images.go, settings.go, upstreams.go, syncs.go
-//	              one handler for each route
-//	pages.go, imagepages.go, changepages.go, meshpages.go, sessions.go
-//	              the pages for browsers, which package web makes
-//	placing.go    the order of a push: bytes first, then the name
-//	mirror.go     requests for repositories of upstreams
-//	immutable.go  protection of immutable tags and their content from deletion
-//	client_address.go  the client's address behind a trusted proxy
-//	document.go   the configuration document: the access policy, upstreams, syncs and pins
-//	location.go   the Location header
-//	errors.go     the only place where an error becomes a status
-//	audit.go      the audit log
-//	compat.go     released names of types that moved to package admin
+//	api.go              the server, its configuration and the interfaces that it depends on
+//	routes.go           the route table, and the wrapper for request IDs, logging and errors
+//	client_address.go   the client's address behind a trusted proxy
+//	deadlines.go        idle timeouts and byte counts for request and response bodies
+//	namespace.go        mapping the requested name and the ns parameter to a repository
+//	access.go           authentication and authorization middleware, built on package auth
+//	errors.go           the only mapping from errors to HTTP statuses
+//	audit.go            the audit log
 //
-// A handler checks its input with package oci before it reads or writes anything.
-// It returns an error instead of writing an error response.
+// The registry API:
 //
-// The handlers trust no header that claims to come from another node: nodes have
-// a port of their own.
+//	manifests.go        getting, pushing and deleting manifests
+//	blobs.go            getting and deleting blobs
+//	uploads.go          blob uploads and mounts
+//	lists.go            lists of tags, repositories and referrers
+//	push.go             the order of a push: store the content, then commit the metadata
+//	immutable.go        protection of immutable tags and their content from deletion
+//	mirror.go           requests for repositories of upstreams
+//	location_header.go  the Location header
+//	health.go           probes, metrics, status and extension discovery
+//
+// The admin API, whose JSON types are in package admin:
+//
+//	admin.go            members, garbage collection, backup and scrubbing
+//	admin_accounts.go   accounts and tokens
+//	admin_document.go   the configuration document: the access policy, upstreams, syncs and pins
+//	admin_images.go     lists of images and tags, the history, and retagging
+//	admin_where.go      locating and prefetching an image
+//	admin_pins.go       pins
+//	admin_syncs.go      syncs
+//	admin_upstreams.go  upstreams
+//	settings.go         the metadata as a store for package settings
+//	compat.go           released names and configurations that moved to other packages
+//
+// The web pages, which package web renders:
+//
+//	page_routes.go      page routes, the home page, the pins page and error pages
+//	page_login.go       login and logout
+//	page_images.go      the pages of repositories and images
+//	page_history.go     the activity page, and the forms that change tags or prefetch
+//	page_mesh.go        the access and upstreams pages
+//
+// A handler validates its input with package oci before it reads or writes anything. It
+// returns an error instead of writing an error response.
+//
+// Handlers trust no header that claims to come from another node, because nodes use a
+// separate port.
 package api

@@ -13,14 +13,13 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// statusClientGone is nginx's number for a client that left before its answer.
-// It is never sent, only counted, so that such a request does not look like a
-// failure of ours.
+// statusClientGone is nginx's status for a client that disconnected before the response. It appears
+// only in logs and metrics, so that such a request is not counted as a server error.
 const statusClientGone = 499
 
-// statusOf is the one table from what went wrong to what HTTP calls it, and to
-// the seconds after which trying again makes sense (0: it does not).
-func statusOf(kind oci.Kind) (status, retryAfter int) {
+// httpStatusFor is the only mapping from error kinds to HTTP statuses. retryAfter is the default
+// Retry-After in seconds, or 0 if a retry would not help.
+func httpStatusFor(kind oci.Kind) (status, retryAfter int) {
 	switch kind {
 	case oci.ErrNameInvalid.Kind, oci.ErrTagInvalid.Kind, oci.ErrDigestInvalid.Kind, oci.ErrSizeInvalid.Kind,
 		oci.ErrUploadInvalid.Kind, oci.ErrManifestInvalid.Kind, oci.ErrManifestBlobUnknown.Kind, oci.ErrUnsupported.Kind:
@@ -54,9 +53,9 @@ func statusOf(kind oci.Kind) (status, retryAfter int) {
 	return http.StatusInternalServerError, 0
 }
 
-// told returns what clients see of err. Of an error outside the vocabulary that
-// is nothing: its text is for the log, as the causes of all are.
-func told(err error) *oci.Error {
+// toClientError returns the part of err that clients may see. An error that is not an *oci.Error
+// becomes a generic message, because its text, like every wrapped cause, is only for the log.
+func toClientError(err error) *oci.Error {
 	var e *oci.Error
 	switch {
 	case errors.As(err, &e):
@@ -67,10 +66,10 @@ func told(err error) *oci.Error {
 	return &oci.Error{Kind: "internal", Code: "UNKNOWN", Message: "internal error; see the node's log under this request's id"}
 }
 
-// writeError answers with err as the specification's JSON.
+// writeError sends err in the JSON format of the distribution specification.
 func writeError(w http.ResponseWriter, err error) {
-	e := told(err)
-	status, retryAfter := statusOf(e.Kind)
+	e := toClientError(err)
+	status, retryAfter := httpStatusFor(e.Kind)
 	if retryAfter > 0 && e.Wait > 0 {
 		retryAfter = int((e.Wait + time.Second - 1) / time.Second)
 	}
@@ -85,13 +84,13 @@ func writeError(w http.ResponseWriter, err error) {
 	type body struct {
 		Errors []entry `json:"errors"`
 	}
-	if writeJSON(w, status, body{[]entry{{e.Code, e.Message, e.Detail}}}) != nil { // a Detail that is no JSON
+	if writeJSON(w, status, body{[]entry{{e.Code, e.Message, e.Detail}}}) != nil { // retry without Detail, which failed to encode
 		writeJSON(w, status, body{[]entry{{e.Code, e.Message, nil}}})
 	}
 }
 
-// writeJSON answers with v, or fails before anything is written. A Content-Type
-// that the handler has set stays.
+// writeJSON sends v as JSON. If encoding fails, it writes nothing. A successful response keeps a
+// Content-Type that the handler has set.
 func writeJSON(w http.ResponseWriter, status int, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -107,18 +106,18 @@ func writeJSON(w http.ResponseWriter, status int, v any) error {
 	return nil
 }
 
-// warn adds a warning for people; distribution-spec, "Warnings".
-func warn(w http.ResponseWriter, text string) {
+// addWarningHeader adds a warning that clients show to the user; see distribution-spec, "Warnings".
+func addWarningHeader(w http.ResponseWriter, text string) {
 	w.Header().Add("Warning", "299 - "+strconv.Quote(text))
 }
 
-// warnAge tells how far an answer may lag behind the mesh, where it may.
-func warnAge(w http.ResponseWriter, f metadata.Freshness) {
+// warnIfStale adds a warning if the response comes from metadata that may be out of date.
+func warnIfStale(w http.ResponseWriter, f metadata.Freshness) {
 	switch {
 	case !f.Degraded:
 	case f.Age > 0:
-		warn(w, "this node is disconnected from the mesh; data may be up to "+f.Age.Round(time.Second).String()+" stale")
+		addWarningHeader(w, "this node is disconnected from the mesh; data may be up to "+f.Age.Round(time.Second).String()+" stale")
 	default:
-		warn(w, "this node is disconnected from the mesh; data may be stale")
+		addWarningHeader(w, "this node is disconnected from the mesh; data may be stale")
 	}
 }

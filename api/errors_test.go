@@ -81,7 +81,7 @@ func TestErrorAnswers(t *testing.T) {
 		t.Errorf("found %d kinds in the source, expected %d", len(kinds), len(rows))
 	}
 	for _, k := range kinds {
-		if status, _ := statusOf(oci.Kind(k[1])); status == http.StatusInternalServerError {
+		if status, _ := httpStatusFor(oci.Kind(k[1])); status == http.StatusInternalServerError {
 			t.Errorf("kind %q has no status", k[1])
 		}
 	}
@@ -128,7 +128,7 @@ func TestWarnings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := httptest.NewRecorder()
-			warnAge(w, row.f)
+			warnIfStale(w, row.f)
 			if got := w.Header().Values("Warning"); !slices.Equal(got, row.want) {
 				t.Errorf("got %q, want %q", got, row.want)
 			}
@@ -136,7 +136,7 @@ func TestWarnings(t *testing.T) {
 	}
 	for _, everywhere := range []bool{true, false} {
 		w := httptest.NewRecorder()
-		deleted(w, everywhere)
+		writeDeleteAccepted(w, everywhere)
 		if w.Code != http.StatusAccepted || (w.Header().Get("Warning") == "") != everywhere {
 			t.Errorf("deleted everywhere=%v: %d, Warning %q", everywhere, w.Code, w.Header().Get("Warning"))
 		}
@@ -212,7 +212,7 @@ func TestExactReader(t *testing.T) {
 		"single": {"h", 1, "h", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := io.ReadAll(&exactReader{r: strings.NewReader(row.body), left: row.left})
+			got, err := io.ReadAll(&exactLengthReader{r: strings.NewReader(row.body), remaining: row.left})
 			if string(got) != row.want || !errors.Is(err, row.err) {
 				t.Errorf("got %q, %v; want %q, %v", got, err, row.want, row.err)
 			}

@@ -11,29 +11,29 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// probeTimeout bounds what /readyz?write waits for. Kubernetes waits a second
-// unless told otherwise, and no answer says less than "no quorum".
+// probeTimeout limits the check of /readyz?write. It is below Kubernetes' default probe timeout of
+// one second, so that the probe gets a reason such as "no quorum" instead of timing out.
 const probeTimeout = 800 * time.Millisecond
 
-// alive answers GET /healthz: the process takes requests.
-func (s *server) alive(w http.ResponseWriter, _ *http.Request) error {
+// getLiveness handles GET /healthz, which succeeds whenever the process accepts requests.
+func (s *server) getLiveness(w http.ResponseWriter, _ *http.Request) error {
 	return writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 }
 
-// ready answers GET /readyz: can reads be served, and with ?write, writes? It
-// says why not, as far as strangers may know; the log has the rest.
-func (s *server) ready(w http.ResponseWriter, r *http.Request) error {
+// getReadiness handles GET /readyz. It checks whether reads can be served, and with ?write also
+// writes. The response has only the public message of a failure; the cause goes to the log.
+func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 	checks := map[string]string{"read": "ok"}
 	err := s.Health.Ready()
 	if err != nil {
-		checks["read"] = told(err).Message
+		checks["read"] = toClientError(err).Message
 	}
 	if r.URL.Query().Has("write") {
 		ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
 		defer cancel()
 		checks["write"] = "ok"
 		if werr := s.Health.Writable(ctx); werr != nil {
-			checks["write"], err = told(werr).Message, werr
+			checks["write"], err = toClientError(werr).Message, werr
 		}
 	}
 	status := http.StatusOK
@@ -48,7 +48,7 @@ func (s *server) ready(w http.ResponseWriter, r *http.Request) error {
 	}{err == nil, checks})
 }
 
-func (s *server) metrics(w http.ResponseWriter, r *http.Request) error {
+func (s *server) serveMetrics(w http.ResponseWriter, r *http.Request) error {
 	if s.Metrics == nil {
 		return oci.ErrNotFound
 	}
@@ -76,31 +76,31 @@ func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
 	return err == nil
 }
 
-// status answers GET /flotilla/v1/status. An account that may not administer is
-// told of no digests: it may not know the repositories that they are of.
-func (s *server) status(w http.ResponseWriter, r *http.Request) error {
-	v := visitOf(r)
-	digests := v.action == auth.Admin.String() || s.Auth.Open() || s.Auth.Allow(v.who, "", auth.Admin) == nil
+// getStatus handles GET /flotilla/v1/status. Blob digests are shown only to administrators, because
+// they may belong to repositories that other accounts cannot see.
+func (s *server) getStatus(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	digests := state.action == auth.Admin.String() || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Admin) == nil
 	return writeJSON(w, http.StatusOK, s.Status(r.Context(), digests))
 }
 
-// base answers GET /v2/ (end-1): this is a registry. It needs no other node, so that
-// clients get the answer during an election too.
-func (s *server) base(w http.ResponseWriter, r *http.Request) error {
-	if visitOf(r).who.ByCertificate() && s.meshLevel() >= levelInvitation {
+// getAPIVersionCheck handles GET /v2/ (end-1). It contacts no other node, so it also works during an
+// election.
+func (s *server) getAPIVersionCheck(w http.ResponseWriter, r *http.Request) error {
+	if requestStateFrom(r).principal.ByCertificate() && s.meshLevel() >= levelInviteLogin {
 		if err := s.Auth.InviteLogin(w, r); err != nil {
-			visitOf(r).action = "" // no refusal for the audit log
-			return s.challenge(w, r, err)
+			requestStateFrom(r).action = "" // an invitation to log in is not a refusal, so skip the audit log
+			return s.addAuthChallenge(w, r, err)
 		}
 	}
 	return writeJSON(w, http.StatusOK, struct{}{})
 }
 
-// levelInvitation is a feature level whose nodes understand the answers to
-// Authority.InviteLogin. The client's next request may reach another node.
-const levelInvitation = 6
+// levelInviteLogin is the feature level at which all nodes understand a client's reply to
+// Authority.InviteLogin. All must, because the reply may reach another node.
+const levelInviteLogin = 6
 
-// extension is described in distribution-spec, extensions/_oci.md.
+// extension is an entry of the discovery response; see distribution-spec, extensions/_oci.md.
 type extension struct {
 	Name        string   `json:"name"`
 	URL         string   `json:"url"`
@@ -108,8 +108,7 @@ type extension struct {
 	Endpoints   []string `json:"endpoints"`
 }
 
-// listExtensions answers GET _oci/ext/discover, for the registry or for a
-// repository.
+// listExtensions handles GET _oci/ext/discover, for the registry or for one repository.
 func (s *server) listExtensions(w http.ResponseWriter, r *http.Request) error {
 	list := []extension{{
 		Name:        "_oci",

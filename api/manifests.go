@@ -17,24 +17,24 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// maxTags bounds the tags of one push; the specification asks for at least 10.
-const maxTags = 100
+// maxTagsPerRequest limits the tags that one push sets. The specification requires at least 10.
+const maxTagsPerRequest = 100
 
-// getManifest answers GET and HEAD (end-3). The manifest is sent as it was
-// pushed whatever Accept says: it has one form, and its digest.
+// getManifest handles GET and HEAD of a manifest (end-3). It ignores Accept and sends the manifest
+// as it was pushed, because a conversion would change the digest.
 func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return err
 	}
 	repo := mux.Vars(r)["name"]
-	if s.mirrored(repo) {
+	if s.isMirrored(repo) {
 		d, warning, err := s.Mirror.Manifest(r.Context(), repo, ref)
 		if err != nil {
 			return err
 		}
 		if warning != "" {
-			warn(w, warning)
+			addWarningHeader(w, warning)
 		}
 		ref = oci.Reference{Digest: d}
 	}
@@ -42,18 +42,18 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if m.Stale { // may go before another names it: have it pushed again
+	if m.Stale { // the manifest may expire before an index refers to it, so make the client push it again
 		return oci.ErrManifestUnknown
 	}
-	warnAge(w, m.Freshness)
+	warnIfStale(w, m.Freshness)
 	w.Header().Set("Content-Type", m.MediaType)
 	switch {
 	case m.Body != nil:
 		return serveContent(w, r, m.Digest, bytes.NewReader(m.Body))
 	case r.Method == http.MethodHead:
-		return serveSize(w, r, m.Digest, m.Size)
+		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}
-	content, _, err := s.openSized(r.Context(), m.Digest, m.Size, s.Blobs.Open)
+	content, _, err := s.openWithSizeCheck(r.Context(), m.Digest, m.Size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
@@ -61,21 +61,21 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	return serveContent(w, r, m.Digest, content)
 }
 
-// putManifest answers PUT (end-7a, end-7b).
+// putManifest handles PUT of a manifest (end-7a, end-7b).
 func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	repo := mux.Vars(r)["name"]
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return err
 	}
-	tags, err := tagParameters(r)
+	tags, err := parseTagParams(r)
 	if err != nil {
 		return err
 	}
-	if err := s.Room(); err != nil { // names need room too, in the part of the disk that blobs leave them
+	if err := s.Room(); err != nil { // metadata also needs disk space, from the reserve that blobs leave free
 		return err
 	}
-	body, done, err := s.readManifest(r)
+	body, done, err := s.readManifestBody(r)
 	defer done()
 	if err != nil {
 		return err
@@ -86,29 +86,29 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 			return oci.ErrDigestInvalid.Because("the manifest has the digest %s, which is not the one in the URL", d)
 		}
 	}
-	m, err := s.parseManifest(r, d, body)
+	m, err := s.parseManifestThrottled(r, d, body)
 	if err != nil {
 		return err
 	}
-	if err := s.linkSkipped(r, repo, m); err != nil {
+	if err := s.linkSkippedUploads(r, repo, m); err != nil {
 		return err
 	}
-	var was named
+	var previous previousTarget
 	if ref.Tag != "" {
-		was = s.namedBefore(r, repo, ref)
+		previous = s.lookupPreviousTarget(r, repo, ref)
 	}
-	if err := s.storeManifest(r, m, body, withTag(tags, ref.Tag)); err != nil {
+	if err := s.storeManifest(r, m, body, appendUniqueTag(tags, ref.Tag)); err != nil {
 		return err
 	}
-	v := visitOf(r)
-	v.done = append(v.done, slog.String("digest", d.String()))
-	if was.digest != "" && was.digest != d {
-		v.done = append(v.done, slog.String("replaced", was.digest.String()))
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("digest", d.String()))
+	if previous.digest != "" && previous.digest != d {
+		state.auditAttrs = append(state.auditAttrs, slog.String("replaced", previous.digest.String()))
 	}
 	if len(tags) > 0 {
-		v.done = append(v.done, slog.Any("tags", tags))
+		state.auditAttrs = append(state.auditAttrs, slog.Any("tags", tags))
 	}
-	s.locate(w, r, "/v2/"+repo+"/manifests/"+d.String())
+	s.setLocation(w, r, "/v2/"+repo+"/manifests/"+d.String())
 	h := w.Header()
 	h.Set("Docker-Content-Digest", d.String())
 	if m.Subject != nil {
@@ -121,8 +121,9 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// storeManifest commits m under the tags, after placing a body that is too large
-// to ride in the log. The policy comes last, as it is when the bytes have come.
+// storeManifest commits m with the given tags. A body that is too large for the Raft log is first
+// stored as a blob. Immutable tags are determined last, so the policy in force at commit time
+// applies.
 func (s *server) storeManifest(r *http.Request, m oci.Manifest, body []byte, tags []string) error {
 	place := func() error { return nil }
 	if large := body; len(large) > s.Catalog.InlineLimit() {
@@ -130,15 +131,14 @@ func (s *server) storeManifest(r *http.Request, m oci.Manifest, body []byte, tag
 		body = nil
 	}
 	repo := mux.Vars(r)["name"]
-	return s.placeAndName(r, placing{place: place, again: place, name: func(placed time.Time) error {
-		return s.Catalog.PutManifest(as(r), metadata.Put{
+	return s.storeAndCommit(r, pushSteps{store: place, renew: place, commit: func(placed time.Time) error {
+		return s.Catalog.PutManifest(contextWithActor(r), metadata.Put{
 			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.immutableTags(repo, tags),
 		})
 	}})
 }
 
-// deleteManifest answers DELETE of a tag or of a manifest with all its tags
-// (end-9).
+// deleteManifest handles DELETE of a tag, or of a manifest with all its tags (end-9).
 func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
@@ -148,62 +148,64 @@ func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	deleted(w, everywhere)
+	writeDeleteAccepted(w, everywhere)
 	return nil
 }
 
-// deleteReference deletes a tag, or a manifest with all its tags. The sender of r may.
+// deleteReference deletes a tag, or a manifest with all its tags. The caller must have authorized
+// the request.
 func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference) (everywhere bool, err error) {
-	was := s.namedBefore(r, repo, ref)
+	previous := s.lookupPreviousTarget(r, repo, ref)
 	switch {
 	case ref.Digest == "":
 		if err = s.checkTagsMutable(repo, ref.Tag); err == nil {
-			everywhere, err = s.Catalog.DeleteTag(as(r), repo, ref.Tag)
+			everywhere, err = s.Catalog.DeleteTag(contextWithActor(r), repo, ref.Tag)
 		}
 	case s.Auth.HasImmutable(repo):
-		everywhere, err = s.deleteUnlessImmutable(as(r), repo, ref.Digest)
+		everywhere, err = s.deleteUnlessImmutable(contextWithActor(r), repo, ref.Digest)
 	default:
-		everywhere, err = s.Catalog.DeleteManifest(as(r), repo, ref.Digest)
+		everywhere, err = s.Catalog.DeleteManifest(contextWithActor(r), repo, ref.Digest)
 	}
 	if err != nil {
 		return false, err
 	}
-	v := visitOf(r)
-	if was.digest != "" {
-		v.done = append(v.done, slog.String("digest", was.digest.String()))
+	state := requestStateFrom(r)
+	if previous.digest != "" {
+		state.auditAttrs = append(state.auditAttrs, slog.String("digest", previous.digest.String()))
 	}
-	if len(was.tags) > 0 {
-		v.done = append(v.done, slog.Any("tags", was.tags))
+	if len(previous.tags) > 0 {
+		state.auditAttrs = append(state.auditAttrs, slog.Any("tags", previous.tags))
 	}
 	return everywhere, nil
 }
 
-// deleted answers a DELETE that has been committed.
-func deleted(w http.ResponseWriter, everywhere bool) {
+// writeDeleteAccepted sends 202 for a committed delete, with a warning if some nodes have not
+// applied it yet.
+func writeDeleteAccepted(w http.ResponseWriter, everywhere bool) {
 	if !everywhere {
-		warn(w, "deleted, but not yet applied on every node; some may serve it for a while")
+		addWarningHeader(w, "deleted, but not yet applied on every node; some may serve it for a while")
 	}
 	w.WriteHeader(http.StatusAccepted)
 }
 
 const (
-	// smallManifest is what nearly all manifests fit in; these are bounded as
-	// the bodies of blobs are.
-	smallManifest = 256 << 10
-	// maxLarge is how many larger ones may be in memory at once, of which one
-	// account may have sent maxLargeOf, and maxParsing how many of them may be
-	// parsed, which takes many times their size for a moment.
-	maxLarge   = 64
-	maxLargeOf = maxLarge / 4
-	maxParsing = 2
+	// smallManifestSize covers nearly all manifests. Bodies up to this size are limited only by
+	// limitConcurrentUploads.
+	smallManifestSize = 256 << 10
+	// These constants limit larger manifests: how many are held in memory, how many of those belong
+	// to one account, and how many are parsed at a time. Parsing briefly needs many times the
+	// manifest's size.
+	maxLargeManifests           = 64
+	maxLargeManifestsPerAccount = maxLargeManifests / 4
+	maxConcurrentParses         = 2
 )
 
-// parseManifest has large bodies wait for their turn.
-func (s *server) parseManifest(r *http.Request, d digest.Digest, body []byte) (oci.Manifest, error) {
-	if len(body) > smallManifest {
+// parseManifestThrottled parses a manifest, and limits how many large ones are parsed at a time.
+func (s *server) parseManifestThrottled(r *http.Request, d digest.Digest, body []byte) (oci.Manifest, error) {
+	if len(body) > smallManifestSize {
 		select {
-		case s.parsing <- struct{}{}:
-			defer func() { <-s.parsing }()
+		case s.parseSlots <- struct{}{}:
+			defer func() { <-s.parseSlots }()
 		case <-r.Context().Done():
 			return oci.Manifest{}, context.Cause(r.Context())
 		}
@@ -211,21 +213,21 @@ func (s *server) parseManifest(r *http.Request, d digest.Digest, body []byte) (o
 	return oci.ParseManifest(r.Header.Get("Content-Type"), d, body)
 }
 
-// readManifest reads a body of at most oci.MaxManifest. The caller calls done
-// when the body may be forgotten.
-func (s *server) readManifest(r *http.Request) (body []byte, done func(), err error) {
-	done = func() {}
+// readManifestBody reads a body of at most oci.MaxManifest bytes. The caller must call release when
+// it no longer needs the body, even after an error.
+func (s *server) readManifestBody(r *http.Request) (body []byte, release func(), err error) {
+	release = func() {}
 	if r.ContentLength > oci.MaxManifest {
-		return nil, done, oci.ErrManifestTooLarge
+		return nil, release, oci.ErrManifestTooLarge
 	}
-	keepPace(r, oci.MaxManifest)
-	body, err = io.ReadAll(io.LimitReader(r.Body, smallManifest))
-	if err == nil && len(body) == smallManifest {
-		if done, err = s.enterLarge(visitOf(r).name); err != nil {
-			return nil, done, err
+	requireMinBodyRate(r, oci.MaxManifest)
+	body, err = io.ReadAll(io.LimitReader(r.Body, smallManifestSize))
+	if err == nil && len(body) == smallManifestSize {
+		if release, err = s.acquireLargeManifestSlot(requestStateFrom(r).accountName); err != nil {
+			return nil, release, err
 		}
 		var rest []byte
-		rest, err = io.ReadAll(io.LimitReader(r.Body, oci.MaxManifest-smallManifest+1))
+		rest, err = io.ReadAll(io.LimitReader(r.Body, oci.MaxManifest-smallManifestSize+1))
 		body = append(body, rest...)
 	}
 	switch {
@@ -234,44 +236,45 @@ func (s *server) readManifest(r *http.Request) (body []byte, done func(), err er
 	case len(body) > oci.MaxManifest:
 		err = oci.ErrManifestTooLarge
 	}
-	return body, done, err
+	return body, release, err
 }
 
-// enterLarge takes a place among the large manifests for one that the account
-// sends, until leave is called. No account gets so many that others find none.
-func (s *server) enterLarge(name string) (leave func(), err error) {
-	most := maxLargeOf
-	if s.Auth.Open() { // all clients are anonymous
-		most = maxLarge
+// acquireLargeManifestSlot reserves memory for one large manifest until release is called. The
+// per-account limit keeps one account from taking all slots.
+func (s *server) acquireLargeManifestSlot(account string) (release func(), err error) {
+	limit := maxLargeManifestsPerAccount
+	if s.Auth.Open() { // without accounts, all clients share one name
+		limit = maxLargeManifests
 	}
-	if !s.manifests.enter(name, most) {
-		return func() {}, oci.ErrTooManyRequests.Because("%s is uploading too many large manifests at once", name)
+	if !s.largeManifestsByAccount.tryAcquire(account, limit) {
+		return func() {}, oci.ErrTooManyRequests.Because("%s is uploading too many large manifests at once", account)
 	}
 	select {
-	case s.large <- struct{}{}:
-		return func() { <-s.large; s.manifests.leave(name) }, nil
+	case s.largeManifestSlots <- struct{}{}:
+		return func() { <-s.largeManifestSlots; s.largeManifestsByAccount.release(account) }, nil
 	default:
-		s.manifests.leave(name)
+		s.largeManifestsByAccount.release(account)
 		return func() {}, oci.ErrTooManyRequests.Because("clients are uploading too many large manifests at once")
 	}
 }
 
-// tagParameters returns the tags in r's query, each once.
-func tagParameters(r *http.Request) ([]string, error) {
+// parseTagParams returns the distinct values of the query parameter tag.
+func parseTagParams(r *http.Request) ([]string, error) {
 	var tags []string
 	for _, tag := range r.URL.Query()["tag"] {
 		if err := oci.CheckTag(tag); err != nil {
 			return nil, err
 		}
-		if tags = withTag(tags, tag); len(tags) > maxTags {
-			return nil, oci.ErrTooManyTags.Because("a request can set at most %d tags", maxTags)
+		if tags = appendUniqueTag(tags, tag); len(tags) > maxTagsPerRequest {
+			return nil, oci.ErrTooManyTags.Because("a request can set at most %d tags", maxTagsPerRequest)
 		}
 	}
 	return tags, nil
 }
 
-// withTag returns tags and tag, unless that is empty or among them.
-func withTag(tags []string, tag string) []string {
+// appendUniqueTag appends tag unless it is empty or already present. It never modifies the backing
+// array of tags.
+func appendUniqueTag(tags []string, tag string) []string {
 	if tag == "" || slices.Contains(tags, tag) {
 		return tags
 	}

@@ -20,71 +20,71 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Mirror has repositories of other registries as repositories of this one,
-// called HOST/NAME.
+// Mirror serves the repositories of upstream registries under the local names HOST/NAME.
 type Mirror interface {
-	// Resolve returns the repository that a client means by name in the registry
-	// host, or by name alone where host is "". ok is false where no upstream has
-	// it. The name that it returns means the same repository.
+	// Resolve maps name in the registry host to a local repository name. An empty host means that
+	// the client named no registry. ok is false if no upstream serves the name. Resolving the
+	// returned name gives the same repository again.
 	Resolve(host, name string) (repo string, ok bool)
-	// Pushes returns nil where clients may push to a mirrored repository.
+	// Pushes returns nil if clients may push to the mirrored repository.
 	Pushes(repo string) error
-	// Manifest returns the digest that ref names in a mirrored repository, whose
-	// manifest the catalogue has then. A warning says how old a copy is that the
-	// upstream does not confirm.
+	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
+	// manifest. If the upstream could not confirm a cached result, warning gives its age.
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
-	// Tags lists the tags of a mirrored repository, in byte order, and Referrers the
-	// manifests there that refer to one: all at once. A warning says that these are
-	// only those here.
+	// Tags returns all tags of a mirrored repository in byte order, and Referrers all manifests
+	// whose subject is the given digest. If the upstream could not be asked, both return only local
+	// results and set warning.
 	Tags(ctx context.Context, repo string) (tags []string, warning string, err error)
 	Referrers(ctx context.Context, repo string, of digest.Digest) (list []v1.Descriptor, warning string, err error)
-	// Blob returns the size of a blob that a mirrored repository has.
+	// Blob returns the size of a blob in a mirrored repository.
 	Blob(ctx context.Context, repo string, d digest.Digest) (size int64, err error)
-	// HasHere reports whether an image here of a mirrored repository has a blob. No upstream
-	// is asked.
+	// HasHere reports whether a locally stored manifest of the mirrored repository refers to the
+	// blob. It never contacts the upstream.
 	HasHere(ctx context.Context, repo string, d digest.Digest) bool
-	// Missing returns the blobs of a mirrored image that its repository does not link.
+	// Missing returns the blobs of a mirrored image that are not linked in its repository.
 	Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor
-	// Open returns the bytes of what Blob found, be it while they come in.
+	// Open opens a blob that Blob has found. The blob can be read while it is still being
+	// downloaded.
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
 }
 
 // noMirror is the Mirror of a registry without upstreams.
 type noMirror struct{ Mirror }
 
-// Resolve implements Mirror: no other method is called then.
+// Resolve implements Mirror. It matches nothing, so the other methods are never called.
 func (noMirror) Resolve(string, string) (string, bool) { return "", false }
 
-// mirrored reports whether repo, a name that Resolve has seen, is of an upstream.
-func (s *server) mirrored(repo string) bool {
+// isMirrored reports whether an upstream serves repo, which must already be resolved.
+func (s *server) isMirrored(repo string) bool {
 	_, ok := s.Mirror.Resolve("", repo)
 	return ok
 }
 
-// unlinked reports whether repo is mirrored, takes pushes, and has no link to d that a push
-// could rely on.
-func (s *server) unlinked(repo string, d digest.Digest) bool {
-	if !s.mirrored(repo) || s.Mirror.Pushes(repo) != nil {
+// needsLinkForPush reports whether repo is a mirrored repository that accepts pushes, and lacks a
+// fresh link to d that a pushed manifest could rely on.
+func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
+	if !s.isMirrored(repo) || s.Mirror.Pushes(repo) != nil {
 		return false
 	}
 	link, err := s.Catalog.BlobHere(repo, d)
 	return err != nil || link.Stale
 }
 
-// linkSkipped stores the parts of a pushed manifest that repo has from its upstream. The
-// client skipped them since HEAD found them: blobs, and whole images of an index.
-func (s *server) linkSkipped(r *http.Request, repo string, m oci.Manifest) error {
-	if !s.mirrored(repo) {
+// linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream
+// content. The client did not upload them because HEAD found them. They can be blobs, or whole child
+// images of an index.
+func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest) error {
+	if !s.isMirrored(repo) {
 		return nil
 	}
 	for _, b := range m.Blobs {
-		if err := s.linkCached(r, repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
-			return err // the metadata lists missing blobs when it refuses the manifest
+		if err := s.linkCachedBlob(r, repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+			return err // ErrBlobUnknown is left to the metadata, which lists all missing blobs when it refuses the manifest
 		}
 	}
 	for _, child := range m.Children {
 		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
-			switch err := s.linkCached(r, repo, b.Digest); {
+			switch err := s.linkCachedBlob(r, repo, b.Digest); {
 			case errors.Is(err, oci.ErrBlobUnknown):
 				return oci.ErrManifestBlobUnknown.Because("the mesh has the manifest %s of this index, but not its layers: push that image under a tag first", child.Digest)
 			case err != nil:
@@ -95,76 +95,75 @@ func (s *server) linkSkipped(r *http.Request, repo string, m oci.Manifest) error
 	return nil
 }
 
-// linkCached stores a blob that repo has from its upstream as if r had uploaded it.
-func (s *server) linkCached(r *http.Request, repo string, d digest.Digest) error {
-	if !s.unlinked(repo, d) {
+// linkCachedBlob stores and links a cached upstream blob as if r had uploaded it.
+func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) error {
+	if !s.needsLinkForPush(repo, d) {
 		return nil
 	}
 	ctx := r.Context()
-	size, err := s.Mirror.Blob(ctx, repo, d) // knowing a digest gives no access to other repositories
+	size, err := s.Mirror.Blob(ctx, repo, d) // the blob must belong to repo: knowing a digest grants no access
 	if err != nil {
 		return err
 	}
-	content, size, err := s.openSized(ctx, d, size, s.Blobs.Open)
+	content, size, err := s.openWithSizeCheck(ctx, d, size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	return s.placeAndName(r, placing{
-		place: func() error { return s.Blobs.Put(ctx, d, size, content) },
-		again: func() error { return s.Blobs.Renew(ctx, d) },
-		name:  func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
+	return s.storeAndCommit(r, pushSteps{
+		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
+		renew:  func() error { return s.Blobs.Renew(ctx, d) },
+		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
 	})
 }
 
-// pageOf returns the page of a whole list that p asks for. key is what the list is in
-// the order of.
-func pageOf[T any](all []T, p metadata.Page, key func(T) string) (l metadata.List[T]) {
+// paginate returns page p of a complete list, which must be sorted by key.
+func paginate[T any](all []T, p metadata.Page, key func(T) string) (l metadata.List[T]) {
 	from := 0
 	if p.Last != "" {
 		from = sort.Search(len(all), func(i int) bool { return key(all[i]) > p.Last })
 	}
-	const most = 10_000 // as of the mesh's own
-	n := most
+	const maxPageSize = 10_000 // same limit as for local repositories
+	n := maxPageSize
 	if p.N >= 0 {
-		n = min(p.N, most)
+		n = min(p.N, maxPageSize)
 	}
 	l.Items = all[from:min(from+n, len(all))]
 	l.More = from+n < len(all)
 	return l
 }
 
-// mirroredTags is Catalog.Tags for a mirrored repository.
-func (s *server) mirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
+// listMirroredTags is the equivalent of Catalog.Tags for a mirrored repository.
+func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
 	all, warning, err := s.Mirror.Tags(r.Context(), repo)
 	if err != nil {
 		return l, err
 	}
 	if warning != "" {
-		warn(w, warning)
+		addWarningHeader(w, warning)
 	}
-	return pageOf(all, p, func(tag string) string { return tag }), nil
+	return paginate(all, p, func(tag string) string { return tag }), nil
 }
 
-// mirroredReferrers is Catalog.Referrers for a mirrored repository.
-func (s *server) mirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, of digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
-	list, warning, err := s.Mirror.Referrers(r.Context(), repo, of)
+// listMirroredReferrers is the equivalent of Catalog.Referrers for a mirrored repository.
+func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, subject digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
+	list, warning, err := s.Mirror.Referrers(r.Context(), repo, subject)
 	if err != nil {
 		return l, err
 	}
 	if warning != "" {
-		warn(w, warning)
+		addWarningHeader(w, warning)
 	}
 	all := slices.DeleteFunc(slices.Clone(list), func(d v1.Descriptor) bool { return artifactType != "" && d.ArtifactType != artifactType })
 	slices.SortFunc(all, func(a, b v1.Descriptor) int { return strings.Compare(a.Digest.String(), b.Digest.String()) })
-	return pageOf(all, p, func(d v1.Descriptor) string { return d.Digest.String() }), nil
+	return paginate(all, p, func(d v1.Descriptor) string { return d.Digest.String() }), nil
 }
 
-// byHost serves /HOST/v2/... as /v2/HOST/..., where HOST is an upstream: some
-// clients put a path between a mirror's address and the API.
-func (s *server) byHost(h http.Handler) http.Handler {
+// withHostPrefixRewrite serves /HOST/v2/... as /v2/HOST/... if HOST is an upstream. Some clients put
+// the path of a mirror's URL before /v2.
+func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u, ok := s.withoutHost(r.URL); ok {
+		if u, ok := s.rewriteHostPrefix(r.URL); ok {
 			moved := *r
 			moved.URL = u
 			r = &moved
@@ -173,29 +172,30 @@ func (s *server) byHost(h http.Handler) http.Handler {
 	})
 }
 
-func (s *server) withoutHost(u *url.URL) (*url.URL, bool) {
+// rewriteHostPrefix converts /HOST/v2/... to /v2/HOST/..., and reports false for any other URL.
+func (s *server) rewriteHostPrefix(u *url.URL) (*url.URL, bool) {
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
-	named := host == "localhost" || strings.ContainsAny(host, ".:_") // as a registry is: an upstream may have all names
-	host = strings.ReplaceAll(host, ":", "_")                        // as in the names of repositories
-	if !found || !named || strings.Contains(host, "/") || rest != "" && rest[0] != '/' || !s.mirrored(host+"/any") {
+	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
+	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT
+	if !found || !looksLikeHost || strings.Contains(host, "/") || rest != "" && rest[0] != '/' || !s.isMirrored(host+"/any") {
 		return nil, false
 	}
 	moved := *u
-	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // else it is the API's own
+	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
 		rest = "/" + host + rest
 	}
 	moved.Path, moved.RawPath = "/v2"+rest, ""
-	if !plain(u, true) {
-		moved.RawPath = u.EscapedPath() // which is refused
+	if !hasOnlyAllowedEscapes(u, true) {
+		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
 	}
 	return &moved, true
 }
 
-// freely reports whether r reads a mirrored repository that anybody may read. Its
-// credentials are not looked at then: clients that have some for the upstream
-// show them to its mirrors too, and those that are challenged show them to
-// any server that does so.
-func (s *server) freely(r *http.Request, act auth.Action) bool {
+// isPublicMirrorRead reports whether r reads a mirrored repository that anonymous clients may read.
+// The credentials of such a request are ignored. Clients send their upstream credentials to its
+// mirrors too, where they would be invalid, and a challenge would prompt other clients to send
+// theirs.
+func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
 	repo := mux.Vars(r)["name"]
-	return act&^(auth.Pull|auth.List) == 0 && s.mirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
+	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
 }

@@ -12,13 +12,13 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// repository returns the repository that r means by the name in its path. Every
-// request that names one is resolved here, before it is asked who may use it.
+// resolveRepository maps the name in r's path to a local repository. Every request with a repository
+// name is resolved here before access is checked.
 //
-// A client that takes this registry for a mirror names the registry that it means
-// in the query: distribution-spec, "Registry Proxying". The same name in another
-// registry is another repository, which is here where that one is an upstream.
-func (s *server) repository(w http.ResponseWriter, r *http.Request, name string) (string, error) {
+// A client that uses this registry as a mirror names the original registry in the ns parameter; see
+// distribution-spec, "Registry Proxying". The same name in another registry is a different
+// repository, and exists here only if that registry is an upstream.
+func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name string) (string, error) {
 	if err := oci.CheckName(name); err != nil {
 		return "", err
 	}
@@ -33,8 +33,8 @@ func (s *server) repository(w http.ResponseWriter, r *http.Request, name string)
 	if registry == "" {
 		return repo, nil
 	}
-	// An upstream may have all names, so who is meant by this registry's own comes first.
-	switch err := s.isSelf(r, registry); {
+	// Check for this registry's own host first, because the wildcard upstream matches every host.
+	switch err := s.checkHostIsSelf(r, registry); {
 	case err == nil:
 		repo = name
 		if own, ok := s.Mirror.Resolve("", name); ok {
@@ -51,39 +51,40 @@ func (s *server) repository(w http.ResponseWriter, r *http.Request, name string)
 	return repo, nil
 }
 
-// isSelf returns nil where a client that calls this node by r's Host means the
-// same registry by host: the node, the configured public URL, or another member.
-// containerd asks one node in the name of another when it has a list of them.
-func (s *server) isSelf(r *http.Request, host string) error {
+// checkHostIsSelf returns nil if host refers to this registry: the Host of the request, the
+// configured public URL, or another member. containerd, given a list of nodes, may send one node's
+// name to another.
+func (s *server) checkHostIsSelf(r *http.Request, host string) error {
 	scheme, public, _ := strings.Cut(s.Auth.PublicURL(), "://")
 	origin, _ := s.Auth.Origin(r)
-	spoken, _, _ := strings.Cut(origin, "://")
-	if auth.SameHost(spoken, host, r.Host) || auth.SameHost(scheme, host, public) {
+	clientScheme, _, _ := strings.Cut(origin, "://")
+	if auth.SameHost(clientScheme, host, r.Host) || auth.SameHost(scheme, host, public) {
 		return nil
 	}
 	members := s.Catalog.Members()
 	if len(members) == 0 {
 		return oci.ErrUnavailable.Because("this node does not know the members of the mesh yet")
 	}
-	if slices.ContainsFunc(members, func(m metadata.Member) bool { return calls(m, host, r.Host) }) {
+	if slices.ContainsFunc(members, func(m metadata.Member) bool { return isHostOfMember(m, host, r.Host) }) {
 		return nil
 	}
 	return oci.ErrNameUnknown.Because("this registry does not mirror %.255q; if that is its own name, set it with --public-url", host)
 }
 
-// calls reports whether host is what clients call the member that call another
-// one called: by its name, in the same domain, or by its address, at the same port.
-func calls(m metadata.Member, host, called string) bool {
-	one, other := url.URL{Host: host}, url.URL{Host: called}
-	if one.Port() != other.Port() {
+// isHostOfMember reports whether host refers to the member m, for a client that reached this node as
+// requestHost. The ports must be equal. The host name must be the member's address or name, and the
+// name may be qualified with the domain of requestHost.
+func isHostOfMember(m metadata.Member, host, requestHost string) bool {
+	candidate, requested := url.URL{Host: host}, url.URL{Host: requestHost}
+	if candidate.Port() != requested.Port() {
 		return false
 	}
 	address, _, _ := net.SplitHostPort(m.Address)
-	if strings.EqualFold(one.Hostname(), m.Name) || strings.EqualFold(one.Hostname(), address) {
+	if strings.EqualFold(candidate.Hostname(), m.Name) || strings.EqualFold(candidate.Hostname(), address) {
 		return true
 	}
-	label, domain, _ := strings.Cut(one.Hostname(), ".")
+	label, domain, _ := strings.Cut(candidate.Hostname(), ".")
 	name, _, _ := strings.Cut(m.Name, ".")
-	_, same, _ := strings.Cut(other.Hostname(), ".")
-	return strings.EqualFold(label, name) && strings.EqualFold(domain, same)
+	_, requestDomain, _ := strings.Cut(requested.Hostname(), ".")
+	return strings.EqualFold(label, name) && strings.EqualFold(domain, requestDomain)
 }

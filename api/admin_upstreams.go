@@ -9,19 +9,19 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// UpstreamKeeper keeps which registries are mirrored, the same for the whole mesh.
+// UpstreamKeeper manages the upstreams, which are a mesh-wide setting.
 type UpstreamKeeper interface {
-	// Upstreams returns them by host, without passwords.
+	// Upstreams returns the status of all upstreams, sorted by host and without passwords.
 	Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error)
-	// UpstreamSettings returns those that are mirrored as they were given, without
-	// passwords, and asks nobody.
+	// UpstreamSettings returns the configuration of the upstreams that have not been removed,
+	// without passwords. It reads only local state.
 	UpstreamSettings() ([]admin.Upstream, error)
-	// CheckUpstream returns u in the form that it would be kept in, or ErrUnsupported.
+	// CheckUpstream validates u and returns it in normalised form, or returns ErrUnsupported.
 	CheckUpstream(u admin.Upstream) (admin.Upstream, error)
-	// AddUpstream adds an upstream, or changes the one of that host.
+	// AddUpstream adds an upstream, or replaces the one with the same host.
 	AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error)
-	// RemoveUpstream ends the mirroring; ErrNotFound where there is none. What is
-	// here stays and is served.
+	// RemoveUpstream stops mirroring an upstream. Stored images remain available. It returns
+	// ErrNotFound if the upstream does not exist.
 	RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
 }
 
@@ -37,7 +37,7 @@ func CheckUpstreamLevel(c *metadata.Catalog) error {
 	return nil
 }
 
-// noUpstreams is the UpstreamKeeper of a registry that mirrors none.
+// noUpstreams is the UpstreamKeeper of a registry that does not support mirroring.
 type noUpstreams struct{}
 
 func (noUpstreams) Upstreams(context.Context) ([]admin.UpstreamStatus, error) { return nil, nil }
@@ -56,39 +56,39 @@ func (noUpstreams) RemoveUpstream(context.Context, string, string) (admin.Upstre
 	return admin.UpstreamChange{}, oci.ErrNotFound
 }
 
-// listUpstreams answers GET /flotilla/v1/upstreams with {"upstreams": [...]}.
+// listUpstreams handles GET /flotilla/v1/upstreams.
 func (s *server) listUpstreams(w http.ResponseWriter, r *http.Request) error {
 	all, err := s.Admin.Upstreams(r.Context())
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, admin.UpstreamList{Upstreams: some(all)})
+	return writeJSON(w, http.StatusOK, admin.UpstreamList{Upstreams: emptyIfNil(all)})
 }
 
-// addUpstream answers POST /flotilla/v1/upstreams of an Upstream.
+// addUpstream handles POST /flotilla/v1/upstreams, whose body is an admin.Upstream.
 func (s *server) addUpstream(w http.ResponseWriter, r *http.Request) error {
 	var u admin.Upstream
-	if err := readJSON(r, &u); err != nil {
+	if err := decodeJSONBody(r, &u); err != nil {
 		return err
 	}
-	done, err := s.Admin.AddUpstream(r.Context(), visitOf(r).name, u)
+	result, err := s.Admin.AddUpstream(r.Context(), requestStateFrom(r).accountName, u)
 	if err != nil {
 		return err
 	}
-	visitOf(r).subject = u.Host
-	return writeJSON(w, http.StatusCreated, done)
+	requestStateFrom(r).subject = u.Host
+	return writeJSON(w, http.StatusCreated, result)
 }
 
-// removeUpstream answers DELETE /flotilla/v1/upstreams?host=.
+// removeUpstream handles DELETE /flotilla/v1/upstreams?host=.
 func (s *server) removeUpstream(w http.ResponseWriter, r *http.Request) error {
 	host := r.URL.Query().Get("host")
 	if host == "" {
 		return oci.ErrUnsupported.Because("say host=")
 	}
-	done, err := s.Admin.RemoveUpstream(r.Context(), visitOf(r).name, host)
+	result, err := s.Admin.RemoveUpstream(r.Context(), requestStateFrom(r).accountName, host)
 	if err != nil {
 		return err
 	}
-	visitOf(r).subject = host
-	return writeJSON(w, http.StatusOK, done)
+	requestStateFrom(r).subject = host
+	return writeJSON(w, http.StatusOK, result)
 }

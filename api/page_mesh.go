@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
-// accessPage answers GET /access?who=&what= with the access policy, and with what it
-// lets one account do to one repository.
-func (s *server) accessPage(w http.ResponseWriter, r *http.Request) error {
+// serveAccessPage handles GET /access?who=&what=. It shows the accounts and the access policy, and
+// checks what the account who may do to the repository what.
+func (s *server) serveAccessPage(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
-	view := web.Access{Frame: s.frame(r, "Access"), Who: shorten(strings.TrimSpace(q.Get("who"))), What: shorten(strings.TrimSpace(q.Get("what")))}
+	view := web.Access{Frame: s.newPageFrame(r, "Access"), Who: truncateForLog(strings.TrimSpace(q.Get("who"))), What: truncateForLog(strings.TrimSpace(q.Get("what")))}
 	view.Here = "/access"
 	if s.Auth.Open() {
 		return s.pages.Write(w, http.StatusOK, view)
@@ -37,18 +37,19 @@ func (s *server) accessPage(w http.ResponseWriter, r *http.Request) error {
 		view.Immutable = append(view.Immutable, web.Immutable(one))
 	}
 	if view.What != "" {
-		s.addAnswer(&view)
+		s.addPermissionCheck(&view)
 	}
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// addAnswer adds what the account may do to the repository, or why that cannot be said.
-func (s *server) addAnswer(view *web.Access) {
+// addPermissionCheck adds what the account may do to the repository and which rule decides, or the
+// error that prevented the check.
+func (s *server) addPermissionCheck(view *web.Access) {
 	decided, err := s.Auth.Decide(view.Who, view.What)
 	view.Answer = &web.Answer{Allow: decided.Allow}
 	switch {
 	case err != nil:
-		view.Answer.Why = told(err).Message
+		view.Answer.Why = toClientError(err).Message
 	case decided.Admin:
 		view.Answer.Why = view.Who + " is an administrator."
 	case decided.Rule >= 0:
@@ -61,17 +62,16 @@ func (s *server) addAnswer(view *web.Access) {
 	}
 }
 
-// maxFailures is how many failures of a sync a page shows.
-const maxFailures = 5
+const maxShownSyncFailures = 5
 
-// upstreamsPage answers GET /upstreams.
-func (s *server) upstreamsPage(w http.ResponseWriter, r *http.Request) error {
+// serveUpstreamsPage handles GET /upstreams.
+func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) error {
 	all, err := s.Admin.Upstreams(r.Context())
 	if err != nil {
 		return err
 	}
-	view := web.Upstreams{Frame: s.frame(r, "Upstreams")}
-	view.Here, view.Every = "/upstreams", refreshMesh
+	view := web.Upstreams{Frame: s.newPageFrame(r, "Upstreams")}
+	view.Here, view.Every = "/upstreams", meshRefreshSeconds
 	for _, u := range all {
 		row := web.Upstream{Host: u.Host, URL: u.URL, Coordinator: u.Coordinator, State: "reachable", At: u.At, Today: u.BytesToday}
 		switch {
@@ -80,7 +80,7 @@ func (s *server) upstreamsPage(w http.ResponseWriter, r *http.Request) error {
 		case u.Offline:
 			row.State = "offline: not asked"
 		case !u.Reachable:
-			row.State, row.Trouble, row.Answer = "unreachable", true, cut(u.Answer)
+			row.State, row.Trouble, row.Answer = "unreachable", true, truncateForDisplay(u.Answer)
 		case u.At.IsZero():
 			row.State = "not asked yet"
 		}
@@ -96,14 +96,14 @@ func (s *server) upstreamsPage(w http.ResponseWriter, r *http.Request) error {
 	for _, one := range status.Syncs {
 		row := web.Sync{
 			Repositories: one.Repo, Tags: one.Sync.Tags, Platforms: one.Platforms, State: one.State, Trouble: one.State == admin.SyncBehind,
-			Why: cut(one.Why), Done: one.TagsDone, Of: one.Tags, Succeeded: one.Succeeded, Next: one.Next,
+			Why: truncateForDisplay(one.Why), Done: one.TagsDone, Of: one.Tags, Succeeded: one.Succeeded, Next: one.Next,
 		}
-		for _, f := range one.Failures[:min(len(one.Failures), maxFailures)] {
+		for _, f := range one.Failures[:min(len(one.Failures), maxShownSyncFailures)] {
 			name := f.Repo
 			if f.Tag != "" {
 				name += ":" + f.Tag
 			}
-			row.Failures = append(row.Failures, cut(name+": "+f.Why))
+			row.Failures = append(row.Failures, truncateForDisplay(name+": "+f.Why))
 		}
 		view.Syncs = append(view.Syncs, row)
 	}

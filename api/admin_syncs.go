@@ -8,21 +8,22 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Syncer keeps what is copied from upstreams, the same for the whole mesh.
+// Syncer manages the syncs, which are a mesh-wide setting.
 type Syncer interface {
-	// Syncs returns the syncs, by repositories.
+	// Syncs returns all syncs, sorted by repository pattern.
 	Syncs(ctx context.Context) ([]admin.Sync, error)
-	// AddSync adds a sync, or changes the one of these repositories, and begins it.
+	// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
 	AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error)
-	// RemoveSync ends a sync; ErrNotFound where there is none. What it copied stays.
+	// RemoveSync removes a sync but keeps the images that it copied. It returns ErrNotFound if the
+	// sync does not exist.
 	RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error)
-	// RunSync begins a sync now, unless it runs.
+	// RunSync starts a run now, unless one is in progress.
 	RunSync(ctx context.Context, repo string) error
-	// SyncStatus returns how far each sync is.
+	// SyncStatus reports the progress of each sync.
 	SyncStatus(ctx context.Context) (admin.SyncsStatus, error)
 }
 
-// noSyncs is the Syncer of a registry that mirrors no other.
+// noSyncs is the Syncer of a registry without upstreams.
 type noSyncs struct{}
 
 func (noSyncs) Syncs(context.Context) ([]admin.Sync, error) { return nil, nil }
@@ -41,54 +42,54 @@ func (noSyncs) SyncStatus(context.Context) (admin.SyncsStatus, error) {
 	return admin.SyncsStatus{}, nil
 }
 
-// listSyncs answers GET /flotilla/v1/syncs with {"syncs": [...]}.
+// listSyncs handles GET /flotilla/v1/syncs.
 func (s *server) listSyncs(w http.ResponseWriter, r *http.Request) error {
 	all, err := s.Admin.Syncs(r.Context())
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, admin.SyncList{Syncs: some(all)})
+	return writeJSON(w, http.StatusOK, admin.SyncList{Syncs: emptyIfNil(all)})
 }
 
-// addSync answers POST /flotilla/v1/syncs of a Sync.
+// addSync handles POST /flotilla/v1/syncs, whose body is an admin.Sync.
 func (s *server) addSync(w http.ResponseWriter, r *http.Request) error {
 	var sync admin.Sync
-	if err := readJSON(r, &sync); err != nil {
+	if err := decodeJSONBody(r, &sync); err != nil {
 		return err
 	}
-	done, err := s.Admin.AddSync(r.Context(), visitOf(r).name, sync)
+	result, err := s.Admin.AddSync(r.Context(), requestStateFrom(r).accountName, sync)
 	if err != nil {
 		return err
 	}
-	visitOf(r).subject = sync.Repo
-	return writeJSON(w, http.StatusCreated, done)
+	requestStateFrom(r).subject = sync.Repo
+	return writeJSON(w, http.StatusCreated, result)
 }
 
-// removeSync answers DELETE /flotilla/v1/syncs?repo=.
+// removeSync handles DELETE /flotilla/v1/syncs?repo=.
 func (s *server) removeSync(w http.ResponseWriter, r *http.Request) error {
-	repo, err := syncNamed(r)
+	repo, err := parseSyncRepoParam(r)
 	if err != nil {
 		return err
 	}
-	done, err := s.Admin.RemoveSync(r.Context(), visitOf(r).name, repo)
+	result, err := s.Admin.RemoveSync(r.Context(), requestStateFrom(r).accountName, repo)
 	if err != nil {
 		return err
 	}
-	visitOf(r).subject = repo
-	return writeJSON(w, http.StatusOK, done)
+	requestStateFrom(r).subject = repo
+	return writeJSON(w, http.StatusOK, result)
 }
 
-// runSync answers POST /flotilla/v1/syncs/run?repo=.
+// runSync handles POST /flotilla/v1/syncs/run?repo=.
 func (s *server) runSync(w http.ResponseWriter, r *http.Request) error {
-	repo, err := syncNamed(r)
+	repo, err := parseSyncRepoParam(r)
 	if err != nil {
 		return err
 	}
-	visitOf(r).subject = repo
-	return accepted(w, s.Admin.RunSync(r.Context(), repo))
+	requestStateFrom(r).subject = repo
+	return writeAccepted(w, s.Admin.RunSync(r.Context(), repo))
 }
 
-func syncNamed(r *http.Request) (string, error) {
+func parseSyncRepoParam(r *http.Request) (string, error) {
 	repo := r.URL.Query().Get("repo")
 	if repo == "" {
 		return "", oci.ErrUnsupported.Because("say repo=")
@@ -96,12 +97,12 @@ func syncNamed(r *http.Request) (string, error) {
 	return repo, nil
 }
 
-// syncStatus answers GET /flotilla/v1/syncs/status.
-func (s *server) syncStatus(w http.ResponseWriter, r *http.Request) error {
+// getSyncStatus handles GET /flotilla/v1/syncs/status.
+func (s *server) getSyncStatus(w http.ResponseWriter, r *http.Request) error {
 	status, err := s.Admin.SyncStatus(r.Context())
 	if err != nil {
 		return err
 	}
-	status.Syncs = some(status.Syncs)
+	status.Syncs = emptyIfNil(status.Syncs)
 	return writeJSON(w, http.StatusOK, status)
 }

@@ -53,20 +53,20 @@ func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 // responds with the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a
 // change that its sender has not seen.
 func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
-	text, err := readBody(r)
+	text, err := readAdminBody(r)
 	if err != nil {
 		return err
 	}
-	v := visitOf(r)
-	opts := settings.ApplyOptions{Actor: v.name, IfMatch: r.Header.Get("If-Match"), DryRun: r.URL.Query().Has("dry-run")}
+	state := requestStateFrom(r)
+	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: r.URL.Query().Has("dry-run")}
 	changes, result, err := s.document().Apply(r.Context(), text, opts)
 	if err != nil {
 		return err
 	}
 	if !opts.DryRun && changes != "" {
-		v.done = append(v.done, slog.String("changes", shorten(changes)))
+		state.auditAttrs = append(state.auditAttrs, slog.String("changes", truncateForLog(changes)))
 		if _, revision, err := s.Auth.Document(); err == nil {
-			v.done = append(v.done, slog.Uint64("revision", revision))
+			state.auditAttrs = append(state.auditAttrs, slog.Uint64("revision", revision))
 		}
 	}
 	return writeJSON(w, http.StatusOK, admin.Applied{Changes: changes, Everywhere: result.Everywhere, Warnings: result.Warnings})

@@ -52,20 +52,20 @@ func blobFile(t *testing.T, size int64) (*os.File, []byte) {
 // TestFilesReachSendfile: net/http hands a body to sendfile only as an *os.File
 // in an io.LimitedReader, and this must be what arrives there.
 func TestFilesReachSendfile(t *testing.T) {
-	file, content := blobFile(t, 2*fileStride+stride/2)
+	file, content := blobFile(t, 2*sendfileChunkSize+writeChunkSize/2)
 	for name, row := range map[string]struct {
 		rangeHeader string
 		want        []byte
 		pieces      []int64
 	}{
-		"whole": {"", content, []int64{fileStride, fileStride, stride / 2}},
+		"whole": {"", content, []int64{sendfileChunkSize, sendfileChunkSize, writeChunkSize / 2}},
 		"range": {"bytes=16-31", content[16:32], []int64{16}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)
 			r.Header.Set("Range", row.rangeHeader)
 			under := &fileCatcher{ResponseRecorder: httptest.NewRecorder()}
-			w := newResponse(under, r, time.Minute)
+			w := newDeadlineWriter(under, r, time.Minute)
 			if err := serveContent(w, r, "sha256:x", file); err != nil {
 				t.Fatal(err)
 			}
@@ -97,24 +97,24 @@ func (s slowTaker) ReadFrom(src io.Reader) (int64, error) {
 // gets all of it, one that takes less is dropped. A write that TLS cut off
 // cannot be taken up again, so that a stride is all that it is given.
 func TestSlowTaker(t *testing.T) {
-	file, content := blobFile(t, fileStride+stride)
+	file, content := blobFile(t, sendfileChunkSize+writeChunkSize)
 	for name, row := range map[string]struct {
 		takes int64
 		tls   *tls.ConnectionState
 		want  int64
 		err   error
 	}{
-		"just enough": {stride, nil, fileStride + stride, nil},
-		"more":        {fileStride - 1, nil, fileStride + stride, nil},
-		"too little":  {stride - 1, nil, stride - 1, os.ErrDeadlineExceeded},
-		"TLS, enough": {stride, new(tls.ConnectionState), fileStride + stride, nil},
-		"TLS, less":   {stride - 1, new(tls.ConnectionState), stride - 1, os.ErrDeadlineExceeded},
+		"just enough": {writeChunkSize, nil, sendfileChunkSize + writeChunkSize, nil},
+		"more":        {sendfileChunkSize - 1, nil, sendfileChunkSize + writeChunkSize, nil},
+		"too little":  {writeChunkSize - 1, nil, writeChunkSize - 1, os.ErrDeadlineExceeded},
+		"TLS, enough": {writeChunkSize, new(tls.ConnectionState), sendfileChunkSize + writeChunkSize, nil},
+		"TLS, less":   {writeChunkSize - 1, new(tls.ConnectionState), writeChunkSize - 1, os.ErrDeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)
 			r.TLS = row.tls
 			under := slowTaker{httptest.NewRecorder(), row.takes}
-			w := newResponse(under, r, time.Minute)
+			w := newDeadlineWriter(under, r, time.Minute)
 			if err := serveContent(w, r, "sha256:x", file); err != nil {
 				t.Fatal(err)
 			}
@@ -128,7 +128,7 @@ func TestSlowTaker(t *testing.T) {
 // TestResponseWithoutSendfile: whatever is underneath, the bytes and the counts
 // are right.
 func TestResponseWithoutSendfile(t *testing.T) {
-	content := bytes.Repeat([]byte("x"), 3*stride+7)
+	content := bytes.Repeat([]byte("x"), 3*writeChunkSize+7)
 	for name, send := range map[string]func(w http.ResponseWriter) (int64, error){
 		"Write": func(w http.ResponseWriter) (int64, error) {
 			n, err := w.Write(content)
@@ -140,7 +140,7 @@ func TestResponseWithoutSendfile(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			under := httptest.NewRecorder()
-			w := newResponse(under, httptest.NewRequest("GET", "/", nil), time.Minute)
+			w := newDeadlineWriter(under, httptest.NewRequest("GET", "/", nil), time.Minute)
 			n, err := send(w)
 			if err != nil || n != int64(len(content)) || w.written != n || w.status != 200 || !bytes.Equal(under.Body.Bytes(), content) {
 				t.Errorf("sent %d (counted %d, status %d, arrived %d), %v", n, w.written, w.status, under.Body.Len(), err)
@@ -152,7 +152,7 @@ func TestResponseWithoutSendfile(t *testing.T) {
 // TestResponseController: what wraps a ResponseWriter must not hide it.
 func TestResponseController(t *testing.T) {
 	under := httptest.NewRecorder()
-	w := newResponse(under, httptest.NewRequest("GET", "/", nil), time.Minute)
+	w := newDeadlineWriter(under, httptest.NewRequest("GET", "/", nil), time.Minute)
 	if err := http.NewResponseController(w).Flush(); err != nil || !under.Flushed {
 		t.Errorf("Flush through the wrapper: %v, flushed %v", err, under.Flushed)
 	}

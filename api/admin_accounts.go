@@ -1,0 +1,127 @@
+package api
+
+import (
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net/http"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxAdminBodySize limits the request bodies of the admin API that are read into memory. The
+// configuration document has its own, lower limit.
+const maxAdminBodySize = 256 << 10
+
+// issueToken handles GET and POST /token.
+func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	state.action = "login"
+	requireMinBodyRate(r, 0)
+	principal, err := s.Auth.TokenIf(w, r, func(principal auth.Principal) error {
+		state.principal = principal // rate-limit a login by account, because many clients may share an address
+		return s.applyRateLimit(state, w, r)
+	})
+	state.accountName = principal.Name()
+	return err
+}
+
+func (s *server) listAccounts(w http.ResponseWriter, _ *http.Request) error {
+	all, err := s.Auth.Accounts()
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, admin.AccountList{Accounts: emptyIfNil(all)})
+}
+
+func (s *server) addAccount(w http.ResponseWriter, r *http.Request) error {
+	var in admin.NewAccount
+	if err := decodeJSONBody(r, &in); err != nil {
+		return err
+	}
+	made, err := s.Auth.Add(r.Context(), requestStateFrom(r).accountName, in)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = in.Name
+	made.Rules = s.Auth.RulesAbout(in.Name)
+	return writeJSON(w, http.StatusCreated, made)
+}
+
+func (s *server) rotateAccountSecret(w http.ResponseWriter, r *http.Request) error {
+	var in admin.NewSecret
+	if err := decodeJSONBody(r, &in); err != nil {
+		return err
+	}
+	made, err := s.Auth.Rotate(r.Context(), requestStateFrom(r).accountName, mux.Vars(r)["account"], in)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, made)
+}
+
+// setAccountAdmin handles /flotilla/v1/accounts/NAME/admin: PUT makes the account an
+// administrator, and DELETE makes it an ordinary account.
+func (s *server) setAccountAdmin(w http.ResponseWriter, r *http.Request) error {
+	state, isAdmin := requestStateFrom(r), r.Method == http.MethodPut
+	account, everywhere, err := s.Auth.SetAdmin(r.Context(), state.accountName, mux.Vars(r)["account"], isAdmin)
+	if err != nil {
+		return err
+	}
+	state.auditAttrs = append(state.auditAttrs, slog.Bool("admin", isAdmin))
+	return writeJSON(w, http.StatusOK, admin.MadeAccount{Account: account, Everywhere: everywhere})
+}
+
+// removeAccount handles DELETE /flotilla/v1/accounts/NAME. Removing the last account requires
+// ?last=.
+func (s *server) removeAccount(w http.ResponseWriter, r *http.Request) error {
+	name := mux.Vars(r)["account"]
+	everywhere, err := s.Auth.RemoveAccount(r.Context(), requestStateFrom(r).accountName, name, r.URL.Query().Has("last"))
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, admin.Done{Everywhere: everywhere, Rules: s.Auth.RulesAbout(name)})
+}
+
+// revokeTokens handles DELETE /flotilla/v1/tokens, which invalidates all tokens and sessions issued
+// so far.
+func (s *server) revokeTokens(w http.ResponseWriter, r *http.Request) error {
+	everywhere, err := s.Auth.ReplaceKeys(r.Context(), requestStateFrom(r).accountName)
+	return writeChangeResult(w, everywhere, err)
+}
+
+// writeChangeResult responds with admin.Done, or returns err if the change failed.
+func writeChangeResult(w http.ResponseWriter, everywhere bool, err error) error {
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, admin.Done{Everywhere: everywhere})
+}
+
+// readAdminBody reads the whole request body, and then checks that the sender is still authorized.
+func readAdminBody(r *http.Request) ([]byte, error) {
+	requireMinBodyRate(r, maxAdminBodySize)
+	b, err := io.ReadAll(io.LimitReader(r.Body, maxAdminBodySize+1))
+	switch {
+	case err != nil:
+		return nil, oci.ErrSizeInvalid.Because("the request body ended early").Wrap(err)
+	case len(b) > maxAdminBodySize:
+		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", maxAdminBodySize>>10)
+	}
+	return b, recheckAuthorization(r)
+}
+
+func decodeJSONBody(r *http.Request, into any) error {
+	b, err := readAdminBody(r)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(b, into); err != nil {
+		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects").Wrap(err)
+	}
+	return nil
+}

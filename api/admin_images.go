@@ -1,0 +1,352 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// A response describes at most maxImagesPerResponse images. It ends earlier once
+// maxManifestsPerResponse manifests have been read, because each takes about 30 µs.
+const (
+	maxImagesPerResponse    = 1000
+	maxManifestsPerResponse = 5000
+)
+
+// listImages handles GET /flotilla/v1/images?repo=PATTERN&n=&last=.
+func (s *server) listImages(w http.ResponseWriter, r *http.Request) error {
+	// Set these headers even on a refusal, so that the CLI can tell without credentials whether two
+	// hosts are the same mesh.
+	w.Header().Set("Flotilla-Mesh-Id", s.Catalog.Cluster().ID)
+	if public := s.Auth.PublicURL(); public != "" {
+		w.Header().Set("Flotilla-Public-Url", public)
+	}
+	p, err := parsePageParams(r, oci.CheckName)
+	if err != nil {
+		return err
+	}
+	isVisible, err := s.newRepositoryFilter(w, r)
+	if err != nil {
+		return err
+	}
+	repos, err := s.Catalog.Summaries(r.Context(), clampPageSize(p), isVisible)
+	if err != nil {
+		return err
+	}
+	warnIfStale(w, repos.Freshness)
+	list := admin.ImageList{Images: []admin.ImageSummary{}, More: repos.More}
+	manifestsRead := 0
+	for _, one := range repos.Items {
+		if manifestsRead >= maxManifestsPerResponse {
+			list.More = true
+			break
+		}
+		image := admin.ImageSummary{Repository: one.Name, Tags: one.Tags}
+		if one.Tags > 0 {
+			info, n := s.summarizeImage(one.Name, one.Newest.Digest)
+			tag := withTagDetails(r, info, one.Newest)
+			image.Newest = &tag
+			manifestsRead += n
+		}
+		list.Images = append(list.Images, image)
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// listTagDetails handles GET /flotilla/v1/tags?repo=&n=&last=. Tags are sorted in byte order.
+func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
+	repo := mux.Vars(r)["name"]
+	if ref := r.URL.Query().Get("ref"); ref != "" {
+		return s.getImageOutline(w, r, repo, ref)
+	}
+	p, err := parsePageParams(r, oci.CheckTag)
+	if err != nil {
+		return err
+	}
+	tags, err := s.Catalog.TagDetails(r.Context(), repo, clampPageSize(p))
+	if err != nil {
+		return err
+	}
+	warnIfStale(w, tags.Freshness)
+	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
+	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
+	manifestsRead := 0
+	for _, tag := range tags.Items {
+		if manifestsRead >= maxManifestsPerResponse {
+			list.More = true
+			break
+		}
+		info, ok := known[tag.Digest]
+		if !ok {
+			n := 0
+			info, n = s.summarizeImage(repo, tag.Digest)
+			known[tag.Digest] = info
+			manifestsRead += n
+		}
+		list.Tags = append(list.Tags, withTagDetails(r, info, tag))
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// getImageOutline handles GET /flotilla/v1/tags?repo=&ref=. ref is a tag, a digest or a digest
+// prefix.
+func (s *server) getImageOutline(w http.ResponseWriter, r *http.Request, repo, ref string) error {
+	if !strings.Contains(ref, ":") {
+		if err := oci.CheckTag(ref); err != nil {
+			return err
+		}
+		m, err := s.Catalog.Manifest(r.Context(), repo, oci.Reference{Tag: ref})
+		if err != nil {
+			return err
+		}
+		ref = m.Digest.String()
+	}
+	o, err := s.Catalog.Outline(r.Context(), repo, ref)
+	if err != nil {
+		return err
+	}
+	info, _ := s.summarizeImage(repo, o.Digest)
+	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutableTags(repo, o.Tags)}
+	for _, index := range o.Indexes {
+		out.Indexes = append(out.Indexes, admin.ImageOutline{Digest: index.Digest, Tags: index.Tags})
+	}
+	return writeJSON(w, http.StatusOK, out)
+}
+
+func clampPageSize(p metadata.Page) metadata.Page {
+	if p.N < 0 || p.N > maxImagesPerResponse {
+		p.N = maxImagesPerResponse
+	}
+	return p
+}
+
+// listHistory handles GET /flotilla/v1/history?repo=PATTERN&tag=&n=&before=.
+func (s *server) listHistory(w http.ResponseWriter, r *http.Request) error {
+	p, err := parsePageParams(r, func(string) error { return nil })
+	if err != nil {
+		return err
+	}
+	q := r.URL.Query()
+	before := uint64(0)
+	if text := q.Get("before"); text != "" {
+		if before, err = strconv.ParseUint(text, 10, 64); err != nil {
+			return oci.ErrUnsupported.Because("before must be the number of a change")
+		}
+	}
+	isVisible, err := s.newRepositoryFilter(w, r)
+	if err != nil {
+		return err
+	}
+	tag := q.Get("tag")
+	changes, err := s.Catalog.History(r.Context(), before, p.N, func(repo string, tags []string) bool {
+		return (tag == "" || slices.Contains(tags, tag)) && isVisible(repo)
+	})
+	if err != nil {
+		return err
+	}
+	warnIfStale(w, changes.Freshness)
+	list := admin.HistoryList{Changes: make([]admin.TagChange, len(changes.Items)), More: changes.More}
+	for i, c := range changes.Items {
+		list.Changes[i] = admin.TagChange{
+			Number: c.Number, Time: c.Time, Account: redactAccountForAnonymous(r, c.By), Change: classifyChange(c), Repository: c.Repository,
+			Tags: c.Tags, Tagged: c.Tagged, Digest: c.Digest, Before: c.Before,
+		}
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+func classifyChange(c metadata.NameChange) string {
+	switch {
+	case c.Kind == metadata.ManifestDeleted:
+		return admin.ChangeDeleted
+	case c.Kind == metadata.TagRemoved:
+		return admin.ChangeRemoved
+	case c.Before != "":
+		return admin.ChangeMoved
+	}
+	return admin.ChangeSet
+}
+
+// newRepositoryFilter returns a filter for the repositories that the sender may list and that match
+// the optional repo pattern in the query.
+func (s *server) newRepositoryFilter(w http.ResponseWriter, r *http.Request) (func(repo string) bool, error) {
+	isVisible := func(string) bool { return true }
+	if !requestStateFrom(r).isOperator {
+		var err error
+		if isVisible, err = s.Auth.Catalog(requestStateFrom(r).principal); err != nil {
+			return nil, s.addAuthChallenge(w, r, err, auth.Scope{})
+		}
+	}
+	text := r.URL.Query().Get("repo")
+	if text == "" {
+		return isVisible, nil
+	}
+	pattern, err := oci.ParsePattern(text)
+	if err != nil {
+		return nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
+	}
+	return func(repo string) bool { return pattern.Match(oci.Components(repo)) && isVisible(repo) }, nil
+}
+
+// redactAccountForAnonymous returns account, or "" if the sender is anonymous. Anonymous clients
+// must not learn account names.
+func redactAccountForAnonymous(r *http.Request, account string) string {
+	if state := requestStateFrom(r); state.principal.Anonymous() && !state.isOperator {
+		return ""
+	}
+	return account
+}
+
+// manifestSummary decodes only the sizes and platforms of a manifest, because one list response
+// reads many manifests.
+type manifestSummary struct {
+	Config    descriptorSummary   `json:"config"`
+	Layers    []descriptorSummary `json:"layers"`
+	Manifests []descriptorSummary `json:"manifests"`
+}
+
+type descriptorSummary struct {
+	Digest   digest.Digest `json:"digest"`
+	Size     int64         `json:"size"`
+	Platform *v1.Platform  `json:"platform"`
+}
+
+// withTagDetails returns an image's info with the tag's name, time and account filled in.
+func withTagDetails(r *http.Request, info admin.TagInfo, tag metadata.TagDetails) admin.TagInfo {
+	info.Tag, info.Set, info.Account = tag.Name, tag.Set, redactAccountForAnonymous(r, tag.By)
+	return info
+}
+
+// summarizeImage computes the size and platforms of an image from the manifests stored inline in
+// this node's metadata. It also returns how many manifests it read.
+func (s *server) summarizeImage(repo string, d digest.Digest) (info admin.TagInfo, manifestsRead int) {
+	info.Digest = d
+	var top manifestSummary
+	size, ok := s.readManifestSummary(repo, d, &top)
+	if !ok {
+		return info, 1
+	}
+	sizes := map[digest.Digest]int64{d: size}
+	add := func(c manifestSummary) {
+		for _, part := range append(c.Layers, c.Config) {
+			sizes[part.Digest] = max(0, part.Size)
+		}
+	}
+	add(top)
+	children := top.Manifests[:min(len(top.Manifests), maxChildrenSummarized)]
+	for _, child := range children {
+		var c manifestSummary
+		if size, ok := s.readManifestSummary(repo, child.Digest, &c); ok {
+			sizes[child.Digest] = size
+			add(c)
+		}
+		if name := oci.PlatformName(child.Platform); name != "" && name != admin.AttestationPlatform && !slices.Contains(info.Platforms, name) {
+			info.Platforms = append(info.Platforms, name)
+		}
+	}
+	for _, size := range sizes {
+		info.Size += size
+	}
+	return info, 1 + len(children)
+}
+
+// maxChildrenSummarized limits how many children of an index count towards its size and platforms.
+const maxChildrenSummarized = 100
+
+// readManifestSummary decodes a manifest stored inline in this node's metadata into c, and returns
+// the manifest's own size.
+func (s *server) readManifestSummary(repo string, d digest.Digest, c *manifestSummary) (size int64, ok bool) {
+	m, err := s.Catalog.ManifestHere(repo, d)
+	if err != nil || m.Body == nil {
+		return 0, false
+	}
+	return m.Size, json.Unmarshal(m.Body, c) == nil
+}
+
+// setTags handles PUT /flotilla/v1/tags?repo=&ref=&tag=. It points the tags at the manifest that ref
+// resolves to.
+func (s *server) setTags(w http.ResponseWriter, r *http.Request) error {
+	tags, err := parseTagParams(r)
+	if err != nil {
+		return err
+	}
+	d, err := s.tagExistingManifest(r, tags)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, admin.Tagged{Digest: d})
+}
+
+// tagExistingManifest sets tags on the manifest that r refers to, and returns its digest. The caller
+// must have authorized the request.
+func (s *server) tagExistingManifest(r *http.Request, tags []string) (digest.Digest, error) {
+	repo := mux.Vars(r)["name"]
+	if s.isMirrored(repo) { // operator tokens bypass requireAction, which normally checks this
+		if err := s.Mirror.Pushes(repo); err != nil {
+			return "", err
+		}
+	}
+	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
+	if err != nil {
+		return "", err
+	}
+	if len(tags) == 0 {
+		return "", oci.ErrTagInvalid.Because("tag must name the tag to set")
+	}
+	if err := s.Room(); err != nil {
+		return "", err
+	}
+	stored, err := s.Catalog.Manifest(r.Context(), repo, ref)
+	if err != nil {
+		return "", err
+	}
+	body, done, err := s.loadManifestBody(r, stored)
+	defer done()
+	if err != nil {
+		return "", err
+	}
+	m, err := oci.ParseManifest(stored.MediaType, stored.Digest, body)
+	if err != nil {
+		return "", err
+	}
+	if err := s.storeManifest(r, m, body, tags); err != nil {
+		return "", err
+	}
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("digest", m.Digest.String()), slog.Any("tags", tags))
+	return m.Digest, nil
+}
+
+// loadManifestBody returns the body of a stored manifest. The caller must call release when it no
+// longer needs the body, even after an error.
+func (s *server) loadManifestBody(r *http.Request, m metadata.Manifest) (body []byte, release func(), err error) {
+	release = func() {}
+	if m.Body != nil {
+		return m.Body, release, nil
+	}
+	if release, err = s.acquireLargeManifestSlot(requestStateFrom(r).accountName); err != nil {
+		return nil, release, err
+	}
+	content, size, err := s.openWithSizeCheck(r.Context(), m.Digest, m.Size, s.Blobs.Open)
+	if err != nil {
+		return nil, release, err
+	}
+	var b bytes.Buffer
+	_, err = io.Copy(&b, io.LimitReader(content, min(size, oci.MaxManifest)))
+	return b.Bytes(), release, cmp.Or(err, content.Close())
+}

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// Pinner manages the pins, which are a mesh-wide setting.
+type Pinner interface {
+	// Pins returns all pins, sorted by zone, repository pattern and tag pattern.
+	Pins(ctx context.Context) ([]admin.Pin, error)
+	// AddPin adds a pin. Adding an existing pin changes nothing.
+	AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
+	// RemovePin removes a pin. It returns ErrNotFound if the pin does not exist.
+	RemovePin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
+	// PinStatus reports how complete each pin is in its zone.
+	PinStatus(ctx context.Context) (admin.PinsStatus, error)
+}
+
+// listPins handles GET /flotilla/v1/pins.
+func (s *server) listPins(w http.ResponseWriter, r *http.Request) error {
+	all, err := s.Admin.Pins(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, admin.PinList{Pins: emptyIfNil(all)})
+}
+
+// addPin handles POST /flotilla/v1/pins, whose body is an admin.Pin.
+func (s *server) addPin(w http.ResponseWriter, r *http.Request) error {
+	var p admin.Pin
+	if err := decodeJSONBody(r, &p); err != nil {
+		return err
+	}
+	result, err := s.Admin.AddPin(r.Context(), requestStateFrom(r).accountName, p)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = p.String()
+	return writeJSON(w, http.StatusCreated, result)
+}
+
+// removePin handles DELETE /flotilla/v1/pins?zone=&repo=&tag=.
+func (s *server) removePin(w http.ResponseWriter, r *http.Request) error {
+	q := r.URL.Query()
+	p := admin.Pin{Zone: q.Get("zone"), Repo: q.Get("repo"), Tag: q.Get("tag")}
+	result, err := s.Admin.RemovePin(r.Context(), requestStateFrom(r).accountName, p)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = p.String()
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// getPinStatus handles GET /flotilla/v1/pins/status.
+func (s *server) getPinStatus(w http.ResponseWriter, r *http.Request) error {
+	status, err := s.Admin.PinStatus(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, status)
+}

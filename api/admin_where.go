@@ -1,0 +1,86 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Sites prefetches images to zones and reports their progress, for deployment pipelines.
+type Sites interface {
+	// WhereFor is like Config.Where, but skips the children of an index that are for other
+	// platforms. A nil platform selects all.
+	WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (admin.Whereabouts, error)
+	// FetchAt tells the members of a zone to fetch the missing parts of an image. It returns once
+	// they have started, and is idempotent.
+	FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error
+	// AddProgress sets Received and Why for the zones that lack blobs. If only is not empty, it
+	// handles just that zone.
+	AddProgress(ctx context.Context, found *admin.Whereabouts, only string)
+}
+
+// ImageID identifies an image within a repository.
+type ImageID struct {
+	Repository string
+	Digest     digest.Digest
+}
+
+// getImageLocation handles GET /flotilla/v1/where?repo=&ref=&platform=&zone=. It reports which nodes
+// hold the parts of an image, and the progress of missing parts.
+func (s *server) getImageLocation(w http.ResponseWriter, r *http.Request) error {
+	ref, platform, err := parseReferenceAndPlatform(r)
+	if err != nil {
+		return err
+	}
+	found, err := s.locateImage(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone"))
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, found)
+}
+
+// locateImage returns the nodes that hold an image, with the transfer progress of zone, or of all
+// zones if zone is empty.
+func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error) {
+	if s.Sites == nil {
+		return s.Where(ctx, repo, ref)
+	}
+	found, err := s.Sites.WhereFor(ctx, repo, ref, platform)
+	if err == nil {
+		s.Sites.AddProgress(ctx, &found, zone)
+	}
+	return found, err
+}
+
+// parseReferenceAndPlatform returns the request's reference, and its platform parameter or nil.
+func parseReferenceAndPlatform(r *http.Request) (oci.Reference, *v1.Platform, error) {
+	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
+	text := r.URL.Query().Get("platform")
+	if err != nil || text == "" {
+		return ref, nil, err
+	}
+	platform, ok := oci.ParsePlatform(text)
+	if !ok {
+		return ref, nil, oci.ErrUnsupported.Because("%.80q is not a platform, such as linux/arm64 or linux/arm/v7", text)
+	}
+	return ref, &platform, nil
+}
+
+// prefetchImage handles POST /flotilla/v1/where?repo=&ref=&platform=&zone=, which makes the zone
+// fetch the image.
+func (s *server) prefetchImage(w http.ResponseWriter, r *http.Request) error {
+	ref, platform, err := parseReferenceAndPlatform(r)
+	if err != nil {
+		return err
+	}
+	if s.Sites == nil {
+		return oci.ErrUnsupported
+	}
+	return writeAccepted(w, s.Sites.FetchAt(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone")))
+}

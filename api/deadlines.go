@@ -1,0 +1,199 @@
+package api
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// A client must read writeChunkSize bytes per Config.Idle, which is 17 kbit/s at the default of
+	// one minute. Each write deadline covers at most that much, except that sendfile gets
+	// sendfileChunkSize at a time. It can resume after a deadline, and does so if the client has
+	// read at least writeChunkSize.
+	writeChunkSize    = 128 << 10
+	sendfileChunkSize = 4 << 20
+)
+
+// deadlineWriter is the http.ResponseWriter of every handler. It counts bytes, and sets a deadline
+// only for the duration of each write. A transfer may therefore take hours while it makes progress,
+// and a handler may wait for a peer indefinitely. The server's WriteTimeout cannot do this, because
+// it covers the whole response.
+type deadlineWriter struct {
+	http.ResponseWriter
+	control     *http.ResponseController
+	idleTimeout time.Duration
+	isTLS       bool
+	body        *deadlineBody
+
+	status          int // 0 until the header is written
+	headerWrittenAt time.Time
+	written         int64 // bytes of the response body sent so far
+	err             error // error that cut the response body short
+}
+
+func newDeadlineWriter(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *deadlineWriter {
+	control := http.NewResponseController(w)
+	b := &deadlineBody{ReadCloser: r.Body, control: control, idleTimeout: idleTimeout}
+	b.isComplete.Store(r.Body == nil || r.Body == http.NoBody)
+	return &deadlineWriter{ResponseWriter: w, control: control, idleTimeout: idleTimeout, isTLS: r.TLS != nil, body: b}
+}
+
+// Unwrap returns the underlying writer, for http.ResponseController.
+func (w *deadlineWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// WriteHeader records the first final status and the time at which it was sent.
+func (w *deadlineWriter) WriteHeader(status int) {
+	if w.status == 0 && status >= 200 {
+		w.status, w.headerWrittenAt = status, time.Now()
+		w.limitBodyDrain()
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Write sends p in chunks, each with its own deadline.
+func (w *deadlineWriter) Write(p []byte) (n int, err error) {
+	w.defaultToStatusOK()
+	for err == nil && n < len(p) {
+		var m int
+		w.setWriteDeadline()
+		m, err = w.ResponseWriter.Write(p[n:min(n+writeChunkSize, len(p))])
+		w.clearWriteDeadline()
+		n += m
+		w.written += int64(m)
+	}
+	return n, err
+}
+
+// ReadFrom sends src in chunks, like Write. It passes a file to net/http as a syscall.Conn inside an
+// io.LimitedReader, the only form for which net/http uses sendfile.
+func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
+	w.defaultToStatusOK()
+	defer func() { w.err = err }()
+	to, ok := w.ResponseWriter.(io.ReaderFrom)
+	from, _ := src.(*io.LimitedReader)
+	if ok && from != nil {
+		if _, ok := from.R.(syscall.Conn); ok {
+			return w.sendFile(to, from)
+		}
+	}
+	return io.Copy(struct{ io.Writer }{w}, src)
+}
+
+func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {
+	chunkSize := int64(sendfileChunkSize)
+	if w.isTLS { // a TLS connection is unusable after a deadline interrupts a record
+		chunkSize = writeChunkSize
+	}
+	for from.N > 0 {
+		want := min(from.N, chunkSize)
+		w.setWriteDeadline()
+		m, err := to.ReadFrom(&io.LimitedReader{R: from.R, N: want})
+		w.clearWriteDeadline()
+		n += m
+		w.written += m
+		from.N -= m
+		if err == nil && m < want {
+			err = io.ErrUnexpectedEOF // the file shrank after it was opened
+		}
+		if m >= writeChunkSize && errors.Is(err, os.ErrDeadlineExceeded) {
+			err = nil // the client is slow, but meets the minimum rate
+		}
+		if err != nil {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+// defaultToStatusOK records the implicit status 200 of a response that starts without WriteHeader.
+func (w *deadlineWriter) defaultToStatusOK() {
+	if w.status == 0 {
+		w.status, w.headerWrittenAt = http.StatusOK, time.Now()
+		w.limitBodyDrain()
+	}
+}
+
+// setWriteDeadline and clearWriteDeadline surround each write. They do nothing if the writer does
+// not support deadlines, as in tests without a connection.
+func (w *deadlineWriter) setWriteDeadline() {
+	w.control.SetWriteDeadline(time.Now().Add(w.idleTimeout))
+}
+func (w *deadlineWriter) clearWriteDeadline() { w.control.SetWriteDeadline(time.Time{}) }
+
+// limitBodyDrain sets a read deadline when the response starts. At that point net/http tries to
+// drain the rest of the request body, which could otherwise block. If the body has already failed,
+// the drain is skipped.
+func (w *deadlineWriter) limitBodyDrain() {
+	switch {
+	case w.body.hasFailed.Load():
+		w.control.SetReadDeadline(time.Now())
+	case !w.body.isComplete.Load():
+		w.control.SetReadDeadline(time.Now().Add(w.idleTimeout))
+	}
+}
+
+// prepareFinalFlush runs after the handler returns. It sets a deadline for net/http's final flush;
+// net/http clears the deadline before the connection's next request.
+func (w *deadlineWriter) prepareFinalFlush() {
+	w.defaultToStatusOK()
+	w.setWriteDeadline()
+}
+
+// deadlineBody is a request body that times out if the client stops sending. Its counters are atomic
+// because a handler may read it from another goroutine.
+type deadlineBody struct {
+	io.ReadCloser
+	control     *http.ResponseController
+	idleTimeout time.Duration
+	bytesRead   atomic.Int64
+	isComplete  atomic.Bool // the body was read to its end
+	hasFailed   atomic.Bool // a read failed, so no more data will arrive
+
+	totalDeadline time.Time // deadline for the whole body, or zero; see requireMinBodyRate
+}
+
+// requireMinBodyRate sets a deadline for the whole body of r, based on maxSize and the minimum rate
+// that also applies to responses. Use it for bodies that are held in memory. Other bodies need only
+// one byte per idle timeout, which is acceptable for blobs because they are written to disk.
+func requireMinBodyRate(r *http.Request, maxSize int64) {
+	if b, ok := r.Body.(*deadlineBody); ok {
+		b.totalDeadline = time.Now().Add(b.idleTimeout * time.Duration(1+maxSize/writeChunkSize))
+	}
+}
+
+// Read waits for data until the idle timeout or the total deadline, whichever is earlier. A body
+// that times out or ends early gives ErrUploadInvalid.
+func (b *deadlineBody) Read(p []byte) (int, error) {
+	deadline := time.Now().Add(b.idleTimeout)
+	if !b.totalDeadline.IsZero() && b.totalDeadline.Before(deadline) {
+		deadline = b.totalDeadline
+	}
+	b.control.SetReadDeadline(deadline)
+	n, err := b.ReadCloser.Read(p)
+	// Clear the deadline right away, because HTTP/2 closes the body at the deadline even if no read
+	// is pending.
+	b.control.SetReadDeadline(time.Time{})
+	b.bytesRead.Add(int64(n))
+	switch {
+	case err == nil:
+		return n, nil
+	case err == io.EOF:
+		b.isComplete.Store(true)
+		return n, io.EOF
+	}
+	b.hasFailed.Store(true)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		if deadline == b.totalDeadline {
+			return n, oci.ErrUploadInvalid.Because("the request body arrived too slowly").Wrap(err)
+		}
+		return n, oci.ErrUploadInvalid.Because("no byte of the request body arrived for %s", b.idleTimeout).Wrap(err)
+	}
+	return n, oci.ErrUploadInvalid.Because("the request body ended early").Wrap(err)
+}

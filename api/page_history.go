@@ -1,0 +1,236 @@
+package api
+
+import (
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// These constants limit the list of deleted tags on a repository's page.
+const (
+	maxDeletedTagsShown = 10  // deleted tags listed
+	maxHistorySearched  = 500 // history entries of the repository that are searched for them
+)
+
+// maxRecentTags is the number of recently set tags on the home page.
+const maxRecentTags = 8
+
+// serveActivityPage handles GET /activity?part=&before=. It lists the changes whose REPO:TAG
+// contains part.
+func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error {
+	q := r.URL.Query()
+	view := web.Activity{Frame: s.newPageFrame(r, "Activity"), Filter: truncateForLog(strings.TrimSpace(q.Get("part")))}
+	view.Here, view.Every = "/activity", localRefreshSeconds
+	before := uint64(0)
+	if text := q.Get("before"); text != "" {
+		var err error
+		if before, err = strconv.ParseUint(text, 10, 64); err != nil {
+			return oci.ErrUnsupported.Because("before must be the number of a change")
+		}
+	}
+	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
+	if err != nil {
+		return err
+	}
+	found, err := s.Catalog.History(r.Context(), before, rowsPerPage, func(repo string, tags []string) bool {
+		has := func(tag string) bool { return strings.Contains(repo+":"+tag, view.Filter) }
+		return (strings.Contains(repo, view.Filter) || slices.ContainsFunc(tags, has)) && isVisible(repo)
+	})
+	if err != nil {
+		return err
+	}
+	for _, c := range s.toChangeViews(r, found.Items) {
+		date := c.Time.UTC().Truncate(24 * time.Hour)
+		if n := len(view.Days); n == 0 || !view.Days[n-1].Date.Equal(date) {
+			view.Days = append(view.Days, web.Day{Date: date})
+		}
+		day := &view.Days[len(view.Days)-1]
+		day.Changes = append(day.Changes, c)
+	}
+	if found.More {
+		next := url.Values{"before": {strconv.FormatUint(found.Items[len(found.Items)-1].Number, 10)}}
+		if view.Filter != "" {
+			next.Set("part", view.Filter)
+		}
+		view.More = "/activity?" + next.Encode()
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// listRecentTags returns the most recently set tags that still exist, with the zones that hold their
+// images. It ignores errors, because the home page works without this list.
+func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
+	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
+	if err != nil {
+		return nil
+	}
+	var images []ImageID
+	found, _ := s.Catalog.History(r.Context(), 0, rowsPerPage, func(repo string, _ []string) bool { return isVisible(repo) })
+	for _, c := range found.Items {
+		if c.Kind != metadata.TagSet || len(shown) == maxRecentTags {
+			continue
+		}
+		if now, err := s.Catalog.TagHere(c.Repository, c.Tags[0]); err != nil || now.Digest != c.Digest || now.Set.Before(c.Time) {
+			continue
+		}
+		if !slices.ContainsFunc(shown, func(one web.Latest) bool { return one.Repository == c.Repository && one.Tag == c.Tags[0] }) {
+			shown = append(shown, web.Latest{Repository: c.Repository, Tag: c.Tags[0], Set: c.Time, By: redactAccountForAnonymous(r, c.By)})
+			images = append(images, ImageID{c.Repository, c.Digest})
+		}
+	}
+	s.addZoneCoverage(r, shown, images)
+	return shown
+}
+
+// addZoneCoverage adds how much of each image every zone holds. It skips images that the client may
+// not pull.
+func (s *server) addZoneCoverage(r *http.Request, shown []web.Latest, images []ImageID) {
+	if s.Latest == nil {
+		return
+	}
+	pullable := slices.DeleteFunc(slices.Clone(images), func(one ImageID) bool {
+		return s.Auth.Allow(requestStateFrom(r).principal, one.Repository, auth.Pull) != nil
+	})
+	found := s.Latest(r.Context(), pullable)
+	for i, one := range images {
+		shown[i].Places = toZoneCoverage(found[one])
+	}
+}
+
+// toChangeViews converts history entries for display. A change can be undone if the sender may push,
+// the previous image still exists, and the tag has not changed since.
+func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (shown []web.Change) {
+	principal := requestStateFrom(r).principal
+	for _, c := range changes {
+		one := web.Change{
+			Time: c.Time, By: redactAccountForAnonymous(r, c.By), Kind: classifyChange(c), Repository: c.Repository, Tags: c.Tags,
+			MoreTags: c.Tagged - len(c.Tags), Digest: c.Digest.String(), Before: c.Before.String(),
+		}
+		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.checkMirrorAllowsPush(c.Repository, auth.Push) == nil {
+			now, err := s.Catalog.TagHere(c.Repository, one.Tag())
+			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
+			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)
+		}
+		shown = append(shown, one)
+	}
+	return shown
+}
+
+// addDeletedTags adds the most recently deleted tags that have not been set again.
+func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
+	found, err := s.Catalog.History(r.Context(), 0, maxHistorySearched, func(repo string, _ []string) bool { return repo == view.Name })
+	if err != nil {
+		return err
+	}
+	seen := map[string]bool{}
+	removed := slices.DeleteFunc(found.Items, func(c metadata.NameChange) bool {
+		last := c.Kind == metadata.TagRemoved && !seen[c.Tags[0]]
+		for _, tag := range c.Tags {
+			seen[tag] = true
+		}
+		return !last
+	})
+	view.Undo = s.toChangeViews(r, removed[:min(len(removed), maxDeletedTagsShown)])
+	if tag := r.URL.Query().Get("deleted"); tag != "" {
+		if i := slices.IndexFunc(view.Undo, func(c web.Change) bool { return c.Tag() == tag }); i >= 0 {
+			gone := view.Undo[i]
+			view.Gone, view.Undo = &gone, slices.Delete(view.Undo, i, i+1)
+		}
+	}
+	return nil
+}
+
+// handleDeleteTagForm handles POST /tags/delete?repo=&ref=&was=.
+func (s *server) handleDeleteTagForm(w http.ResponseWriter, r *http.Request) error {
+	repo, tag := mux.Vars(r)["name"], mux.Vars(r)["reference"]
+	if err := oci.CheckTag(tag); err != nil { // the form deletes only tags, never manifests by digest
+		return err
+	}
+	if err := s.checkTagUnchanged(r, tag); err != nil {
+		return err
+	}
+	if _, err := s.deleteReference(r, repo, oci.Reference{Tag: tag}); err != nil {
+		return err
+	}
+	return redirectSeeOther(w, "/images/"+repo+"?"+url.Values{"deleted": {tag}}.Encode())
+}
+
+// handleRestoreTagForm handles POST /tags/set?repo=&ref=&tag=&was=, which undoes a move or deletion
+// of a tag.
+func (s *server) handleRestoreTagForm(w http.ResponseWriter, r *http.Request) error {
+	tags, err := parseTagParams(r)
+	if err != nil {
+		return err
+	}
+	for _, tag := range tags {
+		if err := s.checkTagUnchanged(r, tag); err != nil {
+			return err
+		}
+	}
+	if _, err := s.tagExistingManifest(r, tags); err != nil {
+		return err
+	}
+	return redirectSeeOther(w, "/images/"+mux.Vars(r)["name"]+":"+tags[0])
+}
+
+// checkTagUnchanged returns ErrConflict unless the tag still points to the digest in the was
+// parameter, which is empty if the tag did not exist. The page with the form may have been open for
+// days.
+func (s *server) checkTagUnchanged(r *http.Request, tag string) error {
+	now, err := s.Catalog.Manifest(r.Context(), mux.Vars(r)["name"], oci.Reference{Tag: tag})
+	if err != nil && !errors.Is(err, oci.ErrManifestUnknown) {
+		return err
+	}
+	if now.Digest.String() != r.URL.Query().Get("was") {
+		return oci.ErrConflict.Because("the tag %s has changed since the page was loaded; reload it and try again", tag)
+	}
+	return nil
+}
+
+// handlePrefetchForm handles POST /fetch?repo=&ref=&zone=, which prefetches an image to a zone.
+func (s *server) handlePrefetchForm(w http.ResponseWriter, r *http.Request) error {
+	repo, zone := mux.Vars(r)["name"], r.URL.Query().Get("zone")
+	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
+	if err != nil {
+		return err
+	}
+	if s.Sites == nil {
+		return oci.ErrUnsupported
+	}
+	if err := s.Sites.FetchAt(r.Context(), repo, ref, nil, zone); err != nil {
+		return err
+	}
+	separator := ":"
+	if ref.Tag == "" {
+		separator = "@"
+	}
+	return redirectSeeOther(w, "/images/"+repo+separator+ref.String()+"?"+url.Values{"fetching": {zone}}.Encode())
+}
+
+// maxTagEvents is the number of history entries on an image's page.
+const maxTagEvents = 5
+
+// addTagHistory adds the tag's latest changes, if the client may list tags.
+func (s *server) addTagHistory(view *web.Image, r *http.Request) {
+	if view.Tag == "" || s.Auth.Allow(requestStateFrom(r).principal, view.Name, auth.List) != nil {
+		return
+	}
+	// Read local metadata. Resolving the tag has already synced it, and a second sync would add
+	// traffic on slow links.
+	changes, _ := s.Catalog.HistoryHere(r.Context(), maxTagEvents, func(repo string, tags []string) bool {
+		return repo == view.Name && slices.Contains(tags, view.Tag)
+	})
+	view.Happened = s.toChangeViews(r, changes)
+}

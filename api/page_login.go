@@ -1,0 +1,88 @@
+package api
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// loginPath is the path of the login page and the target of its form.
+const loginPath = "/login"
+
+// serveLoginPage handles GET /login?to=.
+func (s *server) serveLoginPage(w http.ResponseWriter, r *http.Request) error {
+	return s.pages.Write(w, http.StatusOK, s.newLoginView(r, ""))
+}
+
+// newLoginView returns the login page, with the error of the previous attempt if there was one.
+func (s *server) newLoginView(r *http.Request, lastError string) web.Login {
+	return web.Login{Frame: s.newPageFrame(r, "Log in"), Plain: s.isRemotePlainHTTP(r), To: sanitizeRedirectPath(r.URL.Query().Get("to")), Wrong: lastError, Name: auth.TriedName(r)}
+}
+
+// handleLoginForm handles POST /login?to=. It starts a session and redirects to the path in to.
+func (s *server) handleLoginForm(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	state.action = "login"
+	requireMinBodyRate(r, 0)
+	principal, cookie, err := s.Auth.BeginSession(w, r, s.clientUsesHTTPS(r))
+	state.principal, state.accountName = principal, principal.Name()
+	if refused := s.applyRateLimit(state, w, r); refused != nil {
+		err = refused
+	}
+	if err != nil {
+		return err
+	}
+	http.SetCookie(w, cookie)
+	return redirectSeeOther(w, sanitizeRedirectPath(r.URL.Query().Get("to")))
+}
+
+// handleLogoutForm handles POST /logout. It clears the cookie even if the session cannot be revoked,
+// so that the next user of this browser is not logged in.
+func (s *server) handleLogoutForm(w http.ResponseWriter, r *http.Request) error {
+	http.SetCookie(w, auth.EndSession(s.clientUsesHTTPS(r)))
+	principal, err := s.Auth.RevokeSession(r)
+	if !principal.Anonymous() {
+		state := requestStateFrom(r)
+		state.action, state.accountName = "logout", principal.Name()
+	}
+	if err != nil {
+		return oci.ErrUnavailable.Because("this browser is logged out, but the mesh could not end the session: a copy of its cookie stays valid until it expires, or until the password is changed").Wrap(err)
+	}
+	return redirectSeeOther(w, "/")
+}
+
+// clientUsesHTTPS reports whether the browser uses HTTPS, which decides whether the cookie is marked
+// Secure. It prefers the Origin header, which browsers send with every form. A browser that bypasses
+// the HTTPS proxy and reaches a node over plain HTTP would discard a Secure cookie.
+func (s *server) clientUsesHTTPS(r *http.Request) bool {
+	if r.TLS != nil {
+		return true
+	}
+	if origin := r.Header.Get("Origin"); origin != "" && origin != "null" {
+		return strings.HasPrefix(origin, "https://")
+	}
+	scheme, _ := s.clientSchemeAndHost(r)
+	return scheme == "https"
+}
+
+// sanitizeRedirectPath returns text if it is a path on this host, and "/" otherwise. This prevents
+// open redirects.
+func sanitizeRedirectPath(text string) string {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "" || u.Host != "" || !strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//") || strings.Contains(text, `\`) {
+		return "/"
+	}
+	return text
+}
+
+// redirectSeeOther sends an uncached 303, which the browser follows with GET.
+func redirectSeeOther(w http.ResponseWriter, to string) error {
+	w.Header().Set("Location", to)
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(http.StatusSeeOther)
+	return nil
+}

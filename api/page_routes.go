@@ -1,0 +1,192 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// These are the names of the browser routes. pageRoute responds with HTML even for errors.
+const (
+	pageRoute    = "web"
+	webFileRoute = "web file"
+)
+
+// These are the refresh intervals of an open page. Pages that query other nodes, possibly over slow
+// links, refresh less often than those that read only local metadata.
+const (
+	localRefreshSeconds = 5
+	meshRefreshSeconds  = 15
+	homeRefreshSeconds  = 30 // the home page queries every node's status and the locations of recent images
+)
+
+// addPageRoutes adds the web pages to the router. Page routes match only requests that accept HTML,
+// so other clients are unaffected.
+func (s *server) addPageRoutes(m *mux.Router) {
+	if s.Web == nil {
+		return
+	}
+	m.Path("/web/{file:[a-z.]+}").Handler(s.wrapEndpoint(webFileRoute, methodHandlers{"GET": s.serveStaticFile}))
+	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
+	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositoryPage)}))
+	for path, on := range map[string]methodHandlers{
+		"/":          {"GET": s.serveHomePage},
+		"/images":    {"GET": s.withOptionalLogin(s.serveImagesPage)},
+		"/images/":   {"GET": s.withOptionalLogin(s.serveImagesPage)},
+		"/activity":  {"GET": s.withOptionalLogin(s.serveActivityPage)},
+		"/pins":      {"GET": s.requireAdminUnlessOpen(s.servePinsPage)},
+		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
+		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
+		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
+		"/logout":    {"POST": s.handleLogoutForm},
+	} {
+		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
+	}
+	for path, on := range map[string]methodHandlers{
+		"/tags/delete": {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
+		"/tags/set":    {"POST": s.requireAction(auth.Push, s.handleRestoreTagForm)},
+		"/fetch":       {"POST": s.requireAccount(s.requireAction(auth.Pull, s.handlePrefetchForm))},
+	} {
+		m.Path(path).MatcherFunc(acceptsHTML).MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, on))
+	}
+}
+
+// acceptsHTML matches requests whose Accept header includes text/html.
+func acceptsHTML(r *http.Request, _ *mux.RouteMatch) bool {
+	return strings.Contains(r.Header.Get("Accept"), "text/html")
+}
+
+func (s *server) serveStaticFile(w http.ResponseWriter, r *http.Request) error {
+	if !s.pages.File(w, r, mux.Vars(r)["file"]) {
+		return oci.ErrNotFound
+	}
+	return nil
+}
+
+// newPageFrame returns the layout data for the page that responds to r.
+func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
+	_, host := s.clientSchemeAndHost(r)
+	principal := requestStateFrom(r).principal
+	f := web.Frame{Title: title, Host: host, Node: s.Node, Accounts: !s.Auth.Open()}
+	if !principal.Anonymous() {
+		f.Account = principal.Name()
+	}
+	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Admin) == nil
+	return f
+}
+
+// clientSchemeAndHost returns the scheme and host with which the client reaches the registry. If the
+// request's Host is invalid, it returns no scheme and the node's name.
+func (s *server) clientSchemeAndHost(r *http.Request) (scheme, host string) {
+	origin, _ := s.Auth.Origin(r)
+	scheme, host, ok := strings.Cut(origin, "://")
+	if !ok {
+		return "", s.Node
+	}
+	return scheme, host
+}
+
+// serveHomePage handles GET /. Every client sees whether pulls and pushes work, as with /readyz. The
+// mesh's status is shown only to clients that may GET /flotilla/v1/status.
+func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
+	view := web.Home{Plain: s.isRemotePlainHTTP(r)}
+	err := s.requireAccount(func(_ http.ResponseWriter, r *http.Request) error {
+		mesh := s.Web(r.Context())
+		view.Mesh, view.Latest = &mesh, s.listRecentTags(r)
+		return nil
+	})(w, r)
+	if err != nil && !errors.Is(err, oci.ErrUnauthorized) {
+		return err
+	}
+	w.Header().Del("WWW-Authenticate") // the page is served even if the login check failed
+	view.Frame = s.newPageFrame(r, "")
+	view.Here, view.Every = "/", homeRefreshSeconds
+	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// checkPullAndPushHealth returns why this node cannot serve pulls, and why it cannot accept pushes.
+// An empty string means that it can.
+func (s *server) checkPullAndPushHealth(r *http.Request) (noPulls, noPush string) {
+	if err := s.Health.Ready(); err != nil {
+		noPulls = toClientError(err).Message
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
+	defer cancel()
+	if err := s.Health.Writable(ctx); err != nil {
+		noPush = toClientError(err).Message
+	}
+	return noPulls, noPush
+}
+
+// isRemotePlainHTTP reports whether the client uses plain HTTP to a host other than loopback. Docker
+// needs extra configuration for that.
+func (s *server) isRemotePlainHTTP(r *http.Request) bool {
+	scheme, host := s.clientSchemeAndHost(r)
+	name, _, err := net.SplitHostPort(host)
+	if err != nil {
+		name = host
+	}
+	ip := net.ParseIP(strings.Trim(name, "[]"))
+	return scheme == "http" && name != "localhost" && !(ip != nil && ip.IsLoopback())
+}
+
+// servePinsPage handles GET /pins.
+func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
+	status, err := s.Admin.PinStatus(r.Context())
+	if err != nil {
+		return err
+	}
+	view := web.Pins{Frame: s.newPageFrame(r, "Pinned images"), Silent: status.Silent, Stale: status.Degraded}
+	view.Here, view.Every = "/pins", meshRefreshSeconds
+	for _, p := range status.Pins {
+		row := web.Pin{
+			Zone: p.Zone, Repositories: p.Repo, Tags: p.Tag, Images: p.Images, Size: p.Bytes,
+			Complete: p.Holds, Missing: p.MissingBytes, Left: p.TimeToGo, Why: p.Why,
+		}
+		view.Pins = append(view.Pins, row)
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// writeErrorPage sends err as a web page. For ErrUnauthorized it redirects to the login page, which
+// later returns to the requested page.
+func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err error) {
+	e := toClientError(err)
+	status, _ := httpStatusFor(e.Kind)
+	w.Header().Del("WWW-Authenticate") // the header would open the browser's own password dialog
+	failure := web.Failure{
+		Frame:  s.newPageFrame(r, http.StatusText(status)),
+		Status: http.StatusText(status), Message: e.Message, Request: oci.RequestID(r.Context()),
+	}
+	if mux.Vars(r)["reference"] != "" {
+		failure.Repository = mux.Vars(r)["name"]
+	}
+	var view web.View = failure
+	switch {
+	case r.URL.Path == loginPath:
+		view = s.newLoginView(r, e.Message)
+	case status == http.StatusUnauthorized:
+		if requestStateFrom(r).principal.Anonymous() { // clear an expired session, which would otherwise block public pages too
+			http.SetCookie(w, auth.EndSession(s.clientUsesHTTPS(r)))
+		}
+		to := r.URL.RequestURI()
+		if r.Method == http.MethodPost { // a form's target cannot be fetched with GET after the login
+			to = "/images/" + mux.Vars(r)["name"]
+		}
+		_ = redirectSeeOther(w, loginPath+"?"+url.Values{"to": {to}}.Encode())
+		return
+	}
+	if s.pages.Write(w, status, view) != nil {
+		writeError(w, err)
+	}
+}
