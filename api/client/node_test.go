@@ -211,7 +211,7 @@ func TestAccessCalls(t *testing.T) {
 	accounts, err := client.New(client.Config{Server: server, Account: "ci", Password: rotated.Secret}).Accounts(ctx)
 	expect(t, accounts, err, len(accounts.Accounts) == 1)
 
-	before, err := c.Policy(ctx)
+	before, err := c.Policy(ctx, false)
 	check(t, err)
 	for _, dryRun := range []bool{true, false} {
 		applied, err := c.ApplyPolicy(ctx, []byte(`anonymous: {pull: ["public/**"]}`), dryRun)

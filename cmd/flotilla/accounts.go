@@ -254,7 +254,25 @@ func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, 
 	if err != nil {
 		return err
 	}
-	return reportAccount(c, asJSON, made, printText)
+	err = reportAccount(c, asJSON, made, printText)
+	if made.Account.Admin && !in.Admin {
+		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
+	}
+	return err
+}
+
+// warnImplicitAdmin warns that the first account became an administrator without --admin.
+// Scripts rely on that rule and read standard output, so the warning goes to standard error.
+func warnImplicitAdmin(stderr io.Writer, kind admin.AccountKind, name string) {
+	fmt.Fprintf(stderr, `WARNING: %[2]s is the first account of this mesh, so it is an ADMINISTRATOR.
+The access policy does not restrict it: anyone with its %[3]s can pull, push and delete
+every image, and manage accounts. To restrict it, first add another administrator:
+
+  flotilla user add NAME --admin
+  flotilla %[1]s update %[2]s --admin=false
+
+If %[2]s is meant to be an administrator, --admin suppresses this warning.
+`, kind, name, credentialNoun(kind))
 }
 
 // reportAccount prints an account that was added or given a new secret. printText prints the form

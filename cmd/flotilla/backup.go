@@ -162,7 +162,9 @@ this mesh has another secret, enter them again with flotilla upstream add.`,
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, got, printRestored)
+			err = printResult(c, asJSON, got, printRestored)
+			r.warnUnreadablePasswords(c)
+			return err
 		},
 	}
 	r.addFlags(c)
@@ -195,6 +197,18 @@ func (r *remote) uploadBackup(ctx context.Context, f *os.File) (admin.Restored, 
 	archive := newProgressReader(f, "sent", fileSize(f))
 	defer archive.bar.End()
 	return r.client().Restore(ctx, archive)
+}
+
+// warnUnreadablePasswords names the upstreams whose passwords were encrypted with another mesh's
+// secret. The restore may have replaced the account that this command uses; then the upstreams
+// cannot be listed, and the warning is a general one.
+func (r *remote) warnUnreadablePasswords(c *cobra.Command) {
+	list, err := r.client().Upstreams(c.Context())
+	if err != nil {
+		fmt.Fprintln(c.ErrOrStderr(), "warning: if the backup is from a mesh with another secret, upstream passwords must be entered again; check flotilla upstream list")
+		return
+	}
+	printNotes(c, "warning: ", describeUnreadablePasswords(list))
 }
 
 func printRestored(out io.Writer, got admin.Restored) error {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"io"
 	"net/http"
 	"os"
@@ -137,4 +138,37 @@ func TestRecover(t *testing.T) {
 	p := serve(t, d.bin, "--data", data, "--name", "node1")
 	pulls(t, url, p.addr, blob)
 	push(t, p.addr, []byte("pushed after"))
+}
+
+// TestRestoreWarnsOfUpstreamPasswords: a new mesh cannot decrypt the passwords in a backup. The
+// commands say so until the password is entered again. The upstreams are never contacted.
+func TestRestoreWarnsOfUpstreamPasswords(t *testing.T) {
+	const (
+		add     = "upstream add private.example --url https://127.0.0.1:1 --username ann --password-stdin"
+		warning = "the password for private.example was encrypted with another secret, and must be entered again"
+	)
+	from, to := newRegistry(t), newRegistry(t)
+	archive := filepath.Join(t.TempDir(), "backup.tar")
+	from.streams(add)
+	from.streams("upstream add public.example --url https://127.0.0.1:1")
+	from.streams("backup " + archive)
+
+	stdout, stderr := to.streams("restore --yes --json " + archive)
+	if !json.Valid([]byte(stdout)) || !strings.Contains(stderr, warning) || strings.Contains(stderr, "public.example") {
+		t.Errorf("restore: stdout %q, stderr %q", stdout, stderr)
+	}
+	to.no("upstream list", "no (password unreadable)")
+	to.no("upstream list", warning)
+	to.streams(add)
+	if stdout, stderr := to.streams("upstream list"); strings.Contains(stdout+stderr, "password") {
+		t.Errorf("after the password was entered: %s%s", stdout, stderr)
+	}
+
+	// The restore removes the account that runs it, so the upstreams cannot be listed.
+	from.streams("user add ann --password-stdin")
+	from.streams("backup " + archive + "2")
+	other := newRegistry(t)
+	other.streams("user add bob --password-stdin")
+	other.ok("login --user bob --password-stdin")
+	other.ok("restore --yes "+archive+"2", "upstream passwords must be entered again")
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -18,12 +19,12 @@ import (
 func policyCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "policy",
-		Short: "Show or replace the access policy",
+		Short: "Show or change the access policy and other mesh-wide configuration",
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(policyGetCommand("Print the access policy in the format of flotilla policy apply"),
-		policyApplyCommand("Replace the access policy: who may do what, immutable tags, limits"))
+		policyApplyCommand("Apply a document with the access policy, upstreams, syncs or pins"))
 	return c
 }
 
@@ -37,13 +38,17 @@ func policyApplyCommand(short string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: short,
-		Long: `Replace the access policy of the mesh with a document. The document is the whole
-policy: what it does not allow is denied. It is checked before anything changes,
-and applies on every live node when the command returns. The command prints what
-changes; with --dry-run it changes nothing. The file - is standard input.
+		Long: `Apply a configuration document. It has up to four sections: the access policy (rules,
+anonymous, immutable and limits together), upstreams, syncs and pins. A section that is
+present replaces the current one completely; an omitted section is not changed.
+"pins: []" removes all pins, and the document "{}" clears the access policy. The access
+policy denies whatever it does not allow.
 
-The first line of a document from "flotilla policy get" names its revision. If the
-policy has changed since, the document is refused, so that no change is lost.
+The document is validated first, and is then applied completely or not at all. The
+command prints the changes. With --dry-run it changes nothing.
+
+The first line of a document from flotilla policy get holds its revision. If the
+configuration has changed since, the document is refused, so that no change is lost.
 Without that line, the document replaces any revision.
 
     rules:                          # the first rule that matches account and repository decides
@@ -59,12 +64,18 @@ Without that line, the document replaces any revision.
     limits:
       accountRequests: 200          # per second and account
       addressRequests: 100          # per second and address, for clients without an account
-      wrongPasswords: 10            # per second and address; behind a proxy all clients share one
-      uploads: 64                   # blobs and manifests that an account uploads at once
-    upstreams:                      # all of them; without this section they stay as they are
+      wrongPasswords: 10            # per second and address; behind a proxy, see serve --trusted-proxies
+      uploads: 64                   # concurrent blob and manifest uploads per account
+    upstreams:
       - host: docker.io             # also url, helper, deny, checkAfter, ca, zones, offline
-        username: ann               # its password stays, unless password is here
-        allow: ["library/*"]`,
+        username: ann               # an omitted password is kept
+        allow: ["library/*"]
+    syncs:
+      - repo: docker.io/library/alpine
+        tags: ["3.*"]               # also platforms, every, prune
+    pins:
+      - zone: ship
+        repo: "base/**"             # also tag`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if file == "" {
 				return usageError{errors.New("-f FILE is required; -f - reads standard input")}
@@ -89,7 +100,7 @@ Without that line, the document replaces any revision.
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().StringVarP(&file, "file", "f", "", "access policy, in YAML or JSON")
+	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
 	return c
 }
@@ -118,14 +129,17 @@ func readPolicyFile(c *cobra.Command, file string) ([]byte, error) {
 
 func policyGetCommand(short string) *cobra.Command {
 	var r remote
-	var asJSON bool
+	var all, asJSON bool
 	c := &cobra.Command{
 		Use:   "get",
 		Short: short,
-		Long: `Print the access policy in the format of flotilla policy apply. The first line holds
-the revision, which lets apply detect a concurrent change. --json omits that line.`,
+		Long: `Print the access policy and the upstreams in the format of flotilla policy apply. With
+--all, the syncs and pins are included too. The first line holds the revision, which
+lets apply detect a concurrent change.
+
+--json omits that line, and without --all prints only the access policy.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			text, err := r.client().Policy(c.Context())
+			text, err := r.client().Policy(c.Context(), all)
 			if err != nil {
 				return err
 			}
@@ -133,15 +147,21 @@ the revision, which lets apply detect a concurrent change. --json omits that lin
 				_, err := c.OutOrStdout().Write(text)
 				return err
 			}
-			policy, err := auth.ParseDocument(text)
+			var document any
+			if all {
+				err = yaml.Unmarshal(text, &document)
+			} else {
+				document, err = auth.ParseDocument(text)
+			}
 			if err != nil {
 				return err
 			}
-			return json.NewEncoder(c.OutOrStdout()).Encode(policy)
+			return json.NewEncoder(c.OutOrStdout()).Encode(document)
 		},
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&all, "all", false, "include the syncs and pins")
 	return c
 }
 

@@ -163,6 +163,7 @@ refuses the credentials, or has a stored password that cannot be read.`,
 			if err := printResult(c, asJSON, list, printUpstreams); err != nil {
 				return err
 			}
+			printNotes(c, "warning: ", describeUnreadablePasswords(list))
 			return checkUpstreamsReachable(list)
 		},
 	}
@@ -185,6 +186,17 @@ func checkUpstreamsReachable(list admin.UpstreamList) error {
 	return nil
 }
 
+// describeUnreadablePasswords returns advice for each upstream whose password cannot be decrypted.
+func describeUnreadablePasswords(list admin.UpstreamList) (lines []string) {
+	for _, u := range list.Upstreams {
+		if u.PasswordUnreadable && !u.Removed {
+			lines = append(lines, fmt.Sprintf("the password for %s was encrypted with another secret, and must be entered again: "+
+				"repeat flotilla upstream add for it, with its original flags and --password-stdin", u.Host))
+		}
+	}
+	return lines
+}
+
 func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 	if len(list.Upstreams) == 0 {
 		_, err := fmt.Fprintln(out, "no upstreams")
@@ -199,12 +211,14 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 			reachable = "removed"
 		case u.Offline:
 			reachable = "offline"
+		case u.PasswordUnreadable:
+			reachable = "no (password unreadable)"
 		case !u.Reachable:
 			reachable = "no"
 		case u.At.IsZero():
 			reachable = "not asked yet"
 		}
-		if !u.At.IsZero() {
+		if !u.At.IsZero() && !u.PasswordUnreadable { // Answer is then not the upstream's
 			answer = fmt.Sprintf("%s, %s ago", cmp.Or(u.Answer, "none"), time.Since(u.At).Round(time.Second))
 		}
 		if u.PullsLeft != nil {

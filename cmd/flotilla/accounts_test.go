@@ -1,0 +1,49 @@
+package main
+
+import (
+	"encoding/json"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// streams runs a command line as the operator, and returns its two outputs separately.
+func (r registry) streams(line string) (stdout, stderr string) {
+	r.t.Helper()
+	var out, errOut strings.Builder
+	cmd := exec.Command(r.bin, append(strings.Fields(line), "--secret-file", r.secret)...)
+	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = r.dir, r.environ, strings.NewReader("a long password"), &out, &errOut
+	if err := cmd.Run(); err != nil {
+		r.t.Fatalf("%s: %v: %s", line, err, &errOut)
+	}
+	return out.String(), errOut.String()
+}
+
+// TestFirstAccountWarns: an account that becomes an administrator without --admin causes a
+// warning on standard error. Standard output stays as scripts read it.
+func TestFirstAccountWarns(t *testing.T) {
+	r := newRegistry(t)
+	isSecret := func(stdout string) bool { return len(strings.Fields(stdout)) == 1 }
+	for _, row := range []struct {
+		line     string
+		warns    bool
+		isStdout func(string) bool
+	}{
+		{"robot add first", true, isSecret},
+		{"robot add first --json", true, func(stdout string) bool { return json.Valid([]byte(stdout)) }},
+		{"user add first --password-stdin", true, func(stdout string) bool { return strings.HasPrefix(stdout, "first was added\nThis is the first") }},
+		{"robot add first --admin", false, isSecret},
+	} {
+		stdout, stderr := r.streams(row.line)
+		kind := strings.Fields(row.line)[0]
+		warns := strings.Contains(stderr, "ADMINISTRATOR") && strings.Contains(stderr, "flotilla "+kind+" update first --admin=false")
+		if warns != row.warns || !row.warns && stderr != "" || !row.isStdout(stdout) {
+			t.Errorf("%s: stdout %q, stderr %q", row.line, stdout, stderr)
+		}
+		r.streams(kind + " remove first --yes")
+	}
+	r.streams("user add ann --password-stdin")
+	if _, stderr := r.streams("robot add second"); stderr != "" {
+		t.Errorf("the second account: %s", stderr)
+	}
+}
