@@ -16,51 +16,50 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// robotPrefix marks secrets of robots, so that people and scanners know them.
-const robotPrefix = "flr_"
+// robotSecretPrefix starts every robot secret, so that people and secret scanners can recognise one.
+const robotSecretPrefix = "flr_"
 
 // OperatorName stands for holders of the mesh's secret in the history and the audit log. No
 // new account may have this name. One that already has it keeps working.
 const OperatorName = "operator"
 
-// maxAccountName bounds the name of an account, in bytes.
-const maxAccountName = 64
+// maxAccountNameLength is in bytes.
+const maxAccountNameLength = 64
 
-// CheckAccountName returns ErrUnsupported unless name can be an account's: 1 to
-// 64 lower-case letters, digits, ".", "_" and "-", of which the first is a
-// letter or a digit; not "anonymous".
+// CheckAccountName returns ErrUnsupported unless name is valid for an account of the mesh. A valid
+// name has 1 to 64 lower-case letters, digits, ".", "_" and "-", starts with a letter or digit, and
+// is not "anonymous".
 func CheckAccountName(name string) error {
-	fit := name != "" && len(name) <= maxAccountName && name != anonymousName
+	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
 	for i, r := range name {
-		fit = fit && nameRune(r) && (i > 0 || r != '.' && r != '_' && r != '-')
+		isValid = isValid && isNameRune(r) && (i > 0 || r != '.' && r != '_' && r != '-')
 	}
-	if !fit {
-		return oci.ErrUnsupported.Because("invalid account name %.80q: use 1 to %d lower-case letters, digits, . _ and -, starting with a letter or digit", name, maxAccountName)
+	if !isValid {
+		return oci.ErrUnsupported.Because("invalid account name %.80q: use 1 to %d lower-case letters, digits, . _ and -, starting with a letter or digit", name, maxAccountNameLength)
 	}
 	return nil
 }
 
-// loginGrammar says which names validLogin takes.
-const loginGrammar = "use 1 to 64 of the characters A-Z a-z 0-9 . _ - @ + $, starting with a letter or digit"
+// loginNameHint describes the names that isValidLoginName accepts, for error messages.
+const loginNameHint = "use 1 to 64 of the characters A-Z a-z 0-9 . _ - @ + $, starting with a letter or digit"
 
-// validLogin reports whether a htpasswd file may have an account of that name.
-// These are the names that people bring from elsewhere, such as Jenkins or
-// joe@example.org: more than CheckAccountName takes. Names are compared byte by
-// byte, so Jenkins is not jenkins.
-func validLogin(name string) bool {
-	fit := name != "" && len(name) <= maxAccountName && name != anonymousName
+// isValidLoginName reports whether name is valid in an htpasswd file. It accepts more than
+// CheckAccountName, because such files often come from other systems, with names like Jenkins or
+// joe@example.org. Names are case-sensitive.
+func isValidLoginName(name string) bool {
+	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
 	for i, r := range name {
-		capital := r >= 'A' && r <= 'Z'
-		fit = fit && (nameRune(r) || capital || strings.ContainsRune("@+$", r)) && (i > 0 || !strings.ContainsRune("._-@+$", r))
+		isUpper := r >= 'A' && r <= 'Z'
+		isValid = isValid && (isNameRune(r) || isUpper || strings.ContainsRune("@+$", r)) && (i > 0 || !strings.ContainsRune("._-@+$", r))
 	}
-	return fit
+	return isValid
 }
 
-func nameRune(r rune) bool {
+func isNameRune(r rune) bool {
 	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
 }
 
-// accountRecord is an account as the mesh keeps it.
+// accountRecord is the stored JSON form of an account.
 type accountRecord struct {
 	Kind    Kind      `json:"kind"`
 	Admin   bool      `json:"admin,omitempty"`
@@ -69,23 +68,23 @@ type accountRecord struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// account is an account made ready to be compared with.
+// account is a parsed account, ready for password checks.
 type account struct {
-	kind          Kind
-	admin         bool
-	hash          []byte
-	cost          int
-	made, expires time.Time
-	revision      uint64 // of the record; 0 for one of the file
-	generation    string // another one after each change; names no secret
-	broken        bool   // not understood: every login fails
+	kind                 Kind
+	isAdmin              bool
+	hash                 []byte
+	bcryptCost           int
+	createdAt, expiresAt time.Time
+	revision             uint64 // revision of the stored record; 0 for an htpasswd account
+	generation           string // changes whenever the account does, which invalidates its tokens; contains no secret
+	isBroken             bool   // the record cannot be parsed, so every login fails
 }
 
-// readAccount reads a record. One that is not understood is still an account: every
-// login with its name fails.
-func readAccount(name string, set Setting) (*account, error) {
+// parseAccount parses a stored account. If that fails, it returns a broken account along with the
+// error, so that the name stays taken and its logins fail.
+func parseAccount(name string, record settings.Record) (*account, error) {
 	var rec accountRecord
-	err := decodeStrict(set.Value, &rec)
+	err := decodeStrictJSON(record.Value, &rec)
 	if err == nil {
 		err = CheckAccountName(name)
 	}
@@ -94,32 +93,32 @@ func readAccount(name string, set Setting) (*account, error) {
 	}
 	var cost int
 	if err == nil {
-		cost, err = hashCost(rec.Hash)
+		cost, err = parseBcryptCost(rec.Hash)
 	}
 	if err != nil {
-		return &account{revision: set.Revision, broken: true}, err
+		return &account{revision: record.Revision, isBroken: true}, err
 	}
 	return &account{
-		kind: rec.Kind, admin: rec.Admin, hash: []byte(rec.Hash), cost: cost, made: rec.Made, expires: rec.Expires,
-		revision: set.Revision, generation: strconv.FormatUint(set.Revision, 10),
+		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: cost, createdAt: rec.Made, expiresAt: rec.Expires,
+		revision: record.Revision, generation: strconv.FormatUint(record.Revision, 10),
 	}, nil
 }
 
-// Accounts lists all accounts of the mesh and of this node's file, by name.
+// Accounts returns the accounts of the mesh and of this node's htpasswd file, sorted by name.
 func (a *Authority) Accounts() ([]Account, error) {
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil, err
 	}
 	var all []Account
 	add := func(name string, acc *account) {
-		all = append(all, Account{Name: name, Kind: acc.kind, Admin: acc.admin, Made: acc.made, Expires: acc.expires, Broken: acc.broken})
+		all = append(all, Account{Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken})
 	}
 	for name, acc := range s.accounts {
 		add(name, acc)
 	}
-	if a.file != nil {
-		for name, acc := range a.file.accounts(a.now()) {
+	if a.htpasswd != nil {
+		for name, acc := range a.htpasswd.accounts(a.now()) {
 			if _, hidden := s.accounts[name]; !hidden {
 				add(name, acc)
 			}
@@ -129,10 +128,9 @@ func (a *Authority) Accounts() ([]Account, error) {
 	return all, nil
 }
 
-// AddUser makes an account for a person. The first account of a mesh is an
-// administrator whatever admin says. ErrConflict where there is one of that
-// name, ErrUnsupported where name or password is not fit. Everywhere says that
-// every live node knows it.
+// AddUser creates an account for a person. The first account of a mesh always becomes an
+// administrator. It returns ErrConflict if the name is taken, and ErrUnsupported for an invalid name
+// or password. everywhere reports whether every live node has applied the change.
 func (a *Authority) AddUser(ctx context.Context, actor, name, password string, admin bool) (acc Account, everywhere bool, err error) {
 	if err := checkNewPassword(password); err != nil {
 		return Account{}, false, err
@@ -140,10 +138,10 @@ func (a *Authority) AddUser(ctx context.Context, actor, name, password string, a
 	return a.addAccount(ctx, actor, name, password, accountRecord{Kind: User, Admin: admin})
 }
 
-// AddRobot makes an account for a machine, and the secret that it logs in with,
-// which is kept nowhere. It is as AddUser otherwise; a zero expires is never.
+// AddRobot creates an account for a program, and returns its generated secret. Only a hash of the
+// secret is stored. A zero expires means never. Otherwise AddRobot behaves like AddUser.
 func (a *Authority) AddRobot(ctx context.Context, actor, name string, expires time.Time, admin bool) (acc Account, secret string, everywhere bool, err error) {
-	secret = newSecret()
+	secret = generateRobotSecret()
 	acc, everywhere, err = a.addAccount(ctx, actor, name, secret, accountRecord{Kind: Robot, Admin: admin, Expires: expires})
 	if err != nil {
 		return Account{}, "", false, err
@@ -151,10 +149,10 @@ func (a *Authority) AddRobot(ctx context.Context, actor, name string, expires ti
 	return acc, secret, everywhere, nil
 }
 
-func newSecret() string {
+func generateRobotSecret() string {
 	b := make([]byte, 32)
 	rand.Read(b)
-	return robotPrefix + base64.RawURLEncoding.EncodeToString(b)
+	return robotSecretPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (Account, bool, error) {
@@ -165,60 +163,60 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		return Account{}, false, oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", name)
 	}
 	if !rec.Expires.IsZero() {
-		if err := checkEnd(rec.Expires, a.now()); err != nil {
+		if err := validateExpiry(rec.Expires, a.now()); err != nil {
 			return Account{}, false, err
 		}
 	}
 	var err error
-	if rec.Hash, err = a.passwords.hash(password); err != nil {
+	if rec.Hash, err = a.passwords.hashPassword(password); err != nil {
 		return Account{}, false, err
 	}
 	rec.Made = a.now().UTC().Truncate(time.Second)
 	rec.Expires = rec.Expires.UTC()
-	asked := rec.Admin
-	everywhere, err := a.change(ctx, actor, func(s *state) ([]Change, error) {
+	wantAdmin := rec.Admin
+	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
 		if s.accounts[name] != nil {
 			return nil, oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
-		rec.Admin = asked || len(s.accounts) == 0
-		return withRoster(s, name, 0, &rec)
+		rec.Admin = wantAdmin || len(s.accounts) == 0
+		return accountAndRosterChanges(s, name, 0, &rec)
 	})
-	return rec.account(name), everywhere, err
+	return rec.toPublicAccount(name), everywhere, err
 }
 
-// account returns what may be told of it.
-func (rec accountRecord) account(name string) Account {
+// toPublicAccount returns the account's description without its password hash.
+func (rec accountRecord) toPublicAccount(name string) Account {
 	return Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires}
 }
 
-func checkEnd(expires, now time.Time) error {
+func validateExpiry(expires, now time.Time) error {
 	if !now.Before(expires) || expires.UTC().Year() > 9999 {
 		return oci.ErrUnsupported.Because("an account must expire after now and before the year 10000")
 	}
 	return nil
 }
 
-// SetPassword gives a user another password, which ends all its tokens.
-// ErrNotFound where there is no such user in the mesh.
+// SetPassword replaces a user's password, which invalidates the user's tokens. It returns
+// ErrNotFound if the mesh has no such user.
 func (a *Authority) SetPassword(ctx context.Context, actor, name, password string) (everywhere bool, err error) {
 	if err := checkNewPassword(password); err != nil {
 		return false, err
 	}
-	_, everywhere, err = a.rehash(ctx, actor, name, User, password, NewSecret{})
+	_, everywhere, err = a.replacePassword(ctx, actor, name, User, password, NewSecret{})
 	return everywhere, err
 }
 
-// RotateRobot gives a robot another secret and returns it; the former one, and
-// all tokens, end. It is good for as long as the former one was meant to be.
-// ErrNotFound where there is no such robot.
+// RotateRobot replaces a robot's secret and returns the new one, which has the same lifetime as the
+// old one. The old secret and all tokens become invalid. It returns ErrNotFound if there is no such
+// robot.
 func (a *Authority) RotateRobot(ctx context.Context, actor, name string) (secret string, everywhere bool, err error) {
 	made, err := a.rotateRobot(ctx, actor, name, NewSecret{})
 	return made.Secret, made.Everywhere, err
 }
 
 func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in NewSecret) (made MadeAccount, err error) {
-	secret := newSecret()
-	made.Account, made.Everywhere, err = a.rehash(ctx, actor, name, Robot, secret, in)
+	secret := generateRobotSecret()
+	made.Account, made.Everywhere, err = a.replacePassword(ctx, actor, name, Robot, secret, in)
 	if err != nil {
 		return MadeAccount{}, err
 	}
@@ -226,43 +224,44 @@ func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in NewS
 	return made, nil
 }
 
-// rehash gives an account another password, and the end that in says.
-func (a *Authority) rehash(ctx context.Context, actor, name string, kind Kind, password string, in NewSecret) (Account, bool, error) {
-	hash, err := a.passwords.hash(password)
+// replacePassword stores a new password hash for an account of the given kind, with the expiry that
+// in requests.
+func (a *Authority) replacePassword(ctx context.Context, actor, name string, kind Kind, password string, in NewSecret) (Account, bool, error) {
+	hash, err := a.passwords.hashPassword(password)
 	if err != nil {
 		return Account{}, false, err
 	}
 	var rec accountRecord
-	everywhere, err := a.change(ctx, actor, func(s *state) ([]Change, error) {
+	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
 		acc := s.accounts[name]
-		if acc == nil || acc.broken || acc.kind != kind {
+		if acc == nil || acc.isBroken || acc.kind != kind {
 			return nil, oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
 		}
 		now := a.now().UTC().Truncate(time.Second)
-		expires, err := rotatedExpiry(in, acc, now)
+		expires, err := expiryAfterRotation(in, acc, now)
 		if err != nil {
 			return nil, err
 		}
-		rec = accountRecord{Kind: kind, Admin: acc.admin, Hash: hash, Made: now, Expires: expires.UTC()}
+		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC()}
 		b, err := json.Marshal(rec)
 		return []Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
 	})
-	return rec.account(name), everywhere, err
+	return rec.toPublicAccount(name), everywhere, err
 }
 
-// rotatedExpiry returns when an account ends that gets another secret now: unless in says
-// so, after the span that the former secret had. That is from when it was made,
-// so both change together.
-func rotatedExpiry(in NewSecret, acc *account, now time.Time) (time.Time, error) {
+// expiryAfterRotation returns the expiry of an account whose secret is replaced now. Unless in sets
+// one, the new secret gets the lifetime of the old one. That lifetime is expiresAt minus createdAt,
+// so callers must update both together.
+func expiryAfterRotation(in NewSecret, acc *account, now time.Time) (time.Time, error) {
 	switch {
 	case in.Forever && !in.Expires.IsZero():
 		return time.Time{}, oci.ErrUnsupported.Because("an account that is to last forever cannot have an expiry date")
 	case !in.Expires.IsZero():
-		return in.Expires, checkEnd(in.Expires, now)
-	case in.Forever || acc.expires.IsZero():
+		return in.Expires, validateExpiry(in.Expires, now)
+	case in.Forever || acc.expiresAt.IsZero():
 		return time.Time{}, nil
 	}
-	return now.Add(acc.expires.Sub(acc.made)), nil
+	return now.Add(acc.expiresAt.Sub(acc.createdAt)), nil
 }
 
 // SetAdmin makes an account of the mesh an administrator, or an ordinary account. A change ends
@@ -270,42 +269,42 @@ func rotatedExpiry(in NewSecret, acc *account, now time.Time) (time.Time, error)
 // an unknown account, and ErrConflict if no other usable administrator would remain.
 func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bool) (changed Account, everywhere bool, err error) {
 	var rec accountRecord
-	everywhere, err = a.change(ctx, actor, func(s *state) ([]Change, error) {
+	everywhere, err = a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
 		acc := s.accounts[name]
-		if acc == nil || acc.broken {
+		if acc == nil || acc.isBroken {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		rec = accountRecord{Kind: acc.kind, Admin: isAdmin, Hash: string(acc.hash), Made: acc.made, Expires: acc.expires}
-		if acc.admin == isAdmin {
+		rec = accountRecord{Kind: acc.kind, Admin: isAdmin, Hash: string(acc.hash), Made: acc.createdAt, Expires: acc.expiresAt}
+		if acc.isAdmin == isAdmin {
 			return nil, nil
 		}
 		if !isAdmin && !s.hasOtherAdmin(name, a.now()) {
 			return nil, oci.ErrConflict.Because("%s is the last administrator; make another account an administrator first", name)
 		}
 		// Writing the roster makes concurrent demotions conflict, so they cannot both succeed.
-		return withRoster(s, name, acc.revision, &rec)
+		return accountAndRosterChanges(s, name, acc.revision, &rec)
 	})
 	if err != nil {
 		return Account{}, false, err
 	}
-	return rec.account(name), everywhere, nil
+	return rec.toPublicAccount(name), everywhere, nil
 }
 
 // hasOtherAdmin reports whether an administrator other than name can log in.
-func (s *state) hasOtherAdmin(name string, now time.Time) bool {
+func (s *snapshot) hasOtherAdmin(name string, now time.Time) bool {
 	for other, acc := range s.accounts {
-		if other != name && acc.admin && acc.usable(now) == nil {
+		if other != name && acc.isAdmin && acc.checkUsable(now) == nil {
 			return true
 		}
 	}
 	return false
 }
 
-// RemoveAccount removes an account of the mesh; its password and tokens are refused
-// from then on. ErrNotFound if there is none. The last account is removed only with
-// last, since the mesh may then be open to every client: ErrConflict otherwise.
+// RemoveAccount removes an account of the mesh, which invalidates its password and tokens. It
+// returns ErrNotFound if there is no such account. Removing the last account may open the mesh to
+// every client, so it returns ErrConflict unless last is set.
 func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last bool) (everywhere bool, err error) {
-	return a.change(ctx, actor, func(s *state) ([]Change, error) {
+	return a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
 		acc := s.accounts[name]
 		if acc == nil {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
@@ -313,14 +312,14 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 		if len(s.accounts) == 1 && !last {
 			return nil, oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
 		}
-		return withRoster(s, name, acc.revision, nil)
+		return accountAndRosterChanges(s, name, acc.revision, nil)
 	})
 }
 
-// withRoster returns the changes that make an account rec, or remove it where
-// rec is nil. They change the roster too, on which all who add and remove
-// accounts meet: so exactly one account is the first, and one the last.
-func withRoster(s *state, name string, revision uint64, rec *accountRecord) ([]Change, error) {
+// accountAndRosterChanges returns the changes that store rec as the account, or delete the account
+// if rec is nil. They also rewrite the roster key, so that concurrent changes to different accounts
+// conflict. As a result, exactly one account is the first and one is the last.
+func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *accountRecord) ([]Change, error) {
 	account := Change{Key: accountPrefix + name, If: &revision}
 	if rec != nil {
 		var err error
@@ -328,18 +327,18 @@ func withRoster(s *state, name string, revision uint64, rec *accountRecord) ([]C
 			return nil, fmt.Errorf("encode account: %w", err)
 		}
 	}
-	return []Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.roster}}, nil
+	return []Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.rosterRevision}}, nil
 }
 
-// change commits the changes that decide returns. After a concurrent change, decide runs again
-// with the new state.
-func (a *Authority) change(ctx context.Context, actor string, decide func(*state) ([]Change, error)) (everywhere bool, err error) {
+// updateSettings commits the changes that planChanges returns. After a conflicting change, it calls
+// planChanges again with a new snapshot.
+func (a *Authority) updateSettings(ctx context.Context, actor string, planChanges func(*snapshot) ([]Change, error)) (everywhere bool, err error) {
 	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
-		s, err := a.current()
+		s, err := a.currentSnapshot()
 		if err != nil {
 			return err
 		}
-		changes, err := decide(s)
+		changes, err := planChanges(s)
 		p.Stage(changes...)
 		return err
 	})

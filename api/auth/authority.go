@@ -17,69 +17,68 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// The keys of the settings that this package gives a meaning to.
+// These are the settings keys that this package owns.
 const (
-	prefix        = "auth/"
-	accountPrefix = prefix + "account/" // and the name: an accountRecord
-	rosterKey     = prefix + "roster"   // changes with every account that comes or goes
-	keysKey       = prefix + "token-keys"
-	policyKey     = prefix + "policy" // a Document
+	settingsPrefix = "auth/"
+	accountPrefix  = settingsPrefix + "account/" // followed by the account name; holds an accountRecord
+	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role
+	signingKeysKey = settingsPrefix + "token-keys"
+	policyKey      = settingsPrefix + "policy" // holds a Document
 )
 
-// Config is what an Authority is made of. Settings, Mesh and Log are required.
+// Config configures an Authority. Settings, Mesh and Log are required.
 type Config struct {
 	Settings settings.Store
-	// Mesh returns the mesh's id, which tokens are bound to; "" while this
-	// node's copy of the settings is of none, and then there are no tokens.
+	// Mesh returns the ID of the mesh, to which tokens are bound. It returns "" until this node's
+	// settings belong to a mesh; no tokens are issued or accepted until then.
 	Mesh func() string
-	// Htpasswd is the path of a file of accounts on this node alone; "" is none.
-	// Tokens of its accounts are good at nodes whose files have the same line.
+	// Htpasswd is the optional path of a file with accounts for this node only. Another node accepts
+	// their tokens if its own file has the same line.
 	Htpasswd string
-	// Certificates says that the public port verifies client certificates: the
-	// common name of one is the name of the account that shows it.
+	// Certificates is set if the public port verifies client certificates. A certificate's common
+	// name is the account name.
 	Certificates bool
-	// PublicURL is how clients reach the registry, scheme and host, where that
-	// is not what a request itself says; "" otherwise.
+	// PublicURL is the scheme and host that clients use. It is needed only if they cannot be derived
+	// from the request.
 	PublicURL string
-	// Cost is bcrypt's for new passwords; 0 is 10.
+	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
-	Now  func() time.Time // nil is time.Now
+	Now  func() time.Time // defaults to time.Now
 	Log  *slog.Logger
 }
 
-// Authority controls access at one node. Its methods may be called from several
-// goroutines.
+// Authority authenticates and authorizes requests on one node. It is safe for concurrent use.
 type Authority struct {
-	settings  settings.Store
-	mesh      func() string
-	certs     bool
-	publicURL string
-	now       func() time.Time
-	log       *slog.Logger
+	settings           settings.Store
+	meshID             func() string
+	acceptsClientCerts bool
+	publicURL          string
+	now                func() time.Time
+	log                *slog.Logger
 
-	state settings.Cache[*state]
+	snapshots settings.Cache[*snapshot]
 
-	file      *htpasswd // nil: none
-	passwords *passwords
-	verified  *lru[verifiedKey, *verified] // tokens that were checked before
-	looks     *rate.Limiter                // of Sync for the sake of unknown keys
+	htpasswd        *htpasswdFile // nil if no htpasswd file is configured
+	passwords       *passwordChecker
+	verifiedTokens  *lru[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
+	unknownKeySyncs *rate.Limiter                       // limits the syncs that tokens with unknown keys can trigger
 
-	rotating    chan struct{} // holds a token while a new key is proposed
-	rotateAfter time.Time     // after a failure, no earlier try; guarded by rotating
+	rotationLock        chan struct{} // held while this node proposes a new signing key
+	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
 
-	accountRates *rates // requests, by account
-	addressRates *rates // anonymous requests, by address
-	guessRates   *rates // wrong passwords, by address
-	logoutRates  *rates // logouts, by account
-	refusals     refusals
+	accountRates       *clientRateLimiter // requests, by account
+	addressRates       *clientRateLimiter // anonymous requests, by address
+	wrongPasswordRates *clientRateLimiter // wrong passwords, by address
+	logoutRates        *clientRateLimiter // logouts, by account
+	refusals           refusalCounters
 
-	proof *proof
+	initialSync *initialSync
 
 	proxyWarning sync.Once
 }
 
-// New returns an Authority. A htpasswd file that cannot be read is an error here;
-// later on, the accounts that it had stay.
+// New returns an Authority. It fails if the htpasswd file cannot be read. If the file becomes
+// unreadable later, its last accounts stay valid.
 func New(cfg Config) (*Authority, error) {
 	if cfg.Settings == nil || cfg.Mesh == nil || cfg.Log == nil {
 		return nil, errors.New("auth: incomplete Config")
@@ -87,67 +86,67 @@ func New(cfg Config) (*Authority, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	publicURL, err := checkPublicURL(cfg.PublicURL)
+	publicURL, err := normalizePublicURL(cfg.PublicURL)
 	if err != nil {
 		return nil, err
 	}
 	a := &Authority{
-		settings: cfg.Settings, mesh: cfg.Mesh, certs: cfg.Certificates, publicURL: publicURL,
+		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
 		now: cfg.Now, log: cfg.Log,
-		verified: newLRU[verifiedKey, *verified](maxVerified),
-		looks:    rate.NewLimiter(10, 20),
-		rotating: make(chan struct{}, 1),
+		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
+		unknownKeySyncs: rate.NewLimiter(10, 20),
+		rotationLock:    make(chan struct{}, 1),
 
-		accountRates: newRates(), addressRates: newRates(), guessRates: newRates(), logoutRates: newRates(),
-		proof: newProof(),
+		accountRates: newClientRateLimiter(), addressRates: newClientRateLimiter(), wrongPasswordRates: newClientRateLimiter(), logoutRates: newClientRateLimiter(),
+		initialSync: newInitialSync(),
 	}
 	if cfg.Htpasswd != "" {
-		if a.file, err = openHtpasswd(cfg.Htpasswd, cfg.Now(), cfg.Log); err != nil {
+		if a.htpasswd, err = openHtpasswd(cfg.Htpasswd, cfg.Now(), cfg.Log); err != nil {
 			return nil, err
 		}
 	}
 	var seed [32]byte
 	rand.Read(seed[:])
-	a.passwords, err = newPasswords(cfg.Cost, seed, runtime.GOMAXPROCS(0))
+	a.passwords, err = newPasswordChecker(cfg.Cost, seed, runtime.GOMAXPROCS(0))
 	return a, err
 }
 
-// checkPublicURL returns the URL as browsers write an origin: in small letters,
-// without a slash at its end or a port that goes without saying.
-func checkPublicURL(text string) (string, error) {
+// normalizePublicURL validates the URL and returns it in the form of a browser's Origin header:
+// lower case, with no trailing slash and no default port.
+func normalizePublicURL(text string) (string, error) {
 	if text == "" {
 		return "", nil
 	}
 	u, err := url.Parse(text)
-	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || !validHost(u.Host) ||
+	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || !isValidHost(u.Host) ||
 		u.User != nil || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(text, "?#") {
 		return "", fmt.Errorf("public URL %q must be http:// or https:// and a host, without a path", text)
 	}
-	return u.Scheme + "://" + strings.ToLower(strings.TrimSuffix(u.Host, standardPort(u.Scheme))), nil
+	return u.Scheme + "://" + strings.ToLower(strings.TrimSuffix(u.Host, defaultPortSuffix(u.Scheme))), nil
 }
 
-// state is one reading of all settings; it never changes.
-type state struct {
+// snapshot is the parsed form of this package's settings at one version. It is immutable.
+type snapshot struct {
 	accounts map[string]*account
-	// highestCost is that of the dearest hash among the accounts.
-	highestCost int
-	roster      uint64 // revision of the roster, 0 where there is none
-	keys        keyring
-	revocations revocationList
-	policy      *policy
-	document    Document
-	revision    uint64 // of the document, 0 where there is none
+	// highestCost is the highest bcrypt cost among the accounts.
+	highestCost    int
+	rosterRevision uint64 // 0 if the roster key does not exist
+	keys           keyring
+	revocations    revocationList
+	policy         *compiledPolicy
+	document       Document
+	policyRevision uint64 // 0 if no access policy is stored
 }
 
-// current returns the settings as this node knows them now. On an error no account
-// can be identified, and nothing may be allowed.
-func (a *Authority) current() (*state, error) {
-	return a.state.Get(a.settings.Version, func() (*state, error) {
-		all, err := a.settings.List(prefix)
+// currentSnapshot returns the settings from this node's replica, and parses them again only after a
+// change. If it fails, callers must deny the request.
+func (a *Authority) currentSnapshot() (*snapshot, error) {
+	return a.snapshots.Get(a.settings.Version, func() (*snapshot, error) {
+		all, err := a.settings.List(settingsPrefix)
 		if err != nil {
 			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read accounts and access policy: %w", err))
 		}
-		s := a.read(all)
+		s := a.parseSettings(all)
 		if s.revocations, err = a.loadRevocations(); err != nil {
 			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read logged-out sessions: %w", err))
 		}
@@ -155,40 +154,40 @@ func (a *Authority) current() (*state, error) {
 	})
 }
 
-// read gives the settings their meaning.
-func (a *Authority) read(all []settings.Record) *state {
-	s := &state{accounts: map[string]*account{}, policy: &policy{}}
-	for _, set := range all {
+// parseSettings builds a snapshot from stored records. It logs records that it cannot parse, which
+// then grant nothing.
+func (a *Authority) parseSettings(records []settings.Record) *snapshot {
+	s := &snapshot{accounts: map[string]*account{}, policy: &compiledPolicy{}}
+	for _, record := range records {
 		var err error
-		name, isAccount := strings.CutPrefix(set.Key, accountPrefix)
+		name, isAccount := strings.CutPrefix(record.Key, accountPrefix)
 		switch {
 		case isAccount:
-			s.accounts[name], err = readAccount(name, set)
-			s.highestCost = max(s.highestCost, s.accounts[name].cost)
-		case set.Key == rosterKey:
-			s.roster = set.Revision
-		case set.Key == keysKey:
-			s.keys, err = readKeys(set)
-		case set.Key == policyKey:
-			s.revision = set.Revision
-			s.document, s.policy, err = readPolicy(set.Value)
+			s.accounts[name], err = parseAccount(name, record)
+			s.highestCost = max(s.highestCost, s.accounts[name].bcryptCost)
+		case record.Key == rosterKey:
+			s.rosterRevision = record.Revision
+		case record.Key == signingKeysKey:
+			s.keys, err = parseKeyring(record)
+		case record.Key == policyKey:
+			s.policyRevision = record.Revision
+			s.document, s.policy, err = parsePolicy(record.Value)
 		default:
 			err = errors.New("unknown setting")
 		}
 		if err != nil {
-			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", set.Key, "error", err)
+			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", record.Key, "error", err)
 		}
 	}
 	return s
 }
 
-// Notes tells an operator in words what to mend about accounts at this node. It
-// names none of them.
+// Notes returns status warnings about this node's accounts. The warnings contain no account names.
 func (a *Authority) Notes() (lines []string) {
-	if a.file != nil {
-		lines = append(lines, a.file.notes(a.now())...)
+	if a.htpasswd != nil {
+		lines = append(lines, a.htpasswd.statusWarnings(a.now())...)
 	}
-	all, _ := a.Accounts() // an error is the health's to tell
+	all, _ := a.Accounts() // the health check reports this error
 	ending := 0
 	for _, acc := range all {
 		if acc.Ending(a.now()) {
@@ -201,13 +200,15 @@ func (a *Authority) Notes() (lines []string) {
 	return lines
 }
 
-// Open reports that there are no accounts yet, so that every client may do
-// everything except use the admin API. It is false if that is not known.
+// Open reports whether there are no accounts yet, in which case every client may do everything
+// except use the admin API. It returns false if the settings cannot be read.
 func (a *Authority) Open() bool {
-	s, err := a.current()
-	return err == nil && a.open(s)
+	s, err := a.currentSnapshot()
+	return err == nil && a.hasNoAccounts(s)
 }
 
-func (a *Authority) open(s *state) bool {
-	return len(s.accounts) == 0 && a.file == nil && !a.certs
+// hasNoAccounts reports whether the mesh has no accounts, and this node accepts neither an htpasswd
+// file nor client certificates.
+func (a *Authority) hasNoAccounts(s *snapshot) bool {
+	return len(s.accounts) == 0 && a.htpasswd == nil && !a.acceptsClientCerts
 }

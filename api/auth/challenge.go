@@ -8,25 +8,23 @@ import (
 	"strings"
 )
 
-// TokenPath is where the token endpoint is on the public port, at the URL that
-// challenges name.
+// TokenPath is the path of the token endpoint on the public port.
 const TokenPath = "/token"
 
-// service names the registry in challenges. It is the same for every mesh:
-// tokens are bound to theirs by its id.
-const service = "flotilla"
+// serviceName is the service parameter of challenges. It is the same in every mesh, because tokens
+// are bound to a mesh by its ID.
+const serviceName = "flotilla"
 
-// basicChallenge asks for name and password, where a token cannot be asked for.
+// basicChallenge asks for a name and password. It is used where a Bearer challenge is not possible.
 const basicChallenge = `Basic realm="flotilla", charset="UTF-8"`
 
-// Challenge returns the value of WWW-Authenticate for an answer of 401 to a
-// request that was refused for why: where to get a token for the scopes (the
-// distribution project's "Token Authentication Specification"), and what was
-// wrong with the one that was shown (RFC 6750, section 3.1). Scopes whose names
-// are none of a repository are left out.
+// Challenge returns the WWW-Authenticate header for a request that was refused with the error why.
+// It tells the client where to get a token for the scopes (the distribution project's "Token
+// Authentication Specification"), and what was wrong with the token that it sent (RFC 6750, section
+// 3.1). Scopes with an invalid repository name are omitted.
 //
-// The URL is that of Origin; a Host that is no host gives a challenge without any
-// URL.
+// The realm is based on Origin. If the request's Host is invalid, the result is a Basic challenge
+// without a URL.
 func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) string {
 	realm, _ := a.Origin(r)
 	if realm == "" {
@@ -38,33 +36,34 @@ func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) strin
 			texts = append(texts, text)
 		}
 	}
-	out := `Bearer realm="` + realm + TokenPath + `",service="` + service + `"`
+	out := `Bearer realm="` + realm + TokenPath + `",service="` + serviceName + `"`
 	if len(texts) > 0 {
 		out += `,scope="` + strings.Join(texts, " ") + `"`
 	}
-	return out + complaint(r, why)
+	return out + bearerErrorParam(r, why)
 }
 
-// errScope is the cause of an ErrUnauthorized that a token which is good, and
-// covers more, would cure.
-var errScope = errors.New("the credentials do not cover this request")
+// errInsufficientScope is the cause of an ErrUnauthorized that a valid token with a wider scope
+// would resolve.
+var errInsufficientScope = errors.New("the credentials do not cover this request")
 
-// complaint says what is wrong with the token that r shows, if it shows one.
-func complaint(r *http.Request, why error) string {
+// bearerErrorParam returns the error parameter of a Bearer challenge, or "" if r has no bearer
+// token.
+func bearerErrorParam(r *http.Request, cause error) string {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	switch {
 	case !strings.EqualFold(scheme, "Bearer"), token == certificateToken:
 		return ""
-	case errors.Is(why, errScope):
+	case errors.Is(cause, errInsufficientScope):
 		return `,error="insufficient_scope"`
 	}
 	return `,error="invalid_token"`
 }
 
-// validHost reports whether text is a host name or an IP address, an IPv6 one in
-// brackets, and perhaps a port (RFC 3986, section 3.2.2), in characters that
-// mean nothing in a URL or a header.
-func validHost(text string) bool {
+// isValidHost reports whether text is a host name, an IPv4 address or a bracketed IPv6 address, with
+// an optional port (RFC 3986, section 3.2.2). A valid host has no characters that are special in a
+// URL or header.
+func isValidHost(text string) bool {
 	host := text
 	if i := strings.LastIndexByte(text, ':'); i >= 0 && !strings.HasSuffix(text, "]") {
 		host = text[:i]
@@ -80,6 +79,6 @@ func validHost(text string) bool {
 		return false
 	}
 	return !strings.ContainsFunc(host, func(r rune) bool {
-		return !nameRune(r) && (r < 'A' || r > 'Z')
+		return !isNameRune(r) && (r < 'A' || r > 'Z')
 	})
 }

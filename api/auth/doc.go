@@ -1,41 +1,44 @@
-// Package auth controls access: accounts, tokens and the access policy. It stores
-// nothing itself. Accounts, token keys and the policy are settings that the whole
-// mesh agrees on, and each node decides from its own copy, so all nodes give the
-// same answer.
+// Package auth implements authentication and authorization: accounts, tokens and the access
+// policy. It stores nothing itself. Accounts, signing keys and the policy are settings that Raft
+// replicates, and each node decides from its own replica, so all nodes reach the same decision.
 //
-// A request is judged in two steps. Authority.Identify finds the account, from a
-// password, a token or a client certificate. Authority.Allow decides whether that
-// account may act on a repository, under the current policy. A token never grants
-// more than the policy does; it can only narrow it.
+// A request is checked in two steps. Authority.Identify finds the account from a password, a token
+// or a client certificate. Authority.Allow then decides whether the current policy lets that
+// account act on a repository. A token can narrow what the policy allows, but never widen it.
 //
-//	authority.go  the Authority, and its view of the settings
-//	principal.go  identifying an account, and deciding what it may do
-//	accounts.go   the mesh's accounts: users and robots
-//	htpasswd.go   the accounts of this node's htpasswd file
-//	certs.go      the accounts of client certificates
-//	password.go   checking passwords at a bounded cost
-//	tokens.go     making and checking tokens; keys.go has their keys
-//	session.go    logins to the web pages
-//	session_revocation.go  the list of logged-out sessions
-//	compat.go     released names of types that moved to package admin
-//	scope.go      the scopes that clients ask tokens for
-//	endpoint.go   the token endpoint; challenge.go points clients to it
-//	origin.go     the URL by which a client reaches the registry
-//	document.go   the access policy as operators write it
-//	advice.go     warnings about rules that may not do what they seem to
-//	document_section.go  the access policy as a section of the configuration document
-//	policy.go     the access policy in the form that requests are judged by
-//	limits.go     request rates and other limits
-//	tried.go      the account name in a refused request, for the audit log
-//	refusals.go   counts of refused logins
-//	lru.go        a map of bounded size
-//	proof.go      when a node that has just started may judge requests
-//	calls.go      requests and responses of the admin API
-//	compat.go     released names of types that moved to other packages
+//	authority.go            the Authority and its snapshot of the settings
+//	initial_sync.go         syncing the settings before a newly started node authorizes requests
+//	principal.go            Identify and Allow
 //
-// What this version cannot read grants nothing: a setting from a newer version
-// denies whatever it might have denied.
+//	accounts.go             users and robots of the mesh
+//	account_requests.go     account operations in the form that the admin API uses
+//	htpasswd.go             accounts from this node's htpasswd file
+//	client_certs.go         accounts from client certificates
+//	password.go             password checks with bounded CPU use and uniform timing
 //
-// While there are no accounts (none in the mesh, no htpasswd file, no authority for
-// client certificates), anyone may do everything except use the admin API.
+//	tokens.go               signing and verifying tokens
+//	token_keys.go           signing keys and their rotation
+//	token_endpoint.go       the token endpoint
+//	challenge.go            the WWW-Authenticate header
+//	scope.go                token scopes
+//	origin.go               the URL with which a client reaches the registry
+//	session.go              sessions for the web pages
+//	session_revocation.go   the list of logged-out sessions
+//
+//	document.go             the access policy as operators write it, and its validation
+//	document_section.go     the access policy as a section of the configuration document
+//	policy.go               the compiled access policy
+//	policy_explain.go       warnings about rules, and explanations of decisions
+//
+//	rate_limits.go          per-account and per-address limits
+//	claimed_credentials.go  the unverified credentials of a request, for the audit log
+//	login_stats.go          counters of refused logins
+//	lru.go                  a bounded cache
+//	compat.go               released names of types that moved to other packages
+//
+// The package fails closed: a setting that this version cannot parse, such as one written by a
+// newer version, grants nothing.
+//
+// While there are no accounts (none in the mesh, no htpasswd file, and no CA for client
+// certificates), anyone may do everything except use the admin API.
 package auth

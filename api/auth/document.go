@@ -13,61 +13,60 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// Document is the whole access policy of a mesh, which "flotilla policy apply" takes
-// and "flotilla policy get" prints. It holds no secrets. The zero value allows nothing,
-// except to administrators.
+// Document is the access policy of a mesh, as "flotilla policy apply" reads it and "flotilla policy
+// get" prints it. It contains no secrets. The zero value allows nothing, except to administrators.
 type Document struct {
 	Rules     []Rule      `json:"rules,omitempty" yaml:"rules,omitempty"`
 	Anonymous Anonymous   `json:"anonymous,omitzero" yaml:"anonymous,omitempty"`
 	Immutable []Immutable `json:"immutable,omitempty" yaml:"immutable,omitempty"`
 	Limits    Limits      `json:"limits,omitzero" yaml:"limits,omitempty"`
 
-	Upstreams []Upstream `json:"-" yaml:"upstreams,omitempty"` // nil: the document does not say
+	Upstreams []Upstream `json:"-" yaml:"upstreams,omitempty"` // nil if the document has no upstreams section
 }
 
-// Rule says what some accounts may do to some repositories. The first rule that
-// fits both decides, and what it does not allow is denied.
+// Rule grants actions on repositories to accounts. The first rule that matches both the account and
+// the repository decides, and denies whatever it does not allow.
 type Rule struct {
-	Who          []string `json:"who" yaml:"who,flow"`                   // names of accounts; "*" is every account
-	Repositories []string `json:"repositories" yaml:"repositories,flow"` // patterns: "*" within a component, "**" for any number of components
-	Allow        []string `json:"allow" yaml:"allow,flow"`               // pull, push, delete, list; admin only with repository "**"
+	Who          []string `json:"who" yaml:"who,flow"`                   // account names; "*" matches every account
+	Repositories []string `json:"repositories" yaml:"repositories,flow"` // repository patterns; see oci.Pattern
+	Allow        []string `json:"allow" yaml:"allow,flow"`               // pull, push, delete, list; admin requires the repository pattern "**"
 }
 
-// everyone among those a rule is about stands for every account, but not for
-// who has none.
-const everyone = "*"
+// anyAccount in Rule.Who matches every account, but not anonymous clients.
+const anyAccount = "*"
 
-// Anonymous is what every client may do, whatever the rules say.
+// Anonymous lists what every client may do, regardless of the rules.
 type Anonymous struct {
-	Pull []string `json:"pull,omitempty" yaml:"pull,flow,omitempty"` // patterns of repositories to pull and list
+	Pull []string `json:"pull,omitempty" yaml:"pull,flow,omitempty"` // patterns of the repositories that anyone may pull and list
 }
 
-// Immutable names tags that, once they are there, neither move nor go.
+// Immutable selects tags that can be neither moved nor deleted once they exist.
 type Immutable struct {
 	Repositories []string `json:"repositories" yaml:"repositories,flow"`
-	Tags         []string `json:"tags" yaml:"tags,flow"` // patterns: "*" is any run of characters
+	Tags         []string `json:"tags" yaml:"tags,flow"` // tag patterns, in which "*" matches any characters
 	Except       []string `json:"except,omitempty" yaml:"except,flow,omitempty"`
 }
 
-// Limits bound what one client may ask for, at each node. 0 is the default.
+// Limits are the per-client limits, which each node applies separately. Zero selects the default.
 type Limits struct {
-	AccountRequests float64 `json:"accountRequests,omitempty" yaml:"accountRequests,omitempty"` // per second and account
-	AddressRequests float64 `json:"addressRequests,omitempty" yaml:"addressRequests,omitempty"` // per second and address, of those without an account
-	WrongPasswords  float64 `json:"wrongPasswords,omitempty" yaml:"wrongPasswords,omitempty"`   // per second and address; behind a proxy all clients share one
-	Uploads         int     `json:"uploads,omitempty" yaml:"uploads,omitempty"`                 // blobs and manifests sent at once, per account
+	AccountRequests float64 `json:"accountRequests,omitempty" yaml:"accountRequests,omitempty"` // requests per second, per account
+	AddressRequests float64 `json:"addressRequests,omitempty" yaml:"addressRequests,omitempty"` // anonymous requests per second, per address
+	WrongPasswords  float64 `json:"wrongPasswords,omitempty" yaml:"wrongPasswords,omitempty"`   // failed logins per second, per address; clients behind an untrusted proxy share one address
+	Uploads         int     `json:"uploads,omitempty" yaml:"uploads,omitempty"`                 // concurrent blob and manifest uploads, per account
 }
 
-// What a document may hold. All patterns may be tried on every request.
+// These constants limit the size of a document, because a request may be matched against all of its
+// patterns.
 const (
-	maxEntries  = 1000 // rules, and entries of any list
-	maxPatterns = 5000 // in the whole document
+	maxEntries  = 1000 // maximum number of rules, and of entries in any list
+	maxPatterns = 5000 // maximum number of patterns in the whole document
 	minRate     = 0.01
 	maxRate     = 1e6
 	maxUploads  = 100_000
 )
 
 // Check returns an ErrUnsupported that lists every mistake in the document, or nil.
-func (d Document) Check() error { return new(settings.Source).Reject(d.problems()...) }
+func (d Document) Check() error { return new(settings.Source).Reject(d.findProblems()...) }
 
 // ParseDocument decodes and validates a document in YAML or JSON, by the rules of settings.Source.
 // The error is an ErrUnsupported that lists every mistake with its line.
@@ -94,75 +93,74 @@ func (d Document) normalize(src *settings.Source) error {
 			r.Allow[i] = strings.ToLower(action)
 		}
 	}
-	return src.Reject(d.problems()...)
+	return src.Reject(d.findProblems()...)
 }
 
-func (d Document) problems() []settings.Problem {
-	var c checker
-	c.size("rules", len(d.Rules))
+func (d Document) findProblems() []settings.Problem {
+	var c policyValidator
+	c.checkListLength("rules", len(d.Rules))
 	for i, r := range d.Rules {
-		c.rule(fmt.Sprintf("rules[%d]", i), r)
+		c.checkRule(fmt.Sprintf("rules[%d]", i), r)
 	}
-	c.each("anonymous.pull", d.Anonymous.Pull, c.repository)
-	c.size("immutable", len(d.Immutable))
+	c.checkEach("anonymous.pull", d.Anonymous.Pull, c.checkRepositoryPattern)
+	c.checkListLength("immutable", len(d.Immutable))
 	for i, im := range d.Immutable {
 		at := fmt.Sprintf("immutable[%d]", i)
-		c.some(at+".repositories", im.Repositories, c.repository)
-		c.some(at+".tags", im.Tags, c.tag)
-		c.each(at+".except", im.Except, c.tag)
+		c.checkEachRequired(at+".repositories", im.Repositories, c.checkRepositoryPattern)
+		c.checkEachRequired(at+".tags", im.Tags, c.checkTagPattern)
+		c.checkEach(at+".except", im.Except, c.checkTagPattern)
 	}
-	c.rate("limits.accountRequests", d.Limits.AccountRequests)
-	c.rate("limits.addressRequests", d.Limits.AddressRequests)
-	c.rate("limits.wrongPasswords", d.Limits.WrongPasswords)
+	c.checkRateLimit("limits.accountRequests", d.Limits.AccountRequests)
+	c.checkRateLimit("limits.addressRequests", d.Limits.AddressRequests)
+	c.checkRateLimit("limits.wrongPasswords", d.Limits.WrongPasswords)
 	if u := d.Limits.Uploads; u < 0 || u > maxUploads {
-		c.add("limits.uploads", "%d must be from 0 to %d", u, maxUploads)
+		c.addProblem("limits.uploads", "%d must be from 0 to %d", u, maxUploads)
 	}
-	if c.patterns > maxPatterns {
-		c.add("", "%d patterns, but at most %d are allowed", c.patterns, maxPatterns)
+	if c.patternCount > maxPatterns {
+		c.addProblem("", "%d patterns, but at most %d are allowed", c.patternCount, maxPatterns)
 	}
-	return c.found
+	return c.problems
 }
 
-// checker gathers what is wrong with a document.
-type checker struct {
-	found    []settings.Problem
-	patterns int
+// policyValidator collects the problems of a document.
+type policyValidator struct {
+	problems     []settings.Problem
+	patternCount int
 }
 
-func (c *checker) add(path, format string, args ...any) {
-	c.found = append(c.found, settings.Problem{Path: path, Text: fmt.Sprintf(format, args...)})
+func (c *policyValidator) addProblem(path, format string, args ...any) {
+	c.problems = append(c.problems, settings.Problem{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
-func (c *checker) size(path string, n int) {
+func (c *policyValidator) checkListLength(path string, n int) {
 	if n > maxEntries {
-		c.add(path, "%d entries, but at most %d are allowed", n, maxEntries)
+		c.addProblem(path, "%d entries, but at most %d are allowed", n, maxEntries)
 	}
 }
 
-func (c *checker) each(path string, list []string, check func(string) error) {
-	c.size(path, len(list))
+func (c *policyValidator) checkEach(path string, list []string, check func(string) error) {
+	c.checkListLength(path, len(list))
 	for i, text := range list {
 		if err := check(text); err != nil {
-			c.add(fmt.Sprintf("%s[%d]", path, i), "%.80q: %v", text, err)
+			c.addProblem(fmt.Sprintf("%s[%d]", path, i), "%.80q: %v", text, err)
 		}
 	}
 }
 
-// some is each for a list that may not be empty.
-func (c *checker) some(path string, list []string, check func(string) error) {
+// checkEachRequired is like checkEach, but also rejects an empty list.
+func (c *policyValidator) checkEachRequired(path string, list []string, check func(string) error) {
 	if len(list) == 0 {
-		c.add(path, "is missing or empty")
+		c.addProblem(path, "is missing or empty")
 	}
-	c.each(path, list, check)
+	c.checkEach(path, list, check)
 }
 
-// BeyondAccounts returns the account names in the rules that only htpasswd files can
-// have. Nodes of releases before feature level 5 cannot read a document with such a
-// name, and then deny every request.
+// BeyondAccounts returns the names in the rules that are valid only in htpasswd files. Nodes below
+// feature level 5 cannot parse a document with such a name, and would deny every request.
 func (d Document) BeyondAccounts() (names []string) {
 	for _, r := range d.Rules {
 		for _, name := range r.Who {
-			if name != everyone && CheckAccountName(name) != nil {
+			if name != anyAccount && CheckAccountName(name) != nil {
 				names = append(names, name)
 			}
 		}
@@ -170,21 +168,21 @@ func (d Document) BeyondAccounts() (names []string) {
 	return names
 }
 
-func (c *checker) rule(at string, r Rule) {
-	c.some(at+".who", r.Who, func(name string) error {
+func (c *policyValidator) checkRule(path string, r Rule) {
+	c.checkEachRequired(path+".who", r.Who, func(name string) error {
 		if name == anonymousName {
 			return errors.New("clients without an account have a section of their own, anonymous")
 		}
-		if name == everyone || validLogin(name) {
+		if name == anyAccount || isValidLoginName(name) {
 			return nil
 		}
-		return fmt.Errorf("invalid account name: %s", loginGrammar)
+		return fmt.Errorf("invalid account name: %s", loginNameHint)
 	})
-	c.some(at+".repositories", r.Repositories, c.repository)
+	c.checkEachRequired(path+".repositories", r.Repositories, c.checkRepositoryPattern)
 	if r.Allow == nil {
-		c.add(at+".allow", "is missing; write [] to allow nothing")
+		c.addProblem(path+".allow", "is missing; write [] to allow nothing")
 	}
-	c.each(at+".allow", r.Allow, func(name string) error {
+	c.checkEach(path+".allow", r.Allow, func(name string) error {
 		if !slices.Contains(actionNames[:], name) {
 			return fmt.Errorf("must be one of %s", strings.Join(actionNames[:], ", "))
 		}
@@ -195,37 +193,37 @@ func (c *checker) rule(at string, r Rule) {
 	})
 }
 
-func (c *checker) repository(text string) error {
-	c.patterns++
+func (c *policyValidator) checkRepositoryPattern(text string) error {
+	c.patternCount++
 	_, err := oci.ParsePattern(text)
 	return err
 }
 
-func (c *checker) tag(text string) error {
-	c.patterns++
+func (c *policyValidator) checkTagPattern(text string) error {
+	c.patternCount++
 	return oci.CheckTagPattern(text)
 }
 
-// rate takes no NaN: it compares with nothing.
-func (c *checker) rate(path string, v float64) {
+// checkRateLimit accepts zero or a rate within the limits. The negated comparison also rejects NaN.
+func (c *policyValidator) checkRateLimit(path string, v float64) {
 	if v != 0 && !(v >= minRate && v <= maxRate) {
-		c.add(path, "%v must be 0, or from %v to %v", v, minRate, math.Trunc(maxRate))
+		c.addProblem(path, "%v must be 0, or from %v to %v", v, minRate, math.Trunc(maxRate))
 	}
 }
 
-// RevisionComment begins the line above a document that a node gives out. Behind
-// it is what If-Match takes when the document comes back.
+// RevisionComment starts the first line of an exported document. The rest of the line is the value
+// for If-Match when the document is applied again.
 const RevisionComment = "# revision "
 
-// YAML returns the document as ParseDocument reads it.
+// YAML encodes the document in the format that ParseDocument reads.
 func (d Document) YAML() ([]byte, error) { return settings.EncodeYAML(d) }
 
 // Diff returns the changes from old to new, in the format of settings.Diff.
-func Diff(old, new Document) string { return settings.Diff(old.lines(), new.lines()) }
+func Diff(old, new Document) string { return settings.Diff(old.diffLines(), new.diffLines()) }
 
-// lines tells the document one entry to a line, for people; a checked one has
-// some 3,000 at most.
-func (d Document) lines() []string {
+// diffLines formats the document with one entry per line, for Diff. A valid document has at most
+// about 3,000 lines.
+func (d Document) diffLines() []string {
 	list := func(texts []string) string { return "[" + strings.Join(texts, ", ") + "]" }
 	var out []string
 	for _, r := range d.Rules {
@@ -256,37 +254,36 @@ func (d Document) lines() []string {
 	return out
 }
 
-// Document returns the policy in force here and its revision, 0 where there has
-// been none. ErrUnavailable where this node cannot read it; the revision is told
-// nevertheless, so that another document can be put in its place.
+// Document returns this node's current access policy and its revision, which is 0 if none was ever
+// stored. If the policy cannot be parsed, it returns ErrUnavailable together with the revision, so
+// that the caller can replace the policy.
 func (a *Authority) Document() (Document, uint64, error) {
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err != nil {
 		return Document{}, 0, err
 	}
-	if s.policy.broken {
-		return Document{}, s.revision, errUnreadablePolicy
+	if s.policy.isBroken {
+		return Document{}, s.policyRevision, errUnreadablePolicy
 	}
-	return s.document, s.revision, nil
+	return s.document, s.policyRevision, nil
 }
 
-// Apply puts d in force in place of the document of that revision, which the
-// caller has seen. ErrUnsupported where d is not fit, ErrConflict where the
-// document is of another revision by now. Everywhere says that every live node
-// judges by d.
+// Apply replaces the access policy with d, provided that the stored policy still has the given
+// revision. It returns ErrUnsupported for an invalid document, and ErrConflict for another revision.
+// everywhere reports whether every live node has applied d.
 func (a *Authority) Apply(ctx context.Context, actor string, d Document, revision uint64) (everywhere bool, err error) {
 	if err := d.Check(); err != nil {
 		return false, err
 	}
-	change, err := d.asChange(revision)
+	change, err := d.toSettingsChange(revision)
 	if err != nil {
 		return false, err
 	}
 	return a.settings.Change(ctx, actor, change)
 }
 
-// asChange returns the change that stores the policy in place of the given revision.
-func (d Document) asChange(revision uint64) (settings.Change, error) {
+// toSettingsChange returns the change that stores the policy in place of the given revision.
+func (d Document) toSettingsChange(revision uint64) (settings.Change, error) {
 	b, err := json.Marshal(d)
 	if err != nil {
 		return settings.Change{}, fmt.Errorf("encode access policy: %w", err)

@@ -29,7 +29,7 @@ type policySection struct {
 // Export implements settings.Section.
 func (policySection) Export(p *settings.Plan) (settings.Content, error) {
 	d, revision, err := loadPolicy(p)
-	return settings.Content{Value: d, Lines: d.lines(), Revision: strconv.FormatUint(revision, 10)}, err
+	return settings.Content{Value: d, Lines: d.diffLines(), Revision: strconv.FormatUint(revision, 10)}, err
 }
 
 // NewDraft implements settings.Section.
@@ -41,7 +41,7 @@ func (s policySection) NewDraft() settings.Draft {
 		if err := d.normalize(src); err != nil {
 			return nil, err
 		}
-		return d.lines(), s.stagePolicy(p, d)
+		return d.diffLines(), s.stagePolicy(p, d)
 	}}
 }
 
@@ -53,10 +53,10 @@ func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 		p.Warnf("%s", warning)
 	}
 	stored, revision, err := loadPolicy(p)
-	if err != nil || slices.Equal(stored.lines(), d.lines()) {
+	if err != nil || slices.Equal(stored.diffLines(), d.diffLines()) {
 		return err
 	}
-	change, err := d.asChange(revision)
+	change, err := d.toSettingsChange(revision)
 	if err == nil {
 		p.Stage(change)
 	}
@@ -70,7 +70,7 @@ func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {
 	if err != nil || len(records) == 0 || records[0].Key != policyKey {
 		return d, 0, err
 	}
-	if d, _, err = readPolicy(records[0].Value); err != nil {
+	if d, _, err = parsePolicy(records[0].Value); err != nil {
 		return d, 0, errUnreadablePolicy
 	}
 	return d, records[0].Revision, nil

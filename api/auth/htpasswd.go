@@ -19,53 +19,53 @@ import (
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
-// A htpasswd file is looked at again when it is needed and a second has passed.
+// The htpasswd file is reloaded on use, at most once per htpasswdReloadInterval.
 const (
-	fileInterval = time.Second
-	maxFile      = 1 << 20
+	htpasswdReloadInterval = time.Second
+	maxHtpasswdSize        = 1 << 20
 )
 
-// htpasswd is a file of names and bcrypt hashes, as Apache's htpasswd -B writes it.
-// An invalid line is ignored and does not affect the others. While the file cannot
-// be read, its previous content counts.
-type htpasswd struct {
+// htpasswdFile provides the accounts in a file of names and bcrypt hashes, as written by Apache's
+// htpasswd -B. Invalid lines are ignored. While the file cannot be read, its previous content stays
+// in effect.
+type htpasswdFile struct {
 	path string
 	log  *slog.Logger
 
-	latest atomic.Pointer[fileAccounts]
+	latest atomic.Pointer[htpasswdAccounts]
 
-	looking sync.Mutex // held while the file is read
-	looked  time.Time
-	bytes   []byte // as seen last, or why it could not be read
+	reloadMu    sync.Mutex // guards lastReload and lastContent
+	lastReload  time.Time
+	lastContent []byte // the file's content at the last reload, or the text of the read error
 }
 
-type fileAccounts struct {
-	byName   map[string]*account
-	highest  int                // cost of the dearest hash
-	problems []settings.Problem // lines that do not count; no text holds a name or a hash
-	unread   error              // why the file cannot be read now
+type htpasswdAccounts struct {
+	byName      map[string]*account
+	highestCost int                // highest bcrypt cost in the file
+	problems    []settings.Problem // ignored lines; the messages contain no names or hashes
+	readErr     error              // why the last reload failed; nil if it succeeded
 }
 
-func openHtpasswd(path string, now time.Time, log *slog.Logger) (*htpasswd, error) {
-	h := &htpasswd{path: path, log: log, looked: now}
-	if err := h.look(); err != nil {
+func openHtpasswd(path string, now time.Time, log *slog.Logger) (*htpasswdFile, error) {
+	h := &htpasswdFile{path: path, log: log, lastReload: now}
+	if err := h.reload(); err != nil {
 		return nil, err
 	}
 	return h, nil
 }
 
-func (h *htpasswd) accounts(now time.Time) map[string]*account { return h.current(now).byName }
+func (h *htpasswdFile) accounts(now time.Time) map[string]*account { return h.reloadIfDue(now).byName }
 
-func (h *htpasswd) highestCost(now time.Time) int { return h.current(now).highest }
+func (h *htpasswdFile) highestCost(now time.Time) int { return h.reloadIfDue(now).highestCost }
 
-// current returns the accounts of the file, which one caller a second reads
-// while the others take what is there.
-func (h *htpasswd) current(now time.Time) *fileAccounts {
-	if h.looking.TryLock() {
-		defer h.looking.Unlock()
-		if since := now.Sub(h.looked); since >= fileInterval || since < 0 {
-			h.looked = now
-			if err := h.look(); err != nil {
+// reloadIfDue returns the file's accounts, and first reloads them if the interval has passed.
+// Concurrent callers do not wait for a reload, and get the previous accounts.
+func (h *htpasswdFile) reloadIfDue(now time.Time) *htpasswdAccounts {
+	if h.reloadMu.TryLock() {
+		defer h.reloadMu.Unlock()
+		if since := now.Sub(h.lastReload); since >= htpasswdReloadInterval || since < 0 {
+			h.lastReload = now
+			if err := h.reload(); err != nil {
 				h.log.Error("cannot read the htpasswd file; its previous accounts stay valid", "error", err)
 			}
 		}
@@ -73,23 +73,23 @@ func (h *htpasswd) current(now time.Time) *fileAccounts {
 	return h.latest.Load()
 }
 
-// look reads the file, and makes it count if it is another one. A failure is an
-// error once only.
-func (h *htpasswd) look() error {
-	b, err := readFile(h.path)
+// reload reads the file and parses it if it has changed. It returns a repeated read error only the
+// first time.
+func (h *htpasswdFile) reload() error {
+	b, err := readFileWithSizeLimit(h.path)
 	if err != nil {
-		b = []byte(err.Error()) // so that the same failure is not told again
+		b = []byte(err.Error()) // remember the error, so that it is reported only once
 	}
-	if h.bytes != nil && bytes.Equal(b, h.bytes) {
+	if h.lastContent != nil && bytes.Equal(b, h.lastContent) {
 		return nil
 	}
-	h.bytes = b
+	h.lastContent = b
 	if err != nil {
 		err = fmt.Errorf("htpasswd file: %w", err)
 		if old := h.latest.Load(); old != nil {
-			now := *old
-			now.unread = err
-			h.latest.Store(&now)
+			updated := *old
+			updated.readErr = err
+			h.latest.Store(&updated)
 		}
 		return err
 	}
@@ -101,11 +101,11 @@ func (h *htpasswd) look() error {
 	return nil
 }
 
-// notes tells an operator what to mend in the file.
-func (h *htpasswd) notes(now time.Time) (lines []string) {
-	f := h.current(now)
-	if f.unread != nil {
-		lines = append(lines, fmt.Sprintf("%v; its previous accounts stay valid until the file can be read", f.unread))
+// statusWarnings describes a read error and invalid lines for the operator.
+func (h *htpasswdFile) statusWarnings(now time.Time) (lines []string) {
+	f := h.reloadIfDue(now)
+	if f.readErr != nil {
+		lines = append(lines, fmt.Sprintf("%v; its previous accounts stay valid until the file can be read", f.readErr))
 	}
 	if len(f.problems) > 0 {
 		lines = append(lines, "the htpasswd file has invalid lines, which are ignored: "+new(settings.Source).Format(f.problems))
@@ -113,68 +113,68 @@ func (h *htpasswd) notes(now time.Time) (lines []string) {
 	return lines
 }
 
-func readFile(path string) ([]byte, error) {
+func readFileWithSizeLimit(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err == nil && len(b) > maxFile {
-		err = fmt.Errorf("larger than %d bytes", maxFile)
+	b, err := io.ReadAll(io.LimitReader(f, maxHtpasswdSize+1))
+	if err == nil && len(b) > maxHtpasswdSize {
+		err = fmt.Errorf("larger than %d bytes", maxHtpasswdSize)
 	}
 	return b, err
 }
 
-// parseHtpasswd reads "name:hash" lines, with or without blanks around; empty
-// lines and those that begin with "#" say nothing. An account with two hashes has
-// none: nothing tells which of them was to go.
-func parseHtpasswd(b []byte) *fileAccounts {
-	all := &fileAccounts{byName: map[string]*account{}}
-	lines := map[string]int{} // of each name
-	n := 0
+// parseHtpasswd parses NAME:HASH lines, ignoring surrounding whitespace, empty lines and lines that
+// start with "#". A name that appears with two different hashes is dropped, because it is unclear
+// which one should be valid.
+func parseHtpasswd(b []byte) *htpasswdAccounts {
+	all := &htpasswdAccounts{byName: map[string]*account{}}
+	lineByName := map[string]int{}
+	lineNumber := 0
 	for line := range strings.Lines(string(textfile.Decode(b))) {
-		n++
+		lineNumber++
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		name, acc, err := parseHtpasswdLine(line)
-		if err == nil && lines[name] > 0 {
+		if err == nil && lineByName[name] > 0 {
 			if old := all.byName[name]; old != nil && bytes.Equal(old.hash, acc.hash) {
 				continue
 			}
 			delete(all.byName, name)
-			err = fmt.Errorf("line %d has the same name and another hash; both lines are ignored until you remove one", lines[name])
+			err = fmt.Errorf("line %d has the same name and another hash; both lines are ignored until you remove one", lineByName[name])
 		}
 		if err != nil {
-			all.problems = append(all.problems, settings.Problem{Path: "line " + strconv.Itoa(n), Text: err.Error()})
+			all.problems = append(all.problems, settings.Problem{Path: "line " + strconv.Itoa(lineNumber), Text: err.Error()})
 			continue
 		}
-		lines[name] = n
+		lineByName[name] = lineNumber
 		all.byName[name] = acc
-		all.highest = max(all.highest, acc.cost)
+		all.highestCost = max(all.highestCost, acc.bcryptCost)
 	}
 	return all
 }
 
-// parseHtpasswdLine reads one line. Errors tell neither name nor hash.
+// parseHtpasswdLine parses one line. Its errors contain neither the name nor the hash.
 func parseHtpasswdLine(line string) (name string, acc *account, err error) {
 	name, hash, ok := strings.Cut(line, ":")
 	if !ok {
 		return "", nil, errors.New("must be NAME:HASH")
 	}
 	name, hash = strings.TrimSpace(name), strings.TrimSpace(hash)
-	if !validLogin(name) {
-		return "", nil, fmt.Errorf("invalid name: %s", loginGrammar)
+	if !isValidLoginName(name) {
+		return "", nil, fmt.Errorf("invalid name: %s", loginNameHint)
 	}
-	cost, err := hashCost(hash)
+	cost, err := parseBcryptCost(hash)
 	if err != nil {
 		return "", nil, fmt.Errorf("%w; make it with htpasswd -B", err)
 	}
 	sum := sha256.Sum256([]byte(name + ":" + hash))
 	return name, &account{
-		kind: File, hash: []byte(hash), cost: cost,
-		generation: "f" + hex.EncodeToString(sum[:8]), // the same at every node with the same line
+		kind: File, hash: []byte(hash), bcryptCost: cost,
+		generation: "f" + hex.EncodeToString(sum[:8]), // equal on all nodes that have this line, so they accept each other's tokens
 	}, nil
 }

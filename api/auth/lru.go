@@ -5,17 +5,17 @@ import (
 	"sync"
 )
 
-// lru is a map that holds at most max entries and forgets those that were not
-// used for longest.
+// lru is a map with at most max entries, which evicts the least recently used one. It is safe for
+// concurrent use.
 type lru[K comparable, V any] struct {
 	max int
 
 	mu      sync.Mutex
-	entries map[K]*list.Element // of pair[K, V]
-	order   *list.List          // the latest used first
+	entries map[K]*list.Element // element values are lruEntry[K, V]
+	order   *list.List          // most recently used first
 }
 
-type pair[K comparable, V any] struct {
+type lruEntry[K comparable, V any] struct {
 	key   K
 	value V
 }
@@ -27,30 +27,30 @@ func newLRU[K comparable, V any](max int) *lru[K, V] {
 func (l *lru[K, V]) get(key K) (value V, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.find(key)
+	return l.getLocked(key)
 }
 
-func (l *lru[K, V]) find(key K) (value V, ok bool) {
+func (l *lru[K, V]) getLocked(key K) (value V, ok bool) {
 	e, ok := l.entries[key]
 	if !ok {
 		return value, false
 	}
 	l.order.MoveToFront(e)
-	return e.Value.(pair[K, V]).value, true
+	return e.Value.(lruEntry[K, V]).value, true
 }
 
-// add puts value under key unless there is one, and returns what is there.
-func (l *lru[K, V]) add(key K, value V) V {
+// getOrAdd returns the existing value for key, or stores and returns value.
+func (l *lru[K, V]) getOrAdd(key K, value V) V {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if old, ok := l.find(key); ok {
+	if old, ok := l.getLocked(key); ok {
 		return old
 	}
-	l.entries[key] = l.order.PushFront(pair[K, V]{key, value})
+	l.entries[key] = l.order.PushFront(lruEntry[K, V]{key, value})
 	if l.order.Len() > l.max {
 		last := l.order.Back()
 		l.order.Remove(last)
-		delete(l.entries, last.Value.(pair[K, V]).key)
+		delete(l.entries, last.Value.(lruEntry[K, V]).key)
 	}
 	return value
 }

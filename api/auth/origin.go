@@ -7,87 +7,83 @@ import (
 	"strings"
 )
 
-// PublicURL returns the configured scheme and host by which clients reach the
-// registry, "" where none is configured.
+// PublicURL returns the configured scheme and host that clients use, or "" if none is configured.
 func (a *Authority) PublicURL() string { return a.publicURL }
 
-// Origin returns the scheme and host by which the client that sent r reaches the
-// registry. It is the configured URL, or else made from the Host of the request, and
-// only that client gets it. "" if the Host is not valid.
+// Origin returns the scheme and host with which r's client reaches the registry. This is the
+// configured public URL, or else it is derived from r's Host and must be sent only to that client.
+// The result is "" if the Host is invalid.
 //
-// certain says that no part of it is a guess, so that a client may be sent there
-// with the bytes that it uploads. It is never true for http without a configured
-// URL: a proxy that terminates TLS and does not say so looks like a client.
+// certain reports that no part of the origin is a guess, so a client can safely be told to upload
+// there. It is never true for http without a configured URL, because a proxy that silently
+// terminates TLS looks like a plain client.
 //
-// Of the headers that proxies add, only one claim is believed: that the client uses
-// https. Any client can send these headers, but the answer goes to that client only.
-// They cannot send a client from https to http, because an inner proxy says http if
-// an outer one terminated TLS. The host is never taken from them: proxies leave out
-// its port, or name several.
+// Origin trusts proxy headers only for the claim that the client uses https. Any client can forge
+// them, but that affects only its own response. They cannot downgrade https to http, because an
+// inner proxy reports http when an outer one terminated TLS. The host is never taken from them,
+// because proxies omit its port or list several hosts.
 func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
-	said := readForwarded(r.Header)
+	proxy := parseForwardedHeaders(r.Header)
 	if a.publicURL != "" {
 		scheme, host, _ := strings.Cut(a.publicURL, "://")
-		certain = SameHost(scheme, host, r.Host) || SameHost(scheme, host, said.host)
-		if scheme == "http" && said.https {
-			a.warnOfProxy(r, "--public-url says http")
+		certain = SameHost(scheme, host, r.Host) || SameHost(scheme, host, proxy.host)
+		if scheme == "http" && proxy.isHTTPS {
+			a.warnProxyMisconfigured(r, "--public-url says http")
 			certain = false
 		}
 		return a.publicURL, certain
 	}
-	if !validHost(r.Host) {
+	if !isValidHost(r.Host) {
 		return "", false
 	}
 	name, port := splitHost(r.Host)
 	switch {
-	case r.TLS != nil && !said.any:
-		// A proxy that speaks TLS to this node names another host in its
-		// handshake, or none, unless it asks as a client would.
+	case r.TLS != nil && !proxy.isProxied:
+		// A proxy that connects with TLS usually sends another server name than the Host, or none.
+		// If the two match, the request is what a direct client would send.
 		return "https://" + r.Host, name != "" && strings.EqualFold(name, r.TLS.ServerName)
-	case r.TLS != nil || said.https:
-		if said.https && (said.host != "" && !strings.EqualFold(said.host, r.Host) || r.Host == localAddress(r)) {
-			a.warnOfProxy(r, "the proxy does not pass on the Host header of the client")
+	case r.TLS != nil || proxy.isHTTPS:
+		if proxy.isHTTPS && (proxy.host != "" && !strings.EqualFold(proxy.host, r.Host) || r.Host == localAddress(r)) {
+			a.warnProxyMisconfigured(r, "the proxy does not pass on the Host header of the client")
 			return "https://" + r.Host, false
 		}
-		// Where the host has no port, the proxy may have left it out.
-		return "https://" + r.Host, said.https && said.host != "" && (port != "" || said.port == "443")
+		// If the host has no port, the proxy may have removed it.
+		return "https://" + r.Host, proxy.isHTTPS && proxy.host != "" && (port != "" || proxy.port == "443")
 	}
 	return "http://" + r.Host, false
 }
 
-// warnOfProxy tells the operator, once, that a proxy ends TLS and this node
-// cannot tell clients where to log in.
-func (a *Authority) warnOfProxy(r *http.Request, why string) {
+// warnProxyMisconfigured logs, once per process, that a proxy terminates TLS and this node cannot
+// give clients the right login URL.
+func (a *Authority) warnProxyMisconfigured(r *http.Request, reason string) {
 	a.proxyWarning.Do(func() {
 		a.log.Warn("clients use https through a proxy, but this node sends them to another URL to log in: set --public-url to the https URL that clients use",
-			"reason", why, "host", r.Host, "remote", r.RemoteAddr)
+			"reason", reason, "host", r.Host, "remote", r.RemoteAddr)
 	})
 }
 
-// SameHost reports whether a and b, hosts with or without a port, are the same
-// to a client that speaks the scheme.
+// SameHost reports whether a and b are the same host, ignoring case and the scheme's default port.
 func SameHost(scheme, a, b string) bool {
-	standard := standardPort(scheme)
+	standard := defaultPortSuffix(scheme)
 	return a != "" && strings.EqualFold(strings.TrimSuffix(a, standard), strings.TrimSuffix(b, standard))
 }
 
-// standardPort is the port that URLs of the scheme leave out.
-func standardPort(scheme string) string {
+// defaultPortSuffix returns ":443" for https, and ":80" otherwise.
+func defaultPortSuffix(scheme string) string {
 	if scheme == "https" {
 		return ":443"
 	}
 	return ":80"
 }
 
-// splitHost returns the parts of a host that is valid; port is "" where it has
-// none.
+// splitHost splits a valid host into its name and optional port.
 func splitHost(host string) (name, port string) {
 	u := url.URL{Host: host}
 	return u.Hostname(), u.Port()
 }
 
-// localAddress is where r came in at this machine. A proxy that is not told
-// otherwise makes it the Host.
+// localAddress returns the local address on which r arrived. By default, a proxy sends this address
+// as the Host.
 func localAddress(r *http.Request) string {
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		return addr.String()
@@ -95,31 +91,31 @@ func localAddress(r *http.Request) string {
 	return ""
 }
 
-// forwarded is what the proxy that the client speaks to says of it.
-type forwarded struct {
-	any        bool // there is a proxy
-	https      bool
-	host, port string // "" where it does not say
+// forwardedInfo is what the outermost proxy reports about the client's request.
+type forwardedInfo struct {
+	isProxied  bool // the request has some proxy header
+	isHTTPS    bool
+	host, port string // empty if the proxy does not report them
 }
 
-// readForwarded reads the header of RFC 7239 and those that were there before it.
-// Each proxy adds to their ends, so the first value is of the client.
-func readForwarded(h http.Header) (f forwarded) {
+// parseForwardedHeaders reads Forwarded (RFC 7239) and the older X-Forwarded headers. Each proxy
+// appends to them, so the first value describes the client.
+func parseForwardedHeaders(h http.Header) (f forwardedInfo) {
 	first := func(name string) string {
 		value, _, _ := strings.Cut(h.Get(name), ",")
-		f.any = f.any || value != ""
+		f.isProxied = f.isProxied || value != ""
 		return strings.TrimSpace(value)
 	}
 	first("Via")
 	first("X-Forwarded-For")
-	f.https = strings.EqualFold(first("X-Forwarded-Proto"), "https")
+	f.isHTTPS = strings.EqualFold(first("X-Forwarded-Proto"), "https")
 	f.host, f.port = first("X-Forwarded-Host"), first("X-Forwarded-Port")
 	for pair := range strings.SplitSeq(first("Forwarded"), ";") {
 		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
 		value = strings.Trim(value, `"`)
 		switch {
 		case strings.EqualFold(key, "proto"):
-			f.https = f.https || strings.EqualFold(value, "https")
+			f.isHTTPS = f.isHTTPS || strings.EqualFold(value, "https")
 		case strings.EqualFold(key, "host") && f.host == "":
 			f.host = value
 		}

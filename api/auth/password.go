@@ -20,96 +20,96 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Lengths of passwords in bytes. bcrypt does not look beyond the longest.
+// These are the limits of a password in bytes. bcrypt ignores everything after 72 bytes.
 const (
-	minPassword = 8
-	maxPassword = 72
+	minPasswordLength = 8
+	maxPasswordLength = 72
 )
 
-// What bcrypt may cost, as a power of two: more, and a stranger's guess holds a
-// CPU for seconds.
+// The bcrypt cost is the base-2 logarithm of the work. Above maxCost, one guess by a stranger would
+// occupy a CPU for seconds.
 const (
 	defaultCost = bcrypt.DefaultCost
 	maxCost     = 14
 )
 
-// How much is remembered, and how many checks may wait for each that runs: as
-// many machines as start together, each with an account of its own, wait some
-// 8 s for one CPU.
+// These constants size the cache of valid logins and the queue of password checks. The queue absorbs
+// many machines that start together, each with its own account. A full queue takes about 8 s to
+// process.
 const (
-	maxRemembered = 4096
-	maxWaiting    = 150
+	maxCachedLogins       = 4096
+	maxQueuedChecksPerCPU = 150
 )
 
-// hashGrammar is what bcrypt writes in versions that are sound.
-var hashGrammar = regexp.MustCompile(`^\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{53}$`)
+// bcryptHashGrammar matches the secure bcrypt versions, with a cost of 4 to 14.
+var bcryptHashGrammar = regexp.MustCompile(`^\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{53}$`)
 
-// errWrongPassword does not say whether there is such an account.
+// errWrongPassword does not reveal whether the account exists.
 var errWrongPassword = oci.ErrUnauthorized.Because("wrong name or password")
 
-// errNoOutcome is that of a check that ended without one.
-var errNoOutcome = errors.New("no outcome")
+// errCheckAborted is the result of a password check that ended without returning.
+var errCheckAborted = errors.New("no outcome")
 
-// passwords checks passwords: a bounded number at a time, and the same one of
-// the same account once only.
-type passwords struct {
-	cost  int
-	dummy [maxCost + 1][]byte // hashes of nothing that anyone knows, by cost
+// passwordChecker verifies passwords. It limits concurrent bcrypt work, merges identical concurrent
+// checks, and caches successful logins.
+type passwordChecker struct {
+	cost        int
+	dummyHashes [maxCost + 1][]byte // hashes of an unknown password, indexed by cost, for equalising timing
 
-	seed       [32]byte // of this process
-	remembered *lru[[sha256.Size]byte, struct{}]
+	cacheKeySecret [32]byte // random per process
+	validLogins    *lru[[sha256.Size]byte, struct{}]
 
-	running chan struct{} // a token for each check that runs
-	waiting chan struct{} // and for each that runs or waits
+	runSlots   chan struct{} // semaphore for running checks
+	queueSlots chan struct{} // semaphore for running and waiting checks
 
-	mu      sync.Mutex // guards flights
-	flights map[[sha256.Size]byte]*flight
+	mu       sync.Mutex // guards inFlight
+	inFlight map[[sha256.Size]byte]*pendingCheck
 }
 
-// flight is a check under way; err is there once done is closed.
-type flight struct {
+// pendingCheck is a password check in progress. err is valid once done is closed.
+type pendingCheck struct {
 	done chan struct{}
 	err  error
 }
 
-func newPasswords(cost int, seed [32]byte, parallel int) (*passwords, error) {
+func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker, error) {
 	if cost == 0 {
 		cost = defaultCost
 	}
 	if cost < bcrypt.MinCost || cost > maxCost {
 		return nil, fmt.Errorf("the bcrypt cost must be from %d to %d", bcrypt.MinCost, maxCost)
 	}
-	p := &passwords{
-		cost: cost, seed: seed,
-		remembered: newLRU[[sha256.Size]byte, struct{}](maxRemembered),
-		running:    make(chan struct{}, parallel),
-		waiting:    make(chan struct{}, parallel*(1+maxWaiting)),
-		flights:    map[[sha256.Size]byte]*flight{},
+	p := &passwordChecker{
+		cost: cost, cacheKeySecret: seed,
+		validLogins: newLRU[[sha256.Size]byte, struct{}](maxCachedLogins),
+		runSlots:    make(chan struct{}, parallel),
+		queueSlots:  make(chan struct{}, parallel*(1+maxQueuedChecksPerCPU)),
+		inFlight:    map[[sha256.Size]byte]*pendingCheck{},
 	}
-	// Only the cost of a dummy matters: one hash serves for all, its cost rewritten.
+	// Only the cost of a dummy hash matters, so generate one cheap hash and rewrite its cost field.
 	hash, err := bcrypt.GenerateFromPassword([]byte(rand.Text()), bcrypt.MinCost)
 	if err != nil {
 		return nil, fmt.Errorf("hash: %w", err)
 	}
 	for c := bcrypt.MinCost; c <= maxCost; c++ {
-		p.dummy[c] = fmt.Appendf(nil, "$2a$%02d%s", c, hash[len("$2a$04"):])
+		p.dummyHashes[c] = fmt.Appendf(nil, "$2a$%02d%s", c, hash[len("$2a$04"):])
 	}
 	return p, nil
 }
 
-// checkNewPassword returns ErrUnsupported unless the password may be an account's.
+// checkNewPassword returns ErrUnsupported unless password is acceptable for an account.
 func checkNewPassword(password string) error {
 	switch {
-	case len(password) < minPassword || len(password) > maxPassword:
-		return oci.ErrUnsupported.Because("a password must have %d to %d bytes", minPassword, maxPassword)
+	case len(password) < minPasswordLength || len(password) > maxPasswordLength:
+		return oci.ErrUnsupported.Because("a password must have %d to %d bytes", minPasswordLength, maxPasswordLength)
 	case !utf8.ValidString(password) || strings.ContainsFunc(password, unicode.IsControl):
 		return oci.ErrUnsupported.Because("a password must be UTF-8 without control characters")
 	}
 	return nil
 }
 
-// hash returns what is kept of a password.
-func (p *passwords) hash(password string) (string, error) {
+// hashPassword returns the bcrypt hash to store.
+func (p *passwordChecker) hashPassword(password string) (string, error) {
 	b, err := bcrypt.GenerateFromPassword([]byte(password), p.cost)
 	if err != nil {
 		return "", fmt.Errorf("hash password: %w", err)
@@ -117,31 +117,32 @@ func (p *passwords) hash(password string) (string, error) {
 	return string(b), nil
 }
 
-// key stands for name and password of an account as it is now, in this process
-// alone. None of the first two parts holds a zero byte.
-func (p *passwords) key(acc *account, name, password string) (key [sha256.Size]byte) {
+// loginCacheKey returns an HMAC of the name, the account's generation and the password, valid only
+// in this process. The zero-byte separators are unambiguous because names and generations contain
+// none.
+func (p *passwordChecker) loginCacheKey(acc *account, name, password string) (key [sha256.Size]byte) {
 	generation := ""
 	if acc != nil {
 		generation = acc.generation
 	}
-	mac := hmac.New(sha256.New, p.seed[:])
+	mac := hmac.New(sha256.New, p.cacheKeySecret[:])
 	mac.Write([]byte(name + "\x00" + generation + "\x00" + password))
 	mac.Sum(key[:0])
 	return key
 }
 
-// once does check unless the same is under way, whose outcome it takes then. What
-// was decided about the other request alone, which left or found no place, is
-// tried anew.
-func (p *passwords) once(ctx context.Context, key [sha256.Size]byte, check func() error) error {
+// singleFlight runs check, unless a check with the same key is running, in which case it shares that
+// result. If the other check failed for its own reasons, such as cancellation or a full queue,
+// singleFlight tries again.
+func (p *passwordChecker) singleFlight(ctx context.Context, key [sha256.Size]byte, check func() error) error {
 	for {
 		p.mu.Lock()
-		f := p.flights[key]
+		f := p.inFlight[key]
 		if f == nil {
-			f = &flight{done: make(chan struct{}), err: errNoOutcome}
-			p.flights[key] = f
+			f = &pendingCheck{done: make(chan struct{}), err: errCheckAborted}
+			p.inFlight[key] = f
 			p.mu.Unlock()
-			defer p.land(key, f)
+			defer p.finishFlight(key, f)
 			f.err = check()
 			return f.err
 		}
@@ -157,87 +158,88 @@ func (p *passwords) once(ctx context.Context, key [sha256.Size]byte, check func(
 	}
 }
 
-func (p *passwords) land(key [sha256.Size]byte, f *flight) {
+func (p *passwordChecker) finishFlight(key [sha256.Size]byte, f *pendingCheck) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.flights, key)
+	delete(p.inFlight, key)
 	close(f.done)
 }
 
-// check compares the password with the account's, nil being no account at all:
-// that takes as long, and as long as for an account with the dearest hash, so
-// that time does not tell which names exist. highest is the cost of that hash.
-func (p *passwords) check(ctx context.Context, acc *account, password string, highest int) error {
+// compareInUniformTime compares password with the hash of acc, which is nil for an unknown account.
+// Every failure takes as long as a comparison at highestCost, so that timing does not reveal which
+// accounts exist.
+func (p *passwordChecker) compareInUniformTime(ctx context.Context, acc *account, password string, highestCost int) error {
 	select {
-	case p.waiting <- struct{}{}:
-		defer func() { <-p.waiting }()
+	case p.queueSlots <- struct{}{}:
+		defer func() { <-p.queueSlots }()
 	default:
 		return oci.ErrTooManyRequests.Because("too many clients are logging in at once")
 	}
 	select {
-	case p.running <- struct{}{}:
-		defer func() { <-p.running }()
+	case p.runSlots <- struct{}{}:
+		defer func() { <-p.runSlots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	cost := highest
-	hash := p.dummy[highest]
-	if acc != nil && !acc.broken {
-		cost, hash = acc.cost, acc.hash
+	cost := highestCost
+	hash := p.dummyHashes[highestCost]
+	if acc != nil && !acc.isBroken {
+		cost, hash = acc.bcryptCost, acc.hash
 	}
-	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil && acc != nil && !acc.broken {
+	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil && acc != nil && !acc.isBroken {
 		return nil
 	}
-	// Each step doubles the work: 2^cost done, and these add up to 2^highest.
-	for ; cost < highest; cost++ {
-		_ = bcrypt.CompareHashAndPassword(p.dummy[cost], []byte(password)) // for its time alone
+	// Pad the time. Each cost doubles the work, so 2^cost already done plus these steps adds up to
+	// 2^highestCost.
+	for ; cost < highestCost; cost++ {
+		_ = bcrypt.CompareHashAndPassword(p.dummyHashes[cost], []byte(password)) // only the elapsed time matters
 	}
 	return errWrongPassword
 }
 
-// login returns who name is, if the password is its.
-func (a *Authority) login(r *http.Request, name, password string) (Principal, error) {
-	who, err := a.identifyBy(r, name, password)
-	a.refusals.count(err)
+// loginAndCountRefusal authenticates a name and password, and counts a refusal for the metrics.
+func (a *Authority) loginAndCountRefusal(r *http.Request, name, password string) (Principal, error) {
+	who, err := a.identifyByPassword(r, name, password)
+	a.refusals.recordLoginResult(err)
 	return who, err
 }
 
-func (a *Authority) identifyBy(r *http.Request, name, password string) (Principal, error) {
-	s, err := a.current()
+func (a *Authority) identifyByPassword(r *http.Request, name, password string) (Principal, error) {
+	s, err := a.currentSnapshot()
 	if err != nil {
 		return Principal{}, err
 	}
-	// No account can have these, and no time is spent on them whatever there is.
-	// bcrypt takes zero bytes and what comes after the longest for less than
-	// they are.
-	if !validLogin(name) || password == "" || len(password) > maxPassword || strings.Contains(password, "\x00") {
+	// No account can have such credentials, so rejecting them early reveals nothing. The check is
+	// also needed for safety: bcrypt would match a password with zero bytes or excess length to a
+	// different one.
+	if !isValidLoginName(name) || password == "" || len(password) > maxPasswordLength || strings.Contains(password, "\x00") {
 		return Principal{}, errWrongPassword
 	}
-	acc, _ := a.account(s, name)
-	key := a.passwords.key(acc, name, password)
-	if _, ok := a.passwords.remembered.get(key); !ok || acc == nil {
-		if err := a.guess(r, s, acc, password, key); err != nil {
+	acc, _ := a.lookupAccount(s, name)
+	key := a.passwords.loginCacheKey(acc, name, password)
+	if _, ok := a.passwords.validLogins.get(key); !ok || acc == nil {
+		if err := a.checkPasswordRateLimited(r, s, acc, password, key); err != nil {
 			return Principal{}, err
 		}
 	}
-	if err := acc.usable(a.now()); err != nil {
+	if err := acc.checkUsable(a.now()); err != nil {
 		return Principal{}, err
 	}
 	return Principal{name: name, generation: acc.generation}, nil
 }
 
-// guess checks a password, unless too many wrong ones came from this address.
-// Those that are being checked do not count yet. Each of them that is wrong
-// does later, below zero too: else many at once would cost no more than one.
-func (a *Authority) guess(r *http.Request, s *state, acc *account, password string, key [sha256.Size]byte) error {
-	bucket := a.guesses(r, s)
+// checkPasswordRateLimited checks a password, unless the client's address has sent too many wrong
+// ones. Checks in progress are not counted yet. Each one that fails takes a token afterwards, even
+// if the bucket goes negative; otherwise many parallel guesses would cost no more than one.
+func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) error {
+	bucket := a.wrongPasswordLimiter(r, s)
 	if bucket.TokensAt(a.now()) < 1 {
 		return oci.ErrTooManyRequests.Because("too many wrong passwords from this address")
 	}
-	err := a.passwords.once(r.Context(), key, func() error {
-		err := a.passwords.check(r.Context(), acc, password, a.highestCost(s))
-		if err == nil { // before the next equal one can begin
-			a.passwords.remembered.add(key, struct{}{})
+	err := a.passwords.singleFlight(r.Context(), key, func() error {
+		err := a.passwords.compareInUniformTime(r.Context(), acc, password, a.highestBcryptCost(s))
+		if err == nil { // cache the result before an identical check can start
+			a.passwords.validLogins.getOrAdd(key, struct{}{})
 		}
 		return err
 	})
@@ -247,18 +249,18 @@ func (a *Authority) guess(r *http.Request, s *state, acc *account, password stri
 	return err
 }
 
-// highestCost returns the cost of the dearest hash that any account may have.
-func (a *Authority) highestCost(s *state) int {
+// highestBcryptCost returns the highest cost that any account's hash can have.
+func (a *Authority) highestBcryptCost(s *snapshot) int {
 	highest := max(a.passwords.cost, s.highestCost)
-	if a.file != nil {
-		highest = max(highest, a.file.highestCost(a.now()))
+	if a.htpasswd != nil {
+		highest = max(highest, a.htpasswd.highestCost(a.now()))
 	}
 	return highest
 }
 
-// hashCost returns the cost of a hash that is fit to be kept.
-func hashCost(hash string) (int, error) {
-	m := hashGrammar.FindStringSubmatch(hash)
+// parseBcryptCost validates a bcrypt hash and returns its cost.
+func parseBcryptCost(hash string) (int, error) {
+	m := bcryptHashGrammar.FindStringSubmatch(hash)
 	if m == nil {
 		return 0, fmt.Errorf("not a bcrypt hash of cost 4 to %d ($2a$, $2b$ or $2y$)", maxCost)
 	}

@@ -11,44 +11,44 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// policy is a Document in the form that requests are judged by. The zero value
-// allows nothing, except to administrators.
-type policy struct {
-	rules     []rule
+// compiledPolicy is a Document prepared for evaluating requests. The zero value allows nothing,
+// except to administrators.
+type compiledPolicy struct {
+	rules     []compiledRule
 	anonymous []oci.Pattern
-	immutable []immutable
-	broken    bool // the document is not understood
+	immutable []immutableRule
+	isBroken  bool // the stored document cannot be parsed
 }
 
-type rule struct {
-	everyone     bool // every account
-	who          map[string]bool
-	repositories []oci.Pattern
-	allow        Action
-	whole        bool // for all repositories, and so for the mesh
+type compiledRule struct {
+	matchesAnyAccount bool
+	accounts          map[string]bool
+	repositories      []oci.Pattern
+	allow             Action
+	coversAllRepos    bool // the rule has the pattern "**", so it can grant Admin
 }
 
-type immutable struct {
+type immutableRule struct {
 	repositories []oci.Pattern
 	tags, except []string
 }
 
-// readPolicy reads the document's setting. One that is not understood, as a
-// newer version might write, allows nothing and lets no tag move.
-func readPolicy(value []byte) (Document, *policy, error) {
+// parsePolicy parses the stored access policy. If that fails, for example because a newer version
+// wrote it, the returned policy allows nothing and makes every tag immutable.
+func parsePolicy(value []byte) (Document, *compiledPolicy, error) {
 	var d Document
-	err := decodeStrict(value, &d)
+	err := decodeStrictJSON(value, &d)
 	if err == nil {
 		err = d.Check()
 	}
 	if err != nil {
-		return Document{}, &policy{broken: true}, err
+		return Document{}, &compiledPolicy{isBroken: true}, err
 	}
-	return d, compile(d), nil
+	return d, compilePolicy(d), nil
 }
 
-// decodeStrict reads one JSON value that has no unknown fields.
-func decodeStrict(b []byte, into any) error {
+// decodeStrictJSON decodes exactly one JSON value, and rejects unknown fields.
+func decodeStrictJSON(b []byte, into any) error {
 	dec := json.NewDecoder(bytes.NewReader(b))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(into); err != nil {
@@ -60,18 +60,18 @@ func decodeStrict(b []byte, into any) error {
 	return nil
 }
 
-// compile makes a checked document ready.
-func compile(d Document) *policy {
-	p := &policy{anonymous: patterns(d.Anonymous.Pull)}
+// compilePolicy prepares a document that has passed Check.
+func compilePolicy(d Document) *compiledPolicy {
+	p := &compiledPolicy{anonymous: parsePatterns(d.Anonymous.Pull)}
 	for _, r := range d.Rules {
-		c := rule{
-			everyone:     slices.Contains(r.Who, everyone),
-			who:          map[string]bool{},
-			repositories: patterns(r.Repositories),
-			whole:        slices.Contains(r.Repositories, "**"),
+		c := compiledRule{
+			matchesAnyAccount: slices.Contains(r.Who, anyAccount),
+			accounts:          map[string]bool{},
+			repositories:      parsePatterns(r.Repositories),
+			coversAllRepos:    slices.Contains(r.Repositories, "**"),
 		}
 		for _, name := range r.Who {
-			c.who[name] = true
+			c.accounts[name] = true
 		}
 		for _, name := range r.Allow {
 			c.allow |= 1 << slices.Index(actionNames[:], name)
@@ -79,45 +79,47 @@ func compile(d Document) *policy {
 		p.rules = append(p.rules, c)
 	}
 	for _, im := range d.Immutable {
-		p.immutable = append(p.immutable, immutable{patterns(im.Repositories), im.Tags, im.Except})
+		p.immutable = append(p.immutable, immutableRule{parsePatterns(im.Repositories), im.Tags, im.Except})
 	}
 	return p
 }
 
-func patterns(texts []string) []oci.Pattern {
+func parsePatterns(texts []string) []oci.Pattern {
 	var out []oci.Pattern
 	for _, text := range texts {
-		if p, err := oci.ParsePattern(text); err == nil { // Check has seen them all
+		if p, err := oci.ParsePattern(text); err == nil { // Check has already rejected invalid patterns
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-// matchAny reports whether any of the patterns matches a name's components.
+// matchAny reports whether any of the patterns matches a name that was split with oci.Components.
 func matchAny(patterns []oci.Pattern, name []string) bool {
 	return slices.ContainsFunc(patterns, func(p oci.Pattern) bool { return p.Match(name) })
 }
 
-func (r *rule) fits(name string) bool { return r.everyone || r.who[name] }
-
-// about returns the policy without the rules that do not fit the account.
-func (p *policy) about(name string) *policy {
-	mine := *p
-	mine.rules = slices.DeleteFunc(slices.Clone(p.rules), func(r rule) bool { return !r.fits(name) })
-	return &mine
+func (r *compiledRule) matchesAccount(name string) bool {
+	return r.matchesAnyAccount || r.accounts[name]
 }
 
-// allowed returns what an account, or an anonymous client (""), may do to a
-// repository, and to the mesh.
-func (p *policy) allowed(name string, admin bool, repo string) Action {
-	if admin {
-		return inRepository | Admin
+// filterRulesFor returns a copy of the policy with only the rules that match the account.
+func (p *compiledPolicy) filterRulesFor(name string) *compiledPolicy {
+	filtered := *p
+	filtered.rules = slices.DeleteFunc(slices.Clone(p.rules), func(r compiledRule) bool { return !r.matchesAccount(name) })
+	return &filtered
+}
+
+// allowedActions returns the actions that an account may perform on a repository, plus Admin if it
+// may administer the mesh. An empty name means an anonymous client.
+func (p *compiledPolicy) allowedActions(name string, isAdmin bool, repo string) Action {
+	if isAdmin {
+		return repositoryActions | Admin
 	}
 	parts := oci.Components(repo)
 	var act Action
 	if name != "" {
-		act = p.ruled(name, parts) | p.administers(name)
+		act = p.actionsFromFirstMatchingRule(name, parts) | p.adminActionFromRules(name)
 	}
 	if matchAny(p.anonymous, parts) {
 		act |= Pull | List
@@ -125,48 +127,49 @@ func (p *policy) allowed(name string, admin bool, repo string) Action {
 	return act
 }
 
-// ruled returns what the first rule that fits allows.
-func (p *policy) ruled(name string, repo []string) Action {
+// actionsFromFirstMatchingRule returns the repository actions of the first rule that matches the
+// account and the repository.
+func (p *compiledPolicy) actionsFromFirstMatchingRule(name string, repo []string) Action {
 	for _, r := range p.rules {
-		if r.fits(name) && matchAny(r.repositories, repo) {
-			return r.allow & inRepository
+		if r.matchesAccount(name) && matchAny(r.repositories, repo) {
+			return r.allow & repositoryActions
 		}
 	}
 	return 0
 }
 
-// administers returns Admin where the first rule about all repositories that
-// fits the account says so.
-func (p *policy) administers(name string) Action {
+// adminActionFromRules returns Admin if the account's first rule for "**" allows it, and 0
+// otherwise.
+func (p *compiledPolicy) adminActionFromRules(name string) Action {
 	for _, r := range p.rules {
-		if r.whole && r.fits(name) {
+		if r.coversAllRepos && r.matchesAccount(name) {
 			return r.allow & Admin
 		}
 	}
 	return 0
 }
 
-// Immutable reports whether the tag, once it names a manifest, must keep naming
-// that one and must stay. It is true where that cannot be told.
+// Immutable reports whether the tag may be neither moved nor deleted once it exists. It returns true
+// if the policy cannot be read.
 func (a *Authority) Immutable(repo, tag string) bool {
-	s, err := a.current()
-	return err != nil || s.policy.immutableTag(repo, tag)
+	s, err := a.currentSnapshot()
+	return err != nil || s.policy.isTagImmutable(repo, tag)
 }
 
-// HasImmutable reports whether any tag of the repository is immutable. It is true
-// where that cannot be told.
+// HasImmutable reports whether any immutability rule applies to the repository. It returns true if
+// the policy cannot be read.
 func (a *Authority) HasImmutable(repo string) bool {
-	s, err := a.current()
-	if err != nil || s.policy.broken {
+	s, err := a.currentSnapshot()
+	if err != nil || s.policy.isBroken {
 		return true
 	}
 	parts := oci.Components(repo)
-	return parts == nil || slices.ContainsFunc(s.policy.immutable, func(im immutable) bool { return matchAny(im.repositories, parts) })
+	return parts == nil || slices.ContainsFunc(s.policy.immutable, func(im immutableRule) bool { return matchAny(im.repositories, parts) })
 }
 
-func (p *policy) immutableTag(repo, tag string) bool {
+func (p *compiledPolicy) isTagImmutable(repo, tag string) bool {
 	parts := oci.Components(repo)
-	if p.broken || parts == nil {
+	if p.isBroken || parts == nil {
 		return true
 	}
 	matches := func(pattern string) bool { return oci.MatchTag(pattern, tag) }

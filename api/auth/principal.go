@@ -10,26 +10,26 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Action is something that can be done, or a set of such things.
+// Action is a bit set of permissions.
 type Action uint8
 
-// What can be done to a repository, and, Admin, to the mesh.
+// These are the actions. Admin applies to the whole mesh, and the others to one repository.
 const (
-	Pull   Action = 1 << iota // read manifests, their referrers, and blobs
-	Push                      // write them, and move tags
-	Delete                    // drop tags, manifests and blobs
-	List                      // see the repository in the repository list, and its tags
-	Admin                     // the mesh's admin API
+	Pull   Action = 1 << iota // read manifests, referrers and blobs
+	Push                      // upload manifests and blobs, and move tags
+	Delete                    // delete tags, manifests and blobs
+	List                      // see the repository in the repository list, and list its tags
+	Admin                     // use the admin API
 )
 
-// actionNames are the words of the policy document, in the order of the bits.
+// actionNames are the names used in the access policy, in bit order.
 var actionNames = [...]string{"pull", "push", "delete", "list", "admin"}
 
-const inRepository = Pull | Push | Delete | List
+const repositoryActions = Pull | Push | Delete | List
 
-func (act Action) has(what Action) bool { return what != 0 && act&what == what }
+func (act Action) includes(wanted Action) bool { return wanted != 0 && act&wanted == wanted }
 
-// String returns the actions' names, with commas between them.
+// String returns the names of the actions, separated by commas.
 func (act Action) String() string {
 	var names []string
 	for i, name := range actionNames {
@@ -40,16 +40,16 @@ func (act Action) String() string {
 	return strings.Join(names, ",")
 }
 
-// Principal is the sender of a request. The zero value is an anonymous client. It is
-// valid for one request: what it may do is looked up each time.
+// Principal is the authenticated sender of one request. The zero value is an anonymous client. It
+// holds no permissions; those are looked up at each check.
 type Principal struct {
-	name       string // "" is anonymous
-	generation string // of the account its credentials were checked against
-	cert       bool   // it showed a certificate
-	grant      *grant // what its token is limited to; nil: no token
+	name          string // empty for an anonymous client
+	generation    string // the account's generation when the credentials were checked
+	byCertificate bool   // authenticated by a client certificate
+	grant         *grant // the token's scope; nil if no token was used
 }
 
-// anonymousName is reserved: no account has it.
+// anonymousName stands for clients without an account. No account may have this name.
 const anonymousName = "anonymous"
 
 // Name returns the account's name, or "anonymous".
@@ -60,32 +60,33 @@ func (p Principal) Name() string {
 	return p.name
 }
 
-// Anonymous reports that p has no account.
+// Anonymous reports whether p has no account.
 func (p Principal) Anonymous() bool { return p.name == "" }
 
-// ByCertificate reports that p showed a client certificate and no login.
-func (p Principal) ByCertificate() bool { return p.cert }
+// ByCertificate reports whether p was authenticated by a client certificate rather than a login.
+func (p Principal) ByCertificate() bool { return p.byCertificate }
 
-// maxBasic bounds name and password in base64: they have 64 and 72 bytes at most.
-const maxBasic = 512
+// maxBasicCredentialsLength limits the base64 text of Basic credentials. A name has at most 64
+// bytes, and a password 72.
+const maxBasicCredentialsLength = 512
 
-// Identify finds the sender of a request: from the header Authorization (RFC 7617,
-// RFC 6750) if that names one, else from the client's certificate, else it is
-// anonymous. Invalid credentials are ErrUnauthorized, and never count as anonymous.
-// ErrTooManyRequests if passwords come faster than they can be checked, or than this
-// address may try them; ErrUnavailable if the mesh must be asked and cannot be.
+// Identify authenticates a request by its Authorization header (RFC 7617, RFC 6750), or else by its
+// client certificate. A request with neither is anonymous. Invalid credentials give ErrUnauthorized,
+// and are never treated as anonymous. Identify returns ErrTooManyRequests if the password queue is
+// full or the address has sent too many wrong passwords, and ErrUnavailable if it needs to reach the
+// mesh and cannot.
 //
-// While there are no accounts, every client is anonymous.
+// In a mesh without accounts, every client is anonymous.
 func (a *Authority) Identify(r *http.Request) (Principal, error) {
-	s, err := a.current()
-	if err != nil || a.open(s) {
+	s, err := a.currentSnapshot()
+	if err != nil || a.hasNoAccounts(s) {
 		return Principal{}, err
 	}
 	values := r.Header.Values("Authorization")
 	if len(values) > 1 {
 		return Principal{}, oci.ErrUnauthorized.Because("the request has more than one Authorization header")
 	}
-	if len(values) == 1 && strings.ContainsAny(values[0], "\r\n") { // which base64 decoders skip
+	if len(values) == 1 && strings.ContainsAny(values[0], "\r\n") { // base64 decoding would silently skip line breaks
 		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
 	}
 	if len(values) == 0 || values[0] == "" || values[0] == "Bearer "+certificateToken {
@@ -97,23 +98,23 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	case strings.EqualFold(scheme, "Bearer"):
 		return a.identifyToken(r.Context(), credentials)
 	case strings.EqualFold(scheme, "Basic"):
-		name, password, err := parseBasic(credentials)
+		name, password, err := parseBasicCredentials(credentials)
 		if err != nil {
 			return Principal{}, err
 		}
-		if name == "" && password == "" { // see InviteLogin
-			if p, err := a.identifyCertificate(s, r); p.cert || err != nil {
+		if name == "" && password == "" { // sent by clients that have only a certificate; see InviteLogin
+			if p, err := a.identifyCertificate(s, r); p.byCertificate || err != nil {
 				return p, err
 			}
 		}
-		return a.login(r, name, password)
+		return a.loginAndCountRefusal(r, name, password)
 	}
 	return Principal{}, oci.ErrUnauthorized.Because("the Authorization header must be Basic or Bearer")
 }
 
-// parseBasic reads name and password as RFC 7617 writes them.
-func parseBasic(credentials string) (name, password string, err error) {
-	if len(credentials) > maxBasic {
+// parseBasicCredentials decodes a name and password in the format of RFC 7617.
+func parseBasicCredentials(credentials string) (name, password string, err error) {
+	if len(credentials) > maxBasicCredentialsLength {
 		return "", "", oci.ErrUnauthorized.Because("account name and password are too long")
 	}
 	b, err := base64.StdEncoding.Strict().DecodeString(credentials)
@@ -127,15 +128,15 @@ func parseBasic(credentials string) (name, password string, err error) {
 	return name, password, nil
 }
 
-func (a *Authority) identifyToken(ctx context.Context, text string) (Principal, error) {
-	v, err := a.verify(ctx, text, accessType)
+func (a *Authority) identifyToken(ctx context.Context, token string) (Principal, error) {
+	v, err := a.verifyToken(ctx, token, accessTokenType)
 	if err != nil {
 		return Principal{}, err
 	}
 	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant}
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err == nil {
-		_, err = a.standing(s, p)
+		_, err = a.revalidatePrincipal(s, p)
 	}
 	if err != nil {
 		return Principal{}, err
@@ -143,120 +144,121 @@ func (a *Authority) identifyToken(ctx context.Context, text string) (Principal, 
 	return p, nil
 }
 
-// account finds an account; one of the mesh hides one of the same name in the
-// file, even where its record cannot be read.
-func (a *Authority) account(s *state, name string) (*account, bool) {
+// lookupAccount finds an account in the mesh or in the htpasswd file. An account of the mesh takes
+// precedence, even if its record is broken.
+func (a *Authority) lookupAccount(s *snapshot, name string) (*account, bool) {
 	if acc, ok := s.accounts[name]; ok {
 		return acc, true
 	}
-	if a.file != nil {
-		acc, ok := a.file.accounts(a.now())[name]
+	if a.htpasswd != nil {
+		acc, ok := a.htpasswd.accounts(a.now())[name]
 		return acc, ok
 	}
 	return nil, false
 }
 
-// standing returns whether p is an administrator, or ErrUnauthorized where what
-// it has shown counts no longer.
-func (a *Authority) standing(s *state, p Principal) (admin bool, err error) {
+// revalidatePrincipal checks that p's credentials are still valid for the account's current state,
+// and reports whether the account is an administrator. It returns ErrUnauthorized if the account was
+// changed, removed or has expired.
+func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool, err error) {
 	if p.Anonymous() {
 		return false, nil
 	}
-	acc, ok := a.account(s, p.name)
+	acc, ok := a.lookupAccount(s, p.name)
 	switch {
-	case !ok && p.cert:
+	case !ok && p.byCertificate:
 		return false, nil
-	case !ok, !p.cert && acc.generation != p.generation:
+	case !ok, !p.byCertificate && acc.generation != p.generation:
 		return false, oci.ErrUnauthorized.Because("the account has changed since the login: log in again")
 	}
-	if err := acc.usable(a.now()); err != nil {
+	if err := acc.checkUsable(a.now()); err != nil {
 		return false, err
 	}
-	return acc.admin, nil
+	return acc.isAdmin, nil
 }
 
-// usable returns ErrUnauthorized for an account that is over or not understood.
-func (acc *account) usable(now time.Time) error {
+// checkUsable returns ErrUnauthorized if the account has expired or is broken.
+func (acc *account) checkUsable(now time.Time) error {
 	switch {
-	case acc.broken:
+	case acc.isBroken:
 		return oci.ErrUnauthorized.Because("this node cannot read the data of this account")
-	case !acc.expires.IsZero() && !now.Before(acc.expires):
+	case !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt):
 		return oci.ErrUnauthorized.Because("the account has expired")
 	}
 	return nil
 }
 
-// Allow returns nil if p may do act to the repository, whose name has passed
-// oci.CheckName. It returns ErrUnauthorized if other credentials may help (the
-// client is anonymous, it has shown only a certificate, or its token covers less
-// than its account may do), and ErrDenied otherwise. What anonymous clients may do
-// needs no token, and no token takes it away. Admin concerns the mesh: repo does not
-// matter, and tokens never cover it.
+// Allow returns nil if p may perform act on repo, which must have passed oci.CheckName. It returns
+// ErrUnauthorized if other credentials might help: the client is anonymous, has only a certificate,
+// or has a token narrower than its account's rights. Otherwise it returns ErrDenied.
+//
+// Actions allowed to anonymous clients need no token, and a token never restricts them. Admin
+// applies to the mesh, so repo is ignored, and a token never covers it.
 func (a *Authority) Allow(p Principal, repo string, act Action) error {
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err != nil {
 		return err
 	}
-	if a.open(s) && inRepository.has(act) {
+	if a.hasNoAccounts(s) && repositoryActions.includes(act) {
 		return nil
 	}
-	admin, err := a.standing(s, p)
+	isAdmin, err := a.revalidatePrincipal(s, p)
 	if err != nil {
 		return err
 	}
-	if !s.policy.allowed(p.name, admin, repo).has(act) {
+	if !s.policy.allowedActions(p.name, isAdmin, repo).includes(act) {
 		if p.Anonymous() {
-			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errScope)
+			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
 		if act == Admin {
 			return oci.ErrDenied.Because("%s is not an administrator", p.name)
 		}
-		if p.cert { // a machine's: who works there may have an account, and clients send its password only when asked
-			return oci.ErrUnauthorized.Because("%s, the account of the client certificate, may not %s %s; log in with another account", p.name, act, repo).Wrap(errScope)
+		if p.byCertificate { // the certificate identifies a machine; its user may have an account, but clients send that password only after a 401
+			return oci.ErrUnauthorized.Because("%s, the account of the client certificate, may not %s %s; log in with another account", p.name, act, repo).Wrap(errInsufficientScope)
 		}
 		return oci.ErrDenied.Because("%s may not %s %s", p.name, act, repo)
 	}
-	if p.grant != nil && !p.grant.repositories[repo].has(act) && !s.policy.allowed("", false, repo).has(act) {
-		return oci.ErrUnauthorized.Because("the token does not cover this request").Wrap(errScope)
+	if p.grant != nil && !p.grant.repositories[repo].includes(act) && !s.policy.allowedActions("", false, repo).includes(act) {
+		return oci.ErrUnauthorized.Because("the token does not cover this request").Wrap(errInsufficientScope)
 	}
 	return nil
 }
 
-// Enter returns nil if p may be answered at the root of the API, where clients find
-// out whether to log in. It needs an account or a token, which may be an anonymous
-// one.
+// Enter returns nil if p may access /v2/, where clients find out whether they must log in. That
+// requires an account or a token, which may be an anonymous one.
 func (a *Authority) Enter(p Principal) error {
-	s, err := a.current()
-	if err != nil || a.open(s) {
+	s, err := a.currentSnapshot()
+	if err != nil || a.hasNoAccounts(s) {
 		return err
 	}
 	if p.Anonymous() && p.grant == nil {
 		return oci.ErrUnauthorized
 	}
-	_, err = a.standing(s, p)
+	_, err = a.revalidatePrincipal(s, p)
 	return err
 }
 
-// Catalog returns which repositories p sees in the repository list, all judged by
-// the same policy, or ErrUnauthorized if p must show other credentials.
+// Catalog returns a filter for the repositories that p may see in the repository list. The filter
+// uses one version of the policy throughout. Catalog returns ErrUnauthorized if p needs other
+// credentials.
 func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error) {
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil, err
 	}
-	if a.open(s) {
+	if a.hasNoAccounts(s) {
 		return func(string) bool { return true }, nil
 	}
-	admin, err := a.standing(s, p)
+	isAdmin, err := a.revalidatePrincipal(s, p)
 	if err != nil {
 		return nil, err
 	}
-	if p.grant != nil && !p.grant.catalog {
-		return nil, oci.ErrUnauthorized.Because("the token does not cover the repository list").Wrap(errScope)
+	if p.grant != nil && !p.grant.coversCatalog {
+		return nil, oci.ErrUnauthorized.Because("the token does not cover the repository list").Wrap(errInsufficientScope)
 	}
 	if p.Anonymous() && len(s.policy.anonymous) == 0 {
-		return nil, oci.ErrUnauthorized.Because("the repository list needs an account").Wrap(errScope)
+		return nil, oci.ErrUnauthorized.Because("the repository list needs an account").Wrap(errInsufficientScope)
 	}
-	mine := s.policy.about(p.name)
-	return func(repo string) bool { return mine.allowed(p.name, admin, repo).has(List) }, nil
+	policy := s.policy.filterRulesFor(p.name)
+	return func(repo string) bool { return policy.allowedActions(p.name, isAdmin, repo).includes(List) }, nil
 }

@@ -7,18 +7,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Scope is what a client asks a token for: actions in a repository or, if Repository
-// is "", the repository list, whatever the actions.
+// Scope is the access that a client requests a token for: actions on one repository. If Repository
+// is empty, the scope is the repository list, and Actions is ignored.
 type Scope struct {
 	Repository string
 	Actions    Action
 }
 
-// maxScopes bounds what one token is asked for: a push asks for its repository
-// and those it mounts from.
+// maxScopes limits the scopes of one token request. A push needs one for its repository, and one for
+// each repository that it mounts from.
 const maxScopes = 32
 
-// The words of scopes: the distribution project's "Token Scope Documentation".
+// These are the scope keywords from the distribution project's "Token Scope Documentation".
 const (
 	repositoryType = "repository"
 	registryType   = "registry"
@@ -26,15 +26,15 @@ const (
 	anyAction      = "*"
 )
 
-// scopeActions are the actions of a scope, in the order they are written. Who
-// may pull may list, as clients ask for nothing else to list tags.
+// scopeActions maps the action names of a scope to actions, in output order. "pull" includes List,
+// because clients request only "pull" to list tags.
 var scopeActions = []struct {
 	name string
 	act  Action
 }{{"pull", Pull | List}, {"push", Push}, {"delete", Delete}}
 
-// String returns the scope as challenges write it, or "" for one that names no
-// repository or asks for nothing in it.
+// String formats the scope for a challenge. It returns "" if the repository name is invalid or there
+// are no actions.
 func (s Scope) String() string {
 	switch {
 	case s.Repository == "":
@@ -42,16 +42,15 @@ func (s Scope) String() string {
 	case oci.CheckName(s.Repository) != nil:
 		return ""
 	}
-	names := actionsOf(s.Actions)
+	names := actionsToScopeNames(s.Actions)
 	if len(names) == 0 {
 		return ""
 	}
 	return repositoryType + ":" + s.Repository + ":" + strings.Join(names, ",")
 }
 
-// actionsOf returns the words that together stand for the actions; a list alone
-// is asked for as a pull.
-func actionsOf(act Action) []string {
+// actionsToScopeNames returns the scope action names that cover act. List alone becomes "pull".
+func actionsToScopeNames(act Action) []string {
 	var names []string
 	for _, a := range scopeActions {
 		if act&a.act != 0 {
@@ -61,10 +60,10 @@ func actionsOf(act Action) []string {
 	return names
 }
 
-// actionOf returns what a word stands for, 0 for one that is unknown.
-func actionOf(name string) Action {
+// parseScopeAction returns the actions for a scope action name, or 0 for an unknown name.
+func parseScopeAction(name string) Action {
 	if name == anyAction {
-		return inRepository
+		return repositoryActions
 	}
 	for _, a := range scopeActions {
 		if a.name == name {
@@ -74,15 +73,15 @@ func actionOf(name string) Action {
 	return 0
 }
 
-// grant is what a token is limited to.
+// grant is the access that a token is limited to.
 type grant struct {
-	repositories map[string]Action
-	catalog      bool
+	repositories  map[string]Action
+	coversCatalog bool
 }
 
-// parseScopes reads the scopes of a request, each of which may hold several between
-// spaces. It leaves out unknown types and actions and empty repository names, which
-// no account can be allowed. Too many scopes are ErrUnsupported.
+// parseScopes parses the scope parameters of a request, each of which may hold several
+// space-separated scopes. It skips unknown types, unknown actions and invalid repository names,
+// which could never be granted. Too many scopes give ErrUnsupported.
 func parseScopes(texts []string) (grant, error) {
 	g := grant{repositories: map[string]Action{}}
 	n := 0
@@ -91,28 +90,28 @@ func parseScopes(texts []string) (grant, error) {
 			if n++; n > maxScopes {
 				return grant{}, oci.ErrUnsupported.Because("the request asks for more than %d scopes in one token", maxScopes)
 			}
-			g.add(one)
+			g.addScope(one)
 		}
 	}
 	return g, nil
 }
 
-// add adds one scope: type, name, actions, with colons between them. The name
-// may hold another colon, for a port, but then it is no repository of ours.
-func (g *grant) add(text string) {
+// addScope adds one scope of the form TYPE:NAME:ACTIONS. NAME may contain a colon before a port, but
+// is then not a valid repository name here.
+func (g *grant) addScope(text string) {
 	kind, rest, _ := strings.Cut(text, ":")
 	i := strings.LastIndexByte(rest, ':')
 	if i < 0 {
 		return
 	}
 	name, actions := rest[:i], strings.Split(rest[i+1:], ",")
-	class, _, _ := strings.Cut(kind, "(") // "repository(plugin)" is deprecated and equal
+	class, _, _ := strings.Cut(kind, "(") // "repository(plugin)" is a deprecated synonym of "repository"
 	switch {
 	case kind == registryType && name == catalogName && slices.Contains(actions, anyAction):
-		g.catalog = true
+		g.coversCatalog = true
 	case class == repositoryType && oci.CheckName(name) == nil:
 		for _, action := range actions {
-			if act := actionOf(action); act != 0 {
+			if act := parseScopeAction(action); act != 0 {
 				g.repositories[name] |= act
 			}
 		}

@@ -9,56 +9,53 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// sessionLife is how long a login to the web pages lasts. It ends before that with
-// the browser, with the account, and with its password.
-const sessionLife = 12 * time.Hour
+// sessionTTL is the maximum lifetime of a web session. A session also ends on logout, when the
+// browser closes, and when the account is changed or removed.
+const sessionTTL = 12 * time.Hour
 
-// sessionType is the header typ of a session's token: it is taken for nothing else,
-// and nothing else for it.
-const sessionType = "st+jwt"
+// sessionTokenType is the typ header of session tokens. It keeps them from being used as other kinds
+// of token, and vice versa.
+const sessionTokenType = "st+jwt"
 
-// sessionCookie is the name of the cookie that holds the token.
-const sessionCookie = "flotilla-session"
+const sessionCookieName = "flotilla-session"
 
-// BeginSession checks the name and password in the form of r, and returns a cookie by
-// which SessionOf knows the account, at every node. The cookie is for the pages of
-// this registry alone: no script sees it. Of the requests that another site causes, only
-// those have it that follow a link, and these change nothing. secure says that the
-// client uses https.
+// BeginSession checks the name and password in r's form, and returns a session cookie that SessionOf
+// accepts on every node. Scripts cannot read the cookie. Browsers send it from other sites only when
+// following a link, and such requests change nothing. Set secure if the client uses HTTPS.
 func (a *Authority) BeginSession(w http.ResponseWriter, r *http.Request, secure bool) (Principal, *http.Cookie, error) {
-	form, err := readForm(w, r)
+	form, err := parseForm(w, r)
 	if err != nil {
 		return Principal{}, nil, err
 	}
-	r.PostForm = form // for TriedName
-	p, err := a.login(r, form.Get("username"), form.Get("password"))
+	r.PostForm = form // TriedName reads the account name from here
+	p, err := a.loginAndCountRefusal(r, form.Get("username"), form.Get("password"))
 	if err != nil {
 		return Principal{}, nil, err
 	}
 	now := a.now().Truncate(time.Second)
-	text, err := a.sign(r.Context(), sessionType, p, grant{}, now, now.Add(sessionLife))
+	text, err := a.signToken(r.Context(), sessionTokenType, p, grant{}, now, now.Add(sessionTTL))
 	if err != nil {
 		return p, nil, err
 	}
-	return p, cookie(text, secure), nil
+	return p, newSessionCookie(text, secure), nil
 }
 
-// EndSession returns a cookie that replaces the one of BeginSession.
+// EndSession returns a cookie that deletes the session cookie from the browser. RevokeSession ends
+// the session itself.
 func EndSession(secure bool) *http.Cookie {
-	c := cookie("", secure)
+	c := newSessionCookie("", secure)
 	c.MaxAge = -1
 	return c
 }
 
-func cookie(text string, secure bool) *http.Cookie {
-	return &http.Cookie{Name: sessionCookie, Value: text, Path: "/", HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode}
+func newSessionCookie(token string, secure bool) *http.Cookie {
+	return &http.Cookie{Name: sessionCookieName, Value: token, Path: "/", HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode}
 }
 
-// SessionOf is Identify for requests of web pages: a session takes precedence over a
-// certificate. Nothing but pages may be answered by it, since browsers add cookies by
-// themselves.
+// SessionOf is like Identify, but prefers a session cookie to other credentials. Use it only for web
+// pages, because browsers attach cookies automatically.
 func (a *Authority) SessionOf(r *http.Request) (Principal, error) {
-	c, err := r.Cookie(sessionCookie)
+	c, err := r.Cookie(sessionCookieName)
 	if errors.Is(err, http.ErrNoCookie) || a.Open() {
 		return a.Identify(r)
 	}
@@ -69,7 +66,7 @@ func (a *Authority) SessionOf(r *http.Request) (Principal, error) {
 // verifySession checks a session token. It returns the account, and the revocation that would
 // end the session.
 func (a *Authority) verifySession(ctx context.Context, token string) (Principal, revocation, error) {
-	v, err := a.verify(ctx, token, sessionType)
+	v, err := a.verifyToken(ctx, token, sessionTokenType)
 	if err != nil {
 		return Principal{}, revocation{}, err
 	}
@@ -77,9 +74,9 @@ func (a *Authority) verifySession(ctx context.Context, token string) (Principal,
 	if p.Anonymous() {
 		return p, revocation{}, oci.ErrUnauthorized.Because("the session names no account")
 	}
-	s, err := a.current()
+	s, err := a.currentSnapshot()
 	if err == nil {
-		_, err = a.standing(s, p)
+		_, err = a.revalidatePrincipal(s, p)
 	}
 	if err != nil {
 		return Principal{}, revocation{}, err

@@ -80,7 +80,7 @@ func (l revocationList) isRevoked(session revocation) bool {
 // withEntry returns the entries plus session, without expired ones and within the size limits.
 func (l revocationList) withEntry(session revocation, now time.Time) []revocation {
 	// One leeway is for the token's expiry, and one for a node whose clock is behind this one's.
-	oldestLive := now.Add(-sessionLife - 2*clockLeeway).Unix()
+	oldestLive := now.Add(-sessionTTL - 2*clockLeeway).Unix()
 	entries := slices.DeleteFunc(slices.Clone(l.entries), func(r revocation) bool { return r.Issued < oldestLive })
 	entries = append(entries, session)
 	entries = mergeOldestRevocations(entries, session.Account, maxRevocationsPerAccount)
@@ -109,7 +109,7 @@ func mergeOldestRevocations(entries []revocation, account string, limit int) []r
 // is useless. It returns the session's account. If r has no valid session, RevokeSession does
 // nothing and returns an anonymous Principal.
 func (a *Authority) RevokeSession(r *http.Request) (Principal, error) {
-	c, err := r.Cookie(sessionCookie)
+	c, err := r.Cookie(sessionCookieName)
 	if errors.Is(err, http.ErrNoCookie) {
 		return Principal{}, nil
 	}
@@ -122,10 +122,10 @@ func (a *Authority) RevokeSession(r *http.Request) (Principal, error) {
 	} else if err != nil {
 		return Principal{}, err
 	}
-	if _, err := a.logoutRates.take(p.name, logoutsPerSecond, logoutBurst, a.now()); err != nil {
+	if _, err := a.logoutRates.takeToken(p.name, logoutsPerSecond, logoutBurst, a.now()); err != nil {
 		return p, err
 	}
-	_, err = a.change(ctx, p.name, func(s *state) ([]Change, error) {
+	_, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]Change, error) {
 		if s.revocations.isRevoked(session) {
 			return nil, nil
 		}

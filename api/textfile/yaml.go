@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// YAML is Decode for a YAML or JSON file. It also removes invisible characters that are
-// errors there: blanks at the end of a line, and the no-break spaces of web pages.
+// YAML decodes a YAML or JSON file like Decode. It also cleans up invisible characters that cause
+// syntax errors: trailing whitespace, and no-break spaces copied from web pages.
 func YAML(b []byte) string {
 	var out strings.Builder
 	for line := range strings.Lines(strings.ReplaceAll(string(Decode(b)), "\u00a0", " ")) {
@@ -19,7 +19,8 @@ func YAML(b []byte) string {
 	return out.String()
 }
 
-// ExplainYAML returns the line and the likely cause of a YAML parser's error in text.
+// ExplainYAML converts a YAML parser's error for text into one with the line number and the likely
+// cause.
 func ExplainYAML(text string, err error) error {
 	n := 0
 	for line := range strings.Lines(text) {
@@ -46,7 +47,7 @@ func ExplainYAML(text string, err error) error {
 		before, _, _ := strings.Cut(text, "*"+name)
 		return fmt.Errorf("line %d: unknown anchor; put text that begins with * in quotes", 1+strings.Count(before, "\n"))
 	}
-	if !strings.HasPrefix(reason, "line ") && !strings.Contains(reason, "anchor") { // the parser counts from 0, and leaves that out
+	if !strings.HasPrefix(reason, "line ") && !strings.Contains(reason, "anchor") { // the parser omits the line number for the first line
 		reason = "line 1: " + reason
 	}
 	return errors.New(reason)

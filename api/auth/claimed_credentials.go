@@ -5,23 +5,22 @@ import (
 	"strings"
 )
 
-// ShowsCredentials reports whether r came with any: a header, a form that
-// Authority.Token has read, or a client certificate.
+// ShowsCredentials reports whether r has an Authorization header, a client certificate, or a login
+// form that this package has parsed.
 func ShowsCredentials(r *http.Request) bool {
 	return r.Header.Get("Authorization") != "" || len(r.PostForm) > 0 ||
 		r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// TriedName returns the name of the account that r claims to come from, for the
-// log of a refusal: nothing is proved. It is "" where no account can have it, since
-// people type passwords in the wrong place.
+// TriedName returns the unverified account name in r's credentials, for logging a refusal. It
+// returns "" for an invalid name, which may be a password typed into the wrong field.
 func TriedName(r *http.Request) string {
 	name := r.PostForm.Get("username")
 	scheme, credentials, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if strings.EqualFold(scheme, "Basic") {
-		name, _, _ = parseBasic(strings.Trim(credentials, " "))
+		name, _, _ = parseBasicCredentials(strings.Trim(credentials, " "))
 	}
-	if !validLogin(name) {
+	if !isValidLoginName(name) {
 		return ""
 	}
 	return name

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Add adds an account of either kind, see AddUser and AddRobot.
+// Add creates a user or a robot, depending on in.Kind; see AddUser and AddRobot.
 func (a *Authority) Add(ctx context.Context, actor string, in NewAccount) (made MadeAccount, err error) {
 	switch in.Kind {
 	case User:
@@ -25,8 +25,8 @@ func (a *Authority) Add(ctx context.Context, actor string, in NewAccount) (made 
 	return made, err
 }
 
-// Rotate gives an account another secret: the password, or for a robot, where
-// that is "", one that is made here.
+// Rotate sets a user's password to in.Password. If in.Password is empty, it generates a new secret
+// for a robot.
 func (a *Authority) Rotate(ctx context.Context, actor, name string, in NewSecret) (made MadeAccount, err error) {
 	if in.Password == "" {
 		return a.rotateRobot(ctx, actor, name, in)

@@ -1,0 +1,237 @@
+package auth
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"mime"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxFormSize limits the body of a token request. It is ample for a refresh token and maxScopes
+// scopes with the longest names.
+const maxFormSize = 64 << 10
+
+// tokenRequest is a parsed and authenticated request to the token endpoint.
+type tokenRequest struct {
+	principal         Principal
+	requested         grant
+	wantsRefreshToken bool
+	refreshToken      string // the refresh token that the client sent, if any
+}
+
+// tokenResponse is the JSON response of the token endpoint. It combines the fields of the
+// distribution project's "Token Authentication Specification" and "OAuth2 Token Authentication".
+type tokenResponse struct {
+	Token     string `json:"token"`
+	Access    string `json:"access_token"`
+	Type      string `json:"token_type"`
+	ExpiresIn int    `json:"expires_in"` // seconds
+	IssuedAt  string `json:"issued_at"`  // RFC 3339
+	Scope     string `json:"scope"`
+	Refresh   string `json:"refresh_token,omitempty"`
+}
+
+// Token serves the token endpoint, which behaves the same on every node. GET takes a name and
+// password by Basic authentication. POST takes them, or a refresh token, in a form (RFC 6749,
+// sections 4.3 and 6). The token covers the requested actions that the policy allows, which may be
+// none. An anonymous client gets a token only if the policy allows anonymous pulls. A client with
+// only a certificate gets certificateToken.
+//
+// Only POST returns a refresh token. "docker login" asks for one with GET, and would then store it
+// instead of the password. A pull secret made from Docker's file would have no password, and because
+// kubelet does not support refresh tokens, pulls would fail once the token expired.
+//
+// Token returns the sender for logging, even with an error if the sender is known. The caller must
+// write the error response. For ErrUnauthorized, WWW-Authenticate is already set.
+func (a *Authority) Token(w http.ResponseWriter, r *http.Request) (Principal, error) {
+	return a.TokenIf(w, r, func(Principal) error { return nil })
+}
+
+// TokenIf is like Token, but first calls admit with the sender, and fails if admit does. The sender
+// is anonymous if authentication failed.
+func (a *Authority) TokenIf(w http.ResponseWriter, r *http.Request, admit func(Principal) error) (Principal, error) {
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("Pragma", "no-cache")
+	var req tokenRequest
+	var err error
+	switch r.Method {
+	case http.MethodGet:
+		req, err = a.parseTokenGet(r)
+	case http.MethodPost:
+		req, err = a.parseTokenPost(w, r)
+	default:
+		w.Header().Set("Allow", "GET, POST")
+		return Principal{}, oci.ErrMethodNotAllowed
+	}
+	if refused := admit(req.principal); refused != nil {
+		err = refused
+	}
+	var out tokenResponse
+	if err == nil {
+		out, err = a.issueTokens(r, req)
+	}
+	if err != nil {
+		if errors.Is(err, oci.ErrUnauthorized) {
+			w.Header().Set("WWW-Authenticate", basicChallenge)
+		}
+		return req.principal, err
+	}
+	b, err := json.Marshal(out)
+	if err != nil {
+		return req.principal, err
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Length", strconv.Itoa(len(b)))
+	w.Write(b)
+	return req.principal, nil
+}
+
+func (a *Authority) parseTokenGet(r *http.Request) (req tokenRequest, err error) {
+	query, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return req, oci.ErrUnsupported.Because("the query string is malformed")
+	}
+	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if scheme != "" && !strings.EqualFold(scheme, "Basic") {
+		return req, oci.ErrUnauthorized.Because("send an account name and password to get a token")
+	}
+	if req.principal, err = a.Identify(r); err != nil {
+		return req, err
+	}
+	req.requested, err = parseScopes(query["scope"])
+	return req, err
+}
+
+func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req tokenRequest, err error) {
+	form, err := parseForm(w, r)
+	if err != nil {
+		return req, err
+	}
+	r.PostForm = form // TriedName reads the account name from here
+	req.wantsRefreshToken = form.Get("access_type") == "offline"
+	if req.requested, err = parseScopes(form["scope"]); err != nil {
+		return req, err
+	}
+	if a.Open() { // without accounts every client is anonymous, as in Identify
+		return req, nil
+	}
+	switch form.Get("grant_type") {
+	case "password":
+		req.principal, err = a.loginAndCountRefusal(r, form.Get("username"), form.Get("password"))
+	case "refresh_token":
+		req.refreshToken = form.Get("refresh_token")
+		req.principal, err = a.identifyRefreshToken(r, req.refreshToken)
+	default:
+		err = oci.ErrUnsupported.Because("grant_type must be password or refresh_token")
+	}
+	return req, err
+}
+
+// parseForm reads a URL-encoded body of limited size. Only scope may be repeated (RFC 6749, section
+// 3.2). The query string is ignored, because secrets do not belong in a URL.
+func parseForm(w http.ResponseWriter, r *http.Request) (url.Values, error) {
+	if mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || mediaType != "application/x-www-form-urlencoded" {
+		return nil, oci.ErrUnsupported.Because("the request body must be application/x-www-form-urlencoded")
+	}
+	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxFormSize))
+	if err != nil {
+		return nil, oci.ErrUnsupported.Because("the request body ended early, or is larger than %d KiB", maxFormSize>>10).Wrap(err)
+	}
+	form, err := url.ParseQuery(string(b))
+	if err != nil {
+		return nil, oci.ErrUnsupported.Because("the form in the request body is malformed")
+	}
+	for name, values := range form {
+		if len(values) > 1 && name != "scope" {
+			return nil, oci.ErrUnsupported.Because("the form has the field %.40q more than once", name)
+		}
+	}
+	return form, nil
+}
+
+// identifyRefreshToken returns the account of a refresh token, provided that the account has not
+// changed since the token was issued.
+func (a *Authority) identifyRefreshToken(r *http.Request, token string) (Principal, error) {
+	v, err := a.verifyToken(r.Context(), token, refreshTokenType)
+	if err != nil {
+		return Principal{}, err
+	}
+	if v.subject == "" {
+		return Principal{}, oci.ErrUnauthorized.Because("the token names no account")
+	}
+	p := Principal{name: v.subject, generation: v.generation}
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return Principal{}, err
+	}
+	if _, err := a.revalidatePrincipal(s, p); err != nil {
+		return Principal{}, err
+	}
+	return p, nil
+}
+
+// issueTokens creates the access token, and a refresh token if one was requested.
+func (a *Authority) issueTokens(r *http.Request, req tokenRequest) (tokenResponse, error) {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return tokenResponse{}, err
+	}
+	p := req.principal
+	if p.Anonymous() && !a.hasNoAccounts(s) && len(s.policy.anonymous) == 0 {
+		return tokenResponse{}, oci.ErrUnauthorized
+	}
+	isAdmin, err := a.revalidatePrincipal(s, p)
+	if err != nil {
+		return tokenResponse{}, err
+	}
+	granted := a.restrictGrantToPolicy(s, p, isAdmin, req.requested)
+	now := a.now().Truncate(time.Second)
+	token := certificateToken
+	if !p.byCertificate {
+		token, err = a.signToken(r.Context(), accessTokenType, p, granted, now, now.Add(accessTokenTTL))
+	}
+	if err != nil {
+		return tokenResponse{}, err
+	}
+	out := tokenResponse{
+		Token: token, Access: token, Type: "Bearer", ExpiresIn: int(accessTokenTTL / time.Second),
+		IssuedAt: now.UTC().Format(time.RFC3339), Scope: granted.String(),
+	}
+	if req.wantsRefreshToken && !p.Anonymous() {
+		// Return a presented refresh token unchanged, so that its lifetime cannot be extended.
+		if out.Refresh = req.refreshToken; out.Refresh == "" {
+			out.Refresh, err = a.signToken(r.Context(), refreshTokenType, p, grant{}, now, now.Add(refreshTokenTTL))
+		}
+	}
+	return out, err
+}
+
+// restrictGrantToPolicy returns the part of requested that the access policy allows.
+func (a *Authority) restrictGrantToPolicy(s *snapshot, p Principal, isAdmin bool, requested grant) grant {
+	out := grant{repositories: map[string]Action{}, coversCatalog: requested.coversCatalog}
+	for repo, act := range requested.repositories {
+		if !a.hasNoAccounts(s) {
+			act &= s.policy.allowedActions(p.name, isAdmin, repo)
+		}
+		if act != 0 {
+			out.repositories[repo] = act
+		}
+	}
+	return out
+}
+
+// String formats the grant as a space-separated list of scopes.
+func (g grant) String() string {
+	var out []string
+	for _, one := range g.toAccessClaims() {
+		out = append(out, one.Type+":"+one.Name+":"+strings.Join(one.Actions, ","))
+	}
+	return strings.Join(out, " ")
+}
