@@ -124,7 +124,6 @@ func (s *logStore) findDivergentEntry(a *raft.AppendEntriesRequest) (index, term
 // attachPrevEntryTime adds the append time of the previous entry to a request, which otherwise
 // identifies that entry only by index and term. The time is sent in the deprecated Leader field.
 // Raft reads that field only if the header has no address, and every version of flotilla sets one.
-
 func (s *logStore) attachPrevEntryTime(a *raft.AppendEntriesRequest) {
 	if term, made := s.termAndAppendTime(a.PrevLogEntry); term == a.PrevLogTerm && term != 0 && len(a.Addr) > 0 {
 		a.Leader = binary.BigEndian.AppendUint64(nil, uint64(made))
