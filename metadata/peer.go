@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -32,17 +32,9 @@ type clockMessage struct {
 }
 
 const (
-	maxResponseSize    = 1 << 20          // in bytes; an error may list a manifest's missing blobs
 	appliedWaitTimeout = 5 * time.Second  // how long /metadata/applied waits for the entry
 	requestBodyTimeout = 30 * time.Second // time limit for reading a request body
 )
-
-// errNoAnswer marks a request whose outcome is unknown: no valid response arrived.
-var errNoAnswer = errors.New("no answer")
-
-// errRejectedAsNonMember marks a request that a peer rejected because it does not know this node as
-// a member. That is not the fault of this node's client.
-var errRejectedAsNonMember = errors.New("this node was refused")
 
 // PeerHandler serves /metadata/ to other members. Only authenticated members may be able to reach
 // it.
@@ -155,38 +147,18 @@ func (c *Catalog) hasApplied(ctx context.Context, id string, index uint64) bool 
 	return err == nil && out.Index >= index
 }
 
-// post sends a request to member id and decodes the JSON response into out.
+// post sends a request to member id and decodes the JSON response into out. A missing or
+// unreadable response becomes ErrUnavailable, for which isResponseLost is true. The request is not
+// marked idempotent, so the HTTP transport never repeats one that it has sent.
 func (c *Catalog) post(ctx context.Context, id, path string, body io.Reader, out any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, body)
-	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+	err := peer.Call(ctx, c.cfg.Client, peer.Request{Node: id, Path: path, Body: body}, out)
+	if isResponseLost(err) {
+		return oci.ErrUnavailable.Because("member %s does not answer", id).Wrap(err)
 	}
-	if rid := oci.RequestID(ctx); rid != "" {
-		req.Header.Set("X-Request-Id", rid)
-	}
-	resp, err := c.cfg.Client.Do(req)
-	if err != nil {
-		return noAnswerError(id, err)
-	}
-	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
-	if err != nil {
-		return noAnswerError(id, err)
-	}
-	switch resp.StatusCode {
-	case http.StatusOK:
-	case http.StatusForbidden: // from the peer port, which rejects non-members before PeerHandler runs
-		return oci.ErrUnavailable.Because("another member refuses this node").Wrap(fmt.Errorf("%w: %v", errRejectedAsNonMember, oci.DecodeError(answer)))
-	default:
-		return oci.DecodeError(answer)
-	}
-	if err := json.Unmarshal(answer, out); err != nil {
-		return noAnswerError(id, err)
-	}
-	return nil
+	return err
 }
 
-// noAnswerError wraps err as ErrUnavailable and errNoAnswer.
-func noAnswerError(id string, err error) error {
-	return oci.ErrUnavailable.Because("member %s does not answer", id).Wrap(fmt.Errorf("%w: %w", errNoAnswer, err))
+// isResponseLost reports whether a request got no valid response. The peer may have carried it out.
+func isResponseLost(err error) bool {
+	return errors.Is(err, peer.ErrNoResponse) || errors.Is(err, peer.ErrBadResponse)
 }

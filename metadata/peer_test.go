@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -85,6 +86,49 @@ func TestPeerHandler(t *testing.T) {
 type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// A write is retried or abandoned by these errors. Only errNotLeader says that the command
+// was not appended.
+func TestPostErrors(t *testing.T) {
+	t.Parallel()
+	text := func(s string) io.Reader { return strings.NewReader(s) }
+	encoded := func(err error) io.Reader { return bytes.NewReader(oci.EncodeError(err)) }
+	for _, tc := range []struct {
+		name          string
+		status        int // 0: no response
+		body          io.Reader
+		want          *oci.Error
+		lost, refused bool
+		hint          string
+	}{
+		{name: "no response", want: oci.ErrUnavailable, lost: true},
+		{name: "result cut off", status: 200, body: iotest.ErrReader(io.ErrUnexpectedEOF), want: oci.ErrUnavailable, lost: true},
+		{name: "error cut off", status: 503, body: iotest.ErrReader(io.ErrUnexpectedEOF), want: oci.ErrUnavailable, lost: true},
+		{name: "not JSON", status: 200, body: text("<html>"), want: oci.ErrUnavailable, lost: true},
+		{name: "not the leader", status: 503, body: encoded(errNotLeader.WithDetail("b")), want: errNotLeader, hint: "b"},
+		{name: "rejected by the port", status: 403, body: encoded(oci.ErrDenied), want: oci.ErrUnavailable, refused: true},
+		{name: "rejected by the handler", status: 400, body: encoded(oci.ErrDenied), want: oci.ErrDenied},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			c := &Catalog{cfg: Config{Client: &http.Client{Transport: roundTripper(func(*http.Request) (*http.Response, error) {
+				if tc.status == 0 {
+					return nil, errors.New("connection reset")
+				}
+				return &http.Response{StatusCode: tc.status, Body: io.NopCloser(tc.body)}, nil
+			})}}}
+			err := c.post(t.Context(), "a", "/metadata/propose", nil, new(proposalResult))
+			for _, kind := range []*oci.Error{oci.ErrUnavailable, oci.ErrDenied, errNotLeader} {
+				if got := errors.Is(err, kind); got != (kind == tc.want) {
+					t.Errorf("errors.Is(%v, %s) = %v", err, kind.Kind, got)
+				}
+			}
+			lost, refused, hint := isResponseLost(err), errors.Is(err, peer.ErrRefused), leaderHint(err)
+			if lost != tc.lost || refused != tc.refused || hint != tc.hint {
+				t.Errorf("%v: lost %v, refused %v, hint %q", err, lost, refused, hint)
+			}
+		})
+	}
+}
 
 // A leader takes the write, and the answer is lost on its way: the repeat is
 // taken for what it is.

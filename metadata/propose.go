@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -84,7 +85,7 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 		if err == nil {
 			return out, nil
 		}
-		if errors.Is(err, errRejectedAsNonMember) || !errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable) {
+		if errors.Is(err, peer.ErrRefused) || !errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable) {
 			return proposalResult{}, err
 		}
 		if ctx.Err() != nil {
@@ -139,7 +140,7 @@ func (c *Catalog) proposeTo(ctx context.Context, leader string, cmd *wire.Comman
 	})()
 	var out proposalResult
 	err = c.post(ctx, leader, "/metadata/propose", bytes.NewReader(body), &out)
-	if errors.Is(err, errNoAnswer) {
+	if isResponseLost(err) {
 		c.cfg.Client.CloseIdleConnections() // make the next attempt dial a new connection
 	}
 	return out, err
