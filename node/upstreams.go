@@ -35,6 +35,9 @@ func (n *Node) openMirror() *mirror.Mirror {
 
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		AdviseOnUpstream:   n.whoSees,
+		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
+		Linking:            n.catalog.Linking,
+		ProvenanceDir:      n.folder.path("provenance"),
 	})
 }
 

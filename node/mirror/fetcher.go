@@ -30,6 +30,8 @@ type order struct {
 	Passed []string `json:"passed,omitempty"` // the meshes that it comes from
 	// Hold has the owners of the blob hold it too, see Mirror.hold.
 	Hold bool `json:"hold,omitempty"`
+
+	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
 
 // steps is how far something is that goes on without those who asked for it.
@@ -172,6 +174,9 @@ func (m *Mirror) bring(ctx context.Context, u *upstreamConfig, o order) (*job, e
 		if allGaveUp {
 			m.failed.put(o.Digest, struct{}{}, missTime)
 		}
+		if err == nil {
+			m.recordDownload(ctx, j)
+		}
 		return err
 	})
 	return j, j.wait(ctx)
@@ -200,6 +205,13 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, o order,
 
 // fetch begins to fetch a blob here.
 func (m *Mirror) fetch(ctx context.Context, o order) *job {
+	if o.verifyOnly {
+		j := m.verifying.begin(ctx, m, o, m.verifyBlob)
+		if o.Cause == "" {
+			j.awaited.Store(true)
+		}
+		return j
+	}
 	if o.Hold {
 		return m.holding.begin(ctx, m, o, m.hold)
 	}
@@ -219,6 +231,9 @@ func (m *Mirror) importBlob(ctx context.Context, j *job) error {
 	const tries = 3
 	for try := 1; ; try++ {
 		err := m.blobs.Import(ctx, j.Digest, j.Resume, j.grows)
+		if err == nil {
+			m.recordDownload(ctx, j)
+		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}

@@ -13,6 +13,10 @@ import (
 // and fetch it from the upstream where the mesh lacks it. Where that node goes, another
 // one goes on.
 func (m *Mirror) holdAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
+	// LinkBlob checks this too, but only after the copies are made.
+	if err := m.authorizeBlob(ctx, u, o, true); err != nil {
+		return err
+	}
 	_, err := m.fetchOnAnyNode(ctx, u, o, newSteps())
 	return err
 }

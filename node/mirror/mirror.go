@@ -58,7 +58,7 @@ type Blobs interface {
 }
 
 // Config is what a Mirror needs from its node. All fields are required
-// but Pause, Failover, Withdrawn, Loose and Rate.
+// but Public, Linking, ProvenanceDir, Pause, Failover, Withdrawn, Loose and Rate.
 type Config struct {
 	ID      string // this node's UUID
 	Zone    string
@@ -78,6 +78,14 @@ type Config struct {
 	Immutable func(repo, tag string) bool
 	// Pinned reports whether any zone pins an image with these tags.
 	Pinned func(repo string, tags []string) (bool, error)
+	// Public reports whether anonymous clients may pull from a repository. If nil, none is public.
+	Public func(repo string) bool
+	// Linking lists up to n repositories that link a blob, as metadata.Catalog.Linking does. If
+	// nil, only blobs that a manifest names are protected from upstreams.
+	Linking func(d digest.Digest, after string, n int) ([]string, error)
+	// ProvenanceDir stores for which repositories each blob was obtained. If empty, those
+	// records are lost at a restart.
+	ProvenanceDir string
 	// Pause is how long a registry that gave no answer is left alone at first; 0 is
 	// 5 s. It doubles up to 5 minutes.
 	Pause time.Duration
@@ -118,6 +126,11 @@ type Mirror struct {
 	loose  memory[digest.Digest, struct{}] // blobs that came here though no manifest names them
 	failed memory[digest.Digest, struct{}] // blobs that all fetchers gave up
 
+	provenance     provenanceStore
+	confirmedBlobs memory[reference, struct{}] // blobs whose proofHead or proofDownload is met
+	awaitedProofs  work                        // verifications that this node waits for
+	verifying      work                        // verifications that this node runs
+
 	tallies tallies
 
 	mu      sync.Mutex // held while a goroutine begins, or all are to end
@@ -137,6 +150,8 @@ func New(cfg Config) *Mirror {
 	m.Loose, m.loose.most = cmp.Or(m.Loose, maxLoose), maxLooseBlobs
 	m.Failover = cmp.Or(m.Failover, failoverTime)
 	m.openSettings()
+	m.Catalog = guardedCatalog{cfg.Catalog, m}
+	m.provenance.dir = cfg.ProvenanceDir
 	m.life, m.end = context.WithCancel(context.Background())
 	return m
 }
@@ -236,6 +251,15 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 	if err != nil {
 		return 0, err
 	}
+	size, err := m.claimedBlobSize(ctx, u, repo, name, d)
+	if err != nil {
+		return 0, err
+	}
+	return size, m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size}, m.Held(d))
+}
+
+// claimedBlobSize returns the size of d according to repo's manifests, or else its upstream.
+func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, name string, d digest.Digest) (int64, error) {
 	size, err := m.named(ctx, repo, d)
 	if size < 0 && err == nil {
 		if err = m.Catalog.Sync(ctx); err == nil { // this replica may lag behind
@@ -266,8 +290,19 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 
 // HasHere implements api.Mirror.
 func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool {
-	size, err := m.named(ctx, repo, d)
-	return err == nil && size >= 0
+	if size, err := m.named(ctx, repo, d); err != nil || size < 0 {
+		return false
+	}
+	u, _, err := m.upstreamFor(repo)
+	if err != nil {
+		return false
+	}
+	need, err := m.missingProof(u, repo, d)
+	if err == nil && need != proofNone {
+		m.copyProvenance(ctx, d, m.likelyRecorders(u, d))
+		need, err = m.missingProof(u, repo, d)
+	}
+	return err == nil && need == proofNone
 }
 
 // named returns the size of a blob that repo links or an image of it needs, as this
@@ -336,10 +371,21 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			}
 			j, err = m.bring(ctx, u, o)
 			brought, fetched = err == nil, j.began.Load()
+			if fetched && o.Loose {
+				m.confirmBlob(repo, d)
+			}
 		}
 	}
 	f, size, opened := m.blobs.Open(ctx, d)
 	if opened == nil {
+		// Blob could not know whether another node had a copy.
+		if err := m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size}, true); err != nil {
+			_ = f.Close()
+			return nil, 0, err
+		}
+		if m.Held(d) {
+			m.recordIfAuthorized(ctx, repo, d)
+		}
 		m.counts(u.Host).served(fetched, false)
 		return f, size, nil
 	}

@@ -27,6 +27,11 @@ const (
 	fetchPath = "/node/mirror/fetch" // an order; the answer is a line for each step
 
 	reportPath = "/node/mirror/report" // the answer is what the node knows of the upstreams
+
+	provenancePath = "/node/mirror/provenance" // takes a digest; returns the repositories recorded for it
+	// verifyPath is fetchPath for a verification. It is a path of its own because an earlier
+	// version would ignore a new field, and report success for a blob that it merely holds.
+	verifyPath = "/node/mirror/verify"
 )
 
 var (
@@ -153,7 +158,7 @@ func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err
 		return f, err
 	}
 	defer body.Close()
-	if err := json.NewDecoder(&heard{body, silent}).Decode(&f); err != nil {
+	if err := json.NewDecoder(&heard{body, silent, silence}).Decode(&f); err != nil {
 		return f, fmt.Errorf("%w: %w", peer.ErrBadResponse, err)
 	}
 	if len(f.Failure) > 0 {
@@ -165,13 +170,14 @@ func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err
 // heard is an answer whose bytes put off the moment at which its sender counts as silent.
 type heard struct {
 	io.Reader
-	silent *time.Timer
+	silent  *time.Timer
+	timeout time.Duration
 }
 
 // Read implements io.Reader.
 func (h *heard) Read(p []byte) (int, error) {
 	n, err := h.Reader.Read(p)
-	h.silent.Reset(silence)
+	h.silent.Reset(h.timeout)
 	return n, err
 }
 
@@ -206,8 +212,10 @@ func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
 // errInside if that member may not contact upstreams.
 func (m *Mirror) post(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
 	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxList})
-	// 404 comes from a version that does not mirror.
-	if status := peer.StatusCode(err); status == http.StatusMisdirectedRequest || status == http.StatusNotFound {
+	switch status := peer.StatusCode(err); {
+	case status == http.StatusNotFound && path == verifyPath: // an earlier version, which can still fetch
+		return nil, errInside
+	case status == http.StatusMisdirectedRequest, status == http.StatusNotFound: // 404: a version that does not mirror
 		m.inside.put(id, struct{}{}, insideTime)
 		return nil, errInside
 	}
@@ -258,7 +266,11 @@ func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) 
 	silent := time.AfterFunc(silence, cancel)
 	defer silent.Stop()
 	o.Passed = oci.Passed(ctx)
-	body, err := m.post(ctx, id, fetchPath, o)
+	path := fetchPath
+	if o.verifyOnly {
+		path = verifyPath
+	}
+	body, err := m.post(ctx, id, path, o)
 	if err != nil {
 		return err
 	}
@@ -301,8 +313,16 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 	})
 	mux.HandleFunc("POST "+reportPath, m.serveReports)
 	mux.HandleFunc("POST "+syncsPath, m.serveSyncs(refuse))
-	mux.HandleFunc("POST "+fetchPath, func(w http.ResponseWriter, r *http.Request) {
-		var o order
+	mux.HandleFunc("POST "+provenancePath, m.serveProvenance(refuse))
+	mux.HandleFunc("POST "+fetchPath, m.serveFetch(refuse))
+	mux.HandleFunc("POST "+verifyPath, m.serveFetch(refuse))
+	return mux
+}
+
+// serveFetch handles fetchPath and verifyPath.
+func (m *Mirror) serveFetch(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		o := order{verifyOnly: r.URL.Path == verifyPath}
 		if err := readJSON(r, &o); err != nil {
 			refuse(w, err)
 			return
@@ -317,8 +337,7 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 			o.Name = name
 			tell(w, r, m.fetch(oci.WithPassed(r.Context(), o.Passed), o))
 		}
-	})
-	return mux
+	}
 }
 
 func readJSON(r *http.Request, v any) error {

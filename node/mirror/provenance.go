@@ -1,0 +1,194 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// The mesh stores each blob once, whichever repositories use it. An upstream can name any digest
+// in a manifest and answer 200 to any HEAD, so its word must not open a blob that belongs to a
+// restricted repository: one that anonymous clients may not pull. Such a blob is served or linked
+// in a mirrored repository only after that repository's upstream has sent matching bytes.
+//
+// Nodes record for which repositories a blob was obtained legitimately (provenance_store.go). So an
+// image that was pulled stays available in an outage, even if its layers are later pushed to a
+// restricted repository.
+//
+// The check reads the metadata as it is now. It does not protect a blob in the moments before
+// a restricted repository names it. Nor does it protect a blob of a deleted image, until garbage
+// collection, from an upstream that names it in a manifest.
+
+// proof is the evidence that a repository still needs before it may use a blob.
+type proof int
+
+const (
+	// proofNone means that the repository may use the blob.
+	proofNone proof = iota
+	// proofHead applies if the upstream has the bytes, but its account may have read them in
+	// another repository. A HEAD in this repository settles that.
+	proofHead
+	// proofDownload applies to a blob that no repository uses. An ordinary download is enough,
+	// but a copy that the mesh already has may be left over from a restricted repository.
+	proofDownload
+	// proofBytes means that the upstream must send the blob, although the mesh may have it.
+	proofBytes
+)
+
+// confirmedBlobTTL is how long a met proofHead or proofDownload is remembered.
+const confirmedBlobTTL = time.Hour
+
+// authorizeBlob returns nil if o.Repo may serve and link the blob o.Digest, and obtains the proof
+// for that if necessary. isStored says that the mesh is known to have the blob.
+func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, o order, isStored bool) error {
+	need, err := m.missingProof(u, o.Repo, o.Digest)
+	if err != nil || need == proofNone || need == proofDownload && !isStored {
+		return err
+	}
+	m.copyProvenance(ctx, o.Digest, m.likelyRecorders(u, o.Digest))
+	if need, err = m.missingProof(u, o.Repo, o.Digest); err != nil || need == proofNone {
+		return err
+	}
+	failure := m.obtainProof(ctx, u, o, need)
+	if failure == nil {
+		return nil
+	}
+	// The node that fetched the blob earlier may have another rank by now.
+	m.copyProvenance(ctx, o.Digest, m.liveNodes())
+	if need, err = m.missingProof(u, o.Repo, o.Digest); err != nil || need == proofNone {
+		return err
+	}
+	return outward(u, failure)
+}
+
+// likelyRecorders returns the nodes that most likely fetched d, and so have a record of it.
+func (m *Mirror) likelyRecorders(u *upstreamConfig, d digest.Digest) []string {
+	fetchers := m.fetchers(u, d)
+	return fetchers[:min(len(fetchers), maxNodeFailures)]
+}
+
+// obtainProof asks the upstream for the evidence that need stands for.
+func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, o order, need proof) error {
+	if !u.IsOnline() {
+		return oci.ErrBlobUnknown
+	}
+	if need == proofHead {
+		_, err := m.askCoordinator(ctx, u, question{Repo: o.Repo, Name: o.Name, Reference: o.Digest.String(), Blob: true, Cause: o.Cause})
+		if err == nil {
+			m.confirmBlob(o.Repo, o.Digest)
+		}
+		if err == nil || errors.Is(err, oci.ErrBlobUnknown) {
+			return err
+		}
+		// Some registries refuse HEAD and still send the blob.
+	}
+	return m.verifyAnywhere(ctx, u, o)
+}
+
+// confirmBlob notes that proofHead or proofDownload is met. It never stands in for proofBytes.
+func (m *Mirror) confirmBlob(repo string, d digest.Digest) {
+	m.confirmedBlobs.put(reference{repo, d.String()}, struct{}{}, confirmedBlobTTL)
+}
+
+// missingProof decides, from this node's metadata and records alone, what repo needs to use d.
+func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (proof, error) {
+	recorded := m.provenance.repos(d)
+	if slices.Contains(recorded, repo) {
+		return proofNone, nil
+	}
+	if _, err := m.Catalog.BlobHere(repo, d); err == nil {
+		return proofNone, nil
+	}
+	naming, linking, err := m.blobUsers(d)
+	if err != nil {
+		return proofBytes, err
+	}
+	if slices.ContainsFunc(linking, m.isPublic) || slices.ContainsFunc(recorded, m.isPublic) {
+		return proofNone, nil // anyone can pull the blob there
+	}
+	upstreams := m.upstreamSet()
+	isSibling := func(other string) bool {
+		owner := upstreams.Lookup(other)
+		return owner != nil && owner.Folder == u.Folder
+	}
+	restricted := slices.DeleteFunc(slices.Clone(naming), func(other string) bool { return other == repo || m.isPublic(other) })
+	// A link in a sibling shows nothing: the blob may have been pushed while the upstream was offline.
+	isFromUpstream := slices.ContainsFunc(recorded, isSibling) ||
+		len(linking) == 0 && !slices.ContainsFunc(restricted, func(other string) bool { return !isSibling(other) })
+	_, isConfirmed := m.confirmedBlobs.get(reference{repo, d.String()})
+	switch {
+	case len(naming)+len(linking) == 0 && !isConfirmed:
+		return proofDownload, nil
+	case len(restricted)+len(linking) == 0:
+		return proofNone, nil
+	case !isFromUpstream || !slices.Contains(naming, repo):
+		return proofBytes, nil
+	case isConfirmed || !u.IsOnline() || u.Username == "" && u.Helper == "":
+		return proofNone, nil
+	}
+	return proofHead, nil
+}
+
+// blobUsers returns the repositories in which a manifest names d, and those that link d.
+func (m *Mirror) blobUsers(d digest.Digest) (naming, linking []string, err error) {
+	err = m.Catalog.Homes([]digest.Digest{d}, func(_ int, repo, _ string) metadata.Look {
+		naming = append(naming, repo)
+		return metadata.Elsewhere
+	})
+	if err == nil && m.Linking != nil {
+		const enough = 1000 // a link beyond these could only make the proof unnecessary
+		linking, err = m.Linking(d, "", enough)
+	}
+	return naming, linking, err
+}
+
+func (m *Mirror) isPublic(repo string) bool { return m.Public != nil && m.Public(repo) }
+
+// recordIfAuthorized records d for repo if repo may use it now. The caller has seen a complete
+// copy of d in the mesh: a record without one would open bytes that arrive later.
+func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.Digest) {
+	if slices.Contains(m.provenance.repos(d), repo) {
+		return
+	}
+	u, _, err := m.upstreamFor(repo)
+	if err != nil {
+		return
+	}
+	if need, err := m.missingProof(u, repo, d); err == nil && need == proofNone {
+		m.recordProvenance(ctx, d, repo)
+	}
+}
+
+// recordDownload is recordIfAuthorized for a fetch job that has succeeded.
+func (m *Mirror) recordDownload(ctx context.Context, j *job) {
+	if j.Loose && j.began.Load() {
+		m.confirmBlob(j.Repo, j.Digest)
+	}
+	m.recordIfAuthorized(ctx, j.Repo, j.Digest)
+}
+
+// guardedCatalog is the Catalog that the Mirror uses. A link lets clients read and mount a blob,
+// so every link that a pin or sync makes is authorised here.
+type guardedCatalog struct {
+	Catalog
+	m *Mirror
+}
+
+// LinkBlob implements Catalog. The caller has stored the blob in the mesh.
+func (c guardedCatalog) LinkBlob(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error {
+	u, name, err := c.m.upstreamFor(repo)
+	if err != nil {
+		return err
+	}
+	if err := c.m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
+		return err
+	}
+	c.m.recordIfAuthorized(ctx, repo, d) // the record outlasts the link
+	return c.Catalog.LinkBlob(ctx, repo, d, size, placed)
+}

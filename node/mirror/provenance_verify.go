@@ -1,0 +1,71 @@
+package mirror
+
+import (
+	"context"
+	"io"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// verifyIdleTimeout is how long the upstream may send nothing before a verification reconnects.
+const verifyIdleTimeout = 30 * time.Second
+
+// verifyAnywhere has a fetcher download a blob from o.Repo's upstream and check its digest, and
+// then records the blob for that repository. Concurrent callers share one verification, which
+// continues if they give up.
+func (m *Mirror) verifyAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
+	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
+		return err
+	}
+	o.Hold, o.verifyOnly = false, true
+	return m.awaitedProofs.begin(ctx, m, o, func(ctx context.Context, _ *job) error {
+		_, err := m.fetchOnAnyNode(ctx, u, o, newSteps())
+		if err == nil {
+			m.recordProvenance(ctx, o.Digest, o.Repo)
+		}
+		return err
+	}).wait(ctx)
+}
+
+// verifyBlob hashes the upstream's bytes for j's blob, and records the blob if they match. It
+// bypasses the mesh's download, which would take bytes from other nodes, other upstreams or a
+// delta base, and so prove nothing. It resumes for as long as each response adds bytes.
+func (m *Mirror) verifyBlob(ctx context.Context, j *job) error {
+	if err := j.Digest.Validate(); err != nil {
+		return oci.ErrDigestInvalid.Wrap(err)
+	}
+	verifier := j.Digest.Verifier()
+	for offset := int64(0); ; {
+		n, size, err := m.copyFromUpstream(ctx, verifier, j, offset)
+		if offset += n; err != nil && n == 0 {
+			return err
+		}
+		if offset >= size || n == 0 {
+			break
+		}
+	}
+	if !verifier.Verified() {
+		return oci.ErrUnavailable.Because("the upstream of %s sent other bytes than those of %s", j.Repo, j.Digest)
+	}
+	m.recordProvenance(ctx, j.Digest, j.Repo)
+	return nil
+}
+
+// copyFromUpstream copies one response for j's blob to w, starting at offset. It returns the
+// bytes copied and the size of the whole blob.
+func (m *Mirror) copyFromUpstream(ctx context.Context, w io.Writer, j *job, offset int64) (n, size int64, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	body, size, _, err := m.openAt(ctx, j, offset, nil)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer body.Close()
+	idle := time.AfterFunc(verifyIdleTimeout, cancel)
+	defer idle.Stop()
+	if n, err = io.Copy(w, io.LimitReader(&heard{body, idle, verifyIdleTimeout}, size-offset)); err != nil {
+		err = oci.ErrUnavailable.Because("the download of the blob broke off: try again").Wrap(err)
+	}
+	return n, size, err
+}

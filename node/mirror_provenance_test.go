@@ -1,0 +1,192 @@
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+)
+
+// restrictTo turns accounts on, and lets anonymous clients pull only from these repositories.
+func (c *cluster) restrictTo(public ...string) {
+	c.t.Helper()
+	c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
+	c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["`+strings.Join(public, `","`)+`"]}}`)...)
+}
+
+// annLogin is the Authorization header of the administrator that restrictTo creates.
+const annLogin = "Basic YW5uOmEgbG9uZyBwYXNzd29yZA=="
+
+// lyingUpstream adds an upstream that has img's manifest under every name, and answers every
+// request for a blob with as many zeros as img's largest layer has bytes.
+func (c *cluster) lyingUpstream(host string, img image) {
+	c.t.Helper()
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body := make([]byte, len(img.blobs[img.largest()]))
+		switch {
+		case strings.Contains(r.URL.Path, "/manifests/"):
+			w.Header().Set("Content-Type", oci.TypeImage)
+			body = img.manifest
+		case strings.HasSuffix(r.URL.Path, "/tags/list"):
+			body = []byte(`{"tags":["v"]}`)
+		}
+		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
+		_, _ = w.Write(body)
+	}))
+	c.t.Cleanup(s.Close)
+	c.addUpstream(0, Upstream{Host: host, URL: s.URL})
+}
+
+// TestLyingUpstreamOpensNoBlob: neither a 200 with the right size nor a manifest lets clients read
+// a restricted repository's layer through a mirrored one.
+func TestLyingUpstreamOpensNoBlob(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.add(func(cfg *Config) { cfg.NoOutside = true })
+	secret, uploaded := newImage(10_000), newImage(10_000)
+	c.push(0, "hr/pay", "v", secret)
+	c.do(0, http.StatusCreated, http.MethodPost, "/v2/hr/pay/blobs/uploads/?digest="+uploaded.largest().String(), uploaded.blobs[uploaded.largest()])
+	c.lyingUpstream("portal.test", secret)
+	c.restrictTo("portal.test/**")
+	shop := newCluster(t, 1)
+	shop.behind(c)
+
+	assertClosed := func(repo string, d digest.Digest) {
+		t.Helper()
+		path := "/v2/" + repo + "/blobs/" + d.String()
+		for i := range c.nodes {
+			c.do(i, http.StatusServiceUnavailable, http.MethodGet, path, nil)
+			c.do(i, http.StatusServiceUnavailable, http.MethodGet, path, nil, "Range", "bytes=1-9")
+			c.do(i, http.StatusServiceUnavailable, http.MethodHead, path, nil)
+			if c.nodes[i].mirror.HasHere(t.Context(), repo, d) {
+				t.Errorf("node %d takes %s as a delta base in %s", i, d, repo)
+			}
+		}
+		if _, err := c.nodes[0].catalog.BlobHere(repo, d); err == nil {
+			t.Errorf("%s links %s, so it can be mounted", repo, d)
+		}
+	}
+	assertClosed("portal.test/unnamed", secret.largest())
+	assertClosed("portal.test/unnamed", uploaded.largest())
+	for _, repo := range []string{"portal.test/a", "portal.test/b"} { // neither vouches for the other
+		c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/v", nil)
+		assertClosed(repo, secret.largest())
+	}
+	shop.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/a/blobs/"+secret.largest().String(), nil)
+
+	for _, n := range c.nodes {
+		_ = n.mirror.Keep(t.Context(), "portal.test/a", secret.digest) // as for a pin; it fails at the layer's keeper
+	}
+	assertClosed("portal.test/a", secret.largest())
+
+	c.sync(0, Sync{Repo: "portal.test/synced"})
+	if status := c.synced(0, "portal.test/synced"); status.State != SyncBehind {
+		t.Errorf("sync %+v", status)
+	}
+	assertClosed("portal.test/synced", secret.largest())
+
+	c.addUpstream(0, Upstream{Host: "portal.test", Offline: true})
+	c.do(0, http.StatusNotFound, http.MethodGet, "/v2/portal.test/a/blobs/"+secret.largest().String(), nil)
+}
+
+// TestLyingUpstreamOpensNoLeftover: a blob that no repository uses any more stays closed too.
+func TestLyingUpstreamOpensNoLeftover(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	img := newImage(10_000)
+	d := img.largest()
+	c.do(0, http.StatusCreated, http.MethodPost, "/v2/hr/pay/blobs/uploads/?digest="+d.String(), img.blobs[d])
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/hr/pay/blobs/"+d.String(), nil)
+	c.lyingUpstream("portal.test", img)
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x/blobs/"+d.String(), nil)
+}
+
+// TestProvenanceSurvivesOutage: a layer that a restricted repository shares with a mirrored one
+// comes from the upstream once, whichever had it first. After a restart, every node serves it
+// without the upstream.
+func TestProvenanceSurvivesOutage(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2)
+	s := c.outside(0, registrytest.Plain)
+	images := map[string]image{"pulled-first": newImage(100_000), "pushed-first": newImage(100_000)}
+	for name, img := range images {
+		img.offer(s, name)
+	}
+	c.pull(0, s.Host+"/pulled-first", "v", images["pulled-first"])
+	for name, img := range images {
+		c.push(0, "hr/"+name, "v", img)
+	}
+	c.restrictTo(s.Host + "/**")
+	s.Break(registrytest.Fault{Cut: 60_000, Times: 1, On: []string{"blobs"}}) // a verification resumes
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/"+s.Host+"/pushed-first/manifests/v", nil)
+	c.do(0, http.StatusOK, http.MethodHead, "/v2/"+s.Host+"/pushed-first/blobs/"+images["pushed-first"].largest().String(), nil)
+	for name, img := range images {
+		c.pull(0, s.Host+"/"+name, "v", img)
+		if sent := s.Counts().Sent[img.largest()]; sent < 0.99 || sent > 1.01 {
+			t.Errorf("the layer of %s came %v times", name, sent)
+		}
+	}
+
+	s.Break(registrytest.Fault{Down: true})
+	for i := range c.nodes {
+		c.nodes[i].Stop()
+		c.restart(i)
+	}
+	for i := range c.nodes {
+		for name, img := range images {
+			c.await(fmt.Sprintf("%s at node %d", name, i), func() error { return c.tryPull(i, s.Host+"/"+name, img.digest.String(), img) })
+		}
+	}
+}
+
+// TestSharedLayerCrossesOnce: a layer that is public, or that came from the same upstream, is not
+// downloaded again for another repository.
+func TestSharedLayerCrossesOnce(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	at := func(host string) *registrytest.Server {
+		s := registry(t, registrytest.Harbor)
+		user, password := s.Account()
+		c.addUpstream(0, Upstream{Host: host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Hour})
+		return s
+	}
+	public, closed := at("public.test"), at("closed.test")
+	c.restrictTo("public.test/**")
+	getLayer := func(want int, repo string, img image) {
+		t.Helper()
+		c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/v", nil, "Authorization", annLogin)
+		a := c.do(0, want, http.MethodGet, "/v2/"+repo+"/blobs/"+img.largest().String(), nil, "Authorization", annLogin)
+		if want == http.StatusOK && !bytes.Equal(a.body, img.blobs[img.largest()]) {
+			t.Errorf("%s: wrong bytes", repo)
+		}
+	}
+
+	base := newImage(10_000)
+	base.offer(public, "p/a")
+	base.offer(closed, "p/a")
+	getLayer(http.StatusOK, "public.test/p/a", base)
+	getLayer(http.StatusOK, "closed.test/p/a", base)
+	if sent := closed.Counts().Sent[base.largest()]; sent != 0 {
+		t.Errorf("a public layer came again, %v times", sent)
+	}
+
+	own := newImage(10_000)
+	own.offer(closed, "p/b")
+	own.offer(closed, "p/c")
+	getLayer(http.StatusOK, "closed.test/p/b", own)
+	getLayer(http.StatusOK, "closed.test/p/c", own)
+	if sent := closed.Counts().Sent[own.largest()]; sent > 1.01 {
+		t.Errorf("a layer of the same upstream came %v times", sent)
+	}
+	closed.Manifest("p/sparse", oci.TypeImage, own.manifest, "v") // names the layer without having it
+	getLayer(http.StatusNotFound, "closed.test/p/sparse", own)
+}
