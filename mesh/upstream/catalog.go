@@ -9,30 +9,30 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// maxRepositories bounds the list of a registry's repositories.
+// maxRepositories is the most names that a registry's catalog may have.
 const maxRepositories = 100_000
 
-// wholeCatalog stands for the list of repositories where tokens are held by the name
-// of one. No repository can have this name.
-const wholeCatalog = "_catalog"
+// catalogRepository is the pseudo repository under which the catalog's token is cached. It is not a
+// valid repository name, so it cannot collide with one.
+const catalogRepository = "_catalog"
 
-// scope says for a token server what a token is to be good for.
-func scope(repository string) string {
-	if repository == wholeCatalog {
+// tokenScope returns the scope to request from the token server for a repository.
+func tokenScope(repository string) string {
+	if repository == catalogRepository {
 		return "registry:catalog:*"
 	}
 	return "repository:" + repository + ":pull"
 }
 
-// Repositories lists the repositories of the registry, each once. Names that no
-// repository may have are left out. An error is the last element: many registries
-// offer no such list, or only to some accounts, which is ErrNotFound or ErrDenied.
+// Repositories lists the registry's repositories, without duplicates or invalid names. An error is
+// always the last element. Many registries have no catalog (ErrNotFound), or show it only to some
+// accounts (ErrDenied).
 func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		u := *r.base
 		u.Path += "/v2/_catalog"
-		q := request{method: http.MethodGet, url: &u, repository: wholeCatalog, missing: oci.ErrNotFound}
-		r.names(ctx, q, maxRepositories, yield, func(body []byte, add entryDecoder[string]) error {
+		q := request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound}
+		r.yieldNames(ctx, q, maxRepositories, yield, func(body []byte, add entryDecoder[string]) error {
 			return json.Unmarshal(body, &struct{ Repositories *entryDecoder[string] }{&add})
 		}, oci.CheckName)
 	}

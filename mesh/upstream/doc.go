@@ -1,22 +1,21 @@
-// Package upstream is a client for registries that do not belong to the mesh, such as
-// Docker Hub. It knows nothing of the mesh itself.
+// Package upstream is a client for registries outside the mesh, such as Docker Hub. It does not
+// depend on the rest of the mesh.
 //
-//	registry.go   Config, Registry, and its manifests
-//	blob.go       blobs, from any offset
-//	lists.go      tags and referrers, page by page
-//	catalog.go    repositories
-//	request.go    how each request is sent: tokens, redirects, limits
-//	read.go       answers, read to their end or given up
-//	token.go      tokens by repository, and where they come from
-//	challenge.go  how a registry says to log in
-//	account.go    passwords, and the helper programs that know them
-//	budget.go     how many pulls are left, and how long to wait
-//	software.go   whether the registry is another mesh, which may send deltas
-//	network.go    connections, and addresses that a registry must not lead to
-//	errors.go     which of api/oci's errors an answer is
-//	flights.go    one answer for equal questions at the same moment
+//	registry.go          Config, Registry, and manifest requests
+//	blob.go              blob downloads from any offset
+//	lists.go             paged lists of tags and referrers, with size limits
+//	catalog.go           the list of repositories
+//	request.go           sending a request: token retries, redirects, concurrency limits
+//	response_body.go     reading a response with a size limit and an idle timeout
+//	auth_token.go        obtaining and caching a token for each repository
+//	auth_challenge.go    parsing WWW-Authenticate
+//	auth_credentials.go  passwords and Docker credential helpers
+//	ratelimit.go         remaining pulls and Retry-After
+//	mesh_detect.go       whether the registry is another mesh, which can send deltas
+//	transport.go         connections, and the guard against redirects to local addresses
+//	errors.go            mapping responses to the errors of api/oci
+//	singleflight.go      sharing one result among identical concurrent requests
 //
-// Clients behind one address or account should look like one to the registry. So what
-// one Registry learns serves others: it is a source of Tokens for them, and they Heed
-// its Budget.
+// Several clients behind one address or account should look like one client to the registry.
+// For that, one Registry can serve as the Tokens of the others, and they can Heed its Budget.
 package upstream

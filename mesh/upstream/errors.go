@@ -12,91 +12,91 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// answer is the cause of an error that the registry's answer was.
-type answer struct {
-	status int
-	until  time.Time // by Retry-After; zero where it said nothing
-	text   string
-	login  bool // it refused the password
+// statusError describes an HTTP error response. It is the wrapped cause of the oci error.
+type statusError struct {
+	status         int
+	retryAt        time.Time // from Retry-After; zero if that header is absent
+	message        string
+	isLoginRefused bool // the token server refused the password
 }
 
-func (a *answer) Error() string {
-	if a.text == "" {
+func (a *statusError) Error() string {
+	if a.message == "" {
 		return fmt.Sprintf("the answer was %d %s", a.status, http.StatusText(a.status))
 	}
-	return fmt.Sprintf("the answer was %d %s: %q", a.status, http.StatusText(a.status), a.text)
+	return fmt.Sprintf("the answer was %d %s: %q", a.status, http.StatusText(a.status), a.message)
 }
 
-// RetryAfter returns how long the registry asked to be left alone, where err
-// says that it did, else 0.
+// RetryAfter returns the remaining wait that the registry requested in the response behind err, or
+// 0.
 func RetryAfter(err error) time.Duration {
-	if a := (*answer)(nil); errors.As(err, &a) && !a.until.IsZero() {
-		return max(0, time.Until(a.until))
+	if a := (*statusError)(nil); errors.As(err, &a) && !a.retryAt.IsZero() {
+		return max(0, time.Until(a.retryAt))
 	}
 	return 0
 }
 
-// errNoAnswer is in the chain of errors for requests that got none.
-var errNoAnswer = errors.New("no answer")
+// errNoResponse is wrapped by the error of every request that got no complete response.
+var errNoResponse = errors.New("no answer")
 
-// IsSilent reports whether err says that other requests would get no answer either: the
-// registry cannot be reached, or what stands before it says so. Else the registry fails
-// this request, and may well answer others, or says itself when to ask again.
+// IsSilent reports whether err means that the whole registry is down: it cannot be reached, or a
+// gateway in front of it answers 502, 503 or 504. It is false if only this request failed, or if the
+// registry said when to retry.
 func IsSilent(err error) bool {
 	if errors.Is(err, oci.ErrTooManyRequests) {
 		return false
 	}
-	switch statusOf(err) {
+	switch statusCode(err) {
 	case 0:
-		return errors.Is(err, errNoAnswer)
+		return errors.Is(err, errNoResponse)
 	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
 		return true
 	}
 	return false
 }
 
-// IsRefusedLogin reports whether err says that the registry does not take the account, or
-// requires one and none is configured.
+// IsRefusedLogin reports whether err means that the registry refused the credentials, or requires
+// credentials and none are configured.
 func IsRefusedLogin(err error) bool {
-	a := (*answer)(nil)
-	return errors.Is(err, errSame) || errors.Is(err, errAnonymous) || errors.As(err, &a) && a.login
+	a := (*statusError)(nil)
+	return errors.Is(err, errPasswordRefused) || errors.Is(err, errAccountRequired) || errors.As(err, &a) && a.isLoginRefused
 }
 
-// statusOf returns the status of the answer that err was, or 0.
-func statusOf(err error) int {
-	if a := (*answer)(nil); errors.As(err, &a) {
+// statusCode returns the HTTP status of the response behind err, or 0.
+func statusCode(err error) int {
+	if a := (*statusError)(nil); errors.As(err, &a) {
 		return a.status
 	}
 	return 0
 }
 
-// judge returns an answer that carries what was asked for, and makes an error of
-// any other. What the registry wrote goes into the cause: logs see it, clients do not.
-func (r *Registry) judge(resp *http.Response, q request) (*http.Response, error) {
-	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || isDelta(resp) && len(q.delta) > 0 {
+// checkResponse returns resp if it is successful, and otherwise closes it and returns an oci error.
+// The registry's own message goes into the cause, which is logged but not shown to clients.
+func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response, error) {
+	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || isDelta(resp) && len(q.deltaHeader) > 0 {
 		return resp, nil
 	}
-	a := &answer{status: resp.StatusCode, until: retryAfter(resp.Header, time.Now()), text: complaint(resp)}
-	home := r.net.isHome(resp.Request.URL)
+	a := &statusError{status: resp.StatusCode, retryAt: parseRetryAfter(resp.Header, time.Now()), message: readErrorMessage(resp)}
+	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
 	switch {
 	case a.status == http.StatusNotFound:
-		return nil, q.missing.Wrap(a)
-	case a.status == http.StatusTooManyRequests || !a.until.IsZero():
-		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.until)).Wrap(a)
-	case home && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden):
-		// Some registries answer so for what they do not have.
+		return nil, q.notFound.Wrap(a)
+	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
+		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
+	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden):
+		// Some registries also answer 401 or 403 for a repository that does not exist.
 		return nil, oci.ErrDenied.Because("%s does not have %s, or not for this account", r.cfg.Host, q.repository).Wrap(a)
 	}
 	return nil, oci.ErrUnavailable.Because("%s answered %d", r.cfg.Host, a.status).Wrap(a)
 }
 
-// unreachable is the error for a request that got no answer, or half of one.
-func (r *Registry) unreachable(err error) error {
-	return oci.ErrUnavailable.Because("%s cannot be reached%s", r.cfg.Host, forOperators(err)).Wrap(errors.Join(errNoAnswer, err))
+// unreachableError wraps the error of a request that got no response, or an incomplete one.
+func (r *Registry) unreachableError(err error) error {
+	return oci.ErrUnavailable.Because("%s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 }
 
-// forOperators says what an operator has to fix before the registry can be reached, or "".
-func forOperators(err error) string {
+// connectionHint returns a message suffix that names a certificate or DNS problem in err, or "".
+func connectionHint(err error) string {
 	var certificate *tls.CertificateVerificationError
 	var name *net.DNSError
 	switch {
@@ -108,21 +108,21 @@ func forOperators(err error) string {
 	return ""
 }
 
-// unusable is the error for an answer that is not what was asked for.
-func (r *Registry) unusable(err error) error {
+// badResponseError wraps the reason why a response cannot be used.
+func (r *Registry) badResponseError(err error) error {
 	return oci.ErrUnavailable.Because("%s sent an answer that cannot be used", r.cfg.Host).Wrap(err)
 }
 
-// maxComplaint bounds an answer that is an error.
-const maxComplaint = 64 << 10
+// maxErrorBody is the most bytes that are read from an error response.
+const maxErrorBody = 64 << 10
 
-// complaint closes an answer, and returns its first sentence where it has the
-// specification's form.
-func complaint(resp *http.Response) string {
+// readErrorMessage closes resp, and returns the start of its first error message. It returns "" if
+// the body is not in the specification's format.
+func readErrorMessage(resp *http.Response) string {
 	var list struct {
 		Errors []struct{ Message string }
 	}
-	body, err := readAll(resp, maxComplaint)
+	body, err := readBody(resp, maxErrorBody)
 	if err != nil || json.Unmarshal(body, &list) != nil || len(list.Errors) == 0 {
 		return ""
 	}

@@ -18,9 +18,9 @@ import (
 
 // Limits of a list. The byte limits cover all pages together.
 const (
-	pageSize    = "1000" // Amazon refuses more
-	maxTags     = 1_000_000
-	maxReferrer = 10_000
+	pageSize     = "1000" // Amazon ECR refuses larger pages
+	maxTags      = 1_000_000
+	maxReferrers = 10_000
 
 	// maxNameListBytes is large because Google sends a description of each tag with the list.
 	maxNameListBytes = 64 << 20
@@ -29,16 +29,16 @@ const (
 	maxReferrerListBytes = 8 << 20
 )
 
-// Tags lists the tags of a repository, in the registry's order, each once. Names
-// that no tag may have are left out. An error is the last element.
+// Tags lists a repository's tags in the registry's order, without duplicates or invalid names. An
+// error is always the last element.
 func (r *Registry) Tags(ctx context.Context, repository string) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		q, err := r.request(repository, "tags", "list", oci.ErrNameUnknown)
+		q, err := r.newRequest(repository, "tags", "list", oci.ErrNameUnknown)
 		if err != nil {
 			yield("", err)
 			return
 		}
-		r.names(ctx, q, maxTags, yield, func(body []byte, add entryDecoder[string]) error {
+		r.yieldNames(ctx, q, maxTags, yield, func(body []byte, add entryDecoder[string]) error {
 			return json.Unmarshal(body, &struct{ Tags *entryDecoder[string] }{&add})
 		}, oci.CheckTag)
 	}
@@ -66,15 +66,15 @@ func (add *entryDecoder[T]) UnmarshalJSON(array []byte) error {
 	return nil
 }
 
-// names yields each name of a paged list once, except those that fail validate. decodePage
+// yieldNames yields each name of a paged list once, except those that fail validate. decodePage
 // passes the entries of one page to add. More than limit names, in the list or on one page,
 // are an error.
-func (r *Registry) names(ctx context.Context, q request, limit int, yield func(string, error) bool,
+func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield func(string, error) bool,
 	decodePage func(body []byte, add entryDecoder[string]) error, validate func(string) error,
 ) {
 	q.url.RawQuery = "n=" + pageSize
 	seen := map[string]bool{}
-	err := r.pages(ctx, q, maxNameListBytes, func(body []byte) (hasNew bool, err error) {
+	err := r.forEachPage(ctx, q, maxNameListBytes, func(body []byte) (hasNew bool, err error) {
 		entries := 0
 		err = decodePage(body, func(name string) error {
 			entries++
@@ -86,63 +86,63 @@ func (r *Registry) names(ctx context.Context, q request, limit int, yield func(s
 			}
 			seen[name], hasNew = true, true
 			if !yield(name, nil) {
-				return errStopped
+				return errIterationStopped
 			}
 			return nil
 		})
 		return hasNew, err
 	})
-	if err != nil && !errors.Is(err, errStopped) {
+	if err != nil && !errors.Is(err, errIterationStopped) {
 		yield("", err)
 	}
 }
 
-var errStopped = errors.New("the caller has enough")
+var errIterationStopped = errors.New("the caller has enough")
 
-// pages hands read one page of a list after the other, while there are more and
-// each brings something new.
-func (r *Registry) pages(ctx context.Context, q request, maxBytes int64, read func([]byte) (more bool, err error)) error {
+// forEachPage passes each page of a list to handlePage, until there is no next page or handlePage
+// reports that a page had nothing new. All pages together may have maxBytes.
+func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, handlePage func([]byte) (more bool, err error)) error {
 	first := *q.url
-	incomplete := false // Artifactory's links lack a part of the repository's path
+	hasBrokenLinks := false // Artifactory's links omit a part of the repository's path
 	for remaining := maxBytes; ; {
-		resp, err := r.do(ctx, q)
-		if q.url.Path != first.Path && (errors.Is(err, q.missing) || errors.Is(err, oci.ErrDenied)) {
-			incomplete = true
+		resp, err := r.doWithAuth(ctx, q)
+		if q.url.Path != first.Path && (errors.Is(err, q.notFound) || errors.Is(err, oci.ErrDenied)) {
+			hasBrokenLinks = true
 			q.url.Path, q.url.RawPath = first.Path, first.RawPath
-			resp, err = r.do(ctx, q)
+			resp, err = r.doWithAuth(ctx, q)
 		}
 		if err != nil {
 			return err
 		}
-		body, err := readAll(resp, remaining) // whole, since a caller may ask for more while it reads
+		body, err := readBody(resp, remaining) // frees the request slot first: handlePage may send requests of its own
 		remaining -= int64(len(body))
 		more := false
 		if err == nil {
-			more, err = read(body)
+			more, err = handlePage(body)
 		}
 		switch {
-		case errors.Is(err, errStopped):
+		case errors.Is(err, errIterationStopped):
 			return err
 		case errors.Is(err, errTooLong):
 			return oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, maxBytes>>20)
 		case err != nil:
-			return r.unusable(err)
+			return r.badResponseError(err)
 		}
-		next, ok := nextPage(resp.Request.URL, resp.Header)
+		next, ok := nextPageURL(resp.Request.URL, resp.Header)
 		if !ok || !more {
 			return nil
 		}
-		if incomplete {
+		if hasBrokenLinks {
 			next.Path, next.RawPath = first.Path, first.RawPath
 		}
 		q.url = next
 	}
 }
 
-// nextPage returns where the Link header of an answer from u leads.
-func nextPage(u *url.URL, h http.Header) (*url.URL, bool) {
+// nextPageURL returns the target of the "next" Link header, resolved against the request URL u.
+func nextPageURL(u *url.URL, h http.Header) (*url.URL, bool) {
 	for _, value := range h.Values("Link") {
-		target, ok := parseLink(value)
+		target, ok := parseNextLink(value)
 		if !ok {
 			continue
 		}
@@ -151,14 +151,14 @@ func nextPage(u *url.URL, h http.Header) (*url.URL, bool) {
 			continue
 		}
 		next.User = nil
-		keepTLS(u, next)
+		upgradeToHTTPS(u, next)
 		return next, true
 	}
 	return nil, false
 }
 
-// parseLink finds the target with the relation "next" in a Link header (RFC 8288).
-func parseLink(s string) (target string, ok bool) {
+// parseNextLink returns the target with the relation "next" in a Link header value (RFC 8288).
+func parseNextLink(s string) (target string, ok bool) {
 	for {
 		_, after, found := strings.Cut(s, "<")
 		if !found {
@@ -179,21 +179,20 @@ func parseLink(s string) (target string, ok bool) {
 	}
 }
 
-// Referrers lists the manifests that have the manifest d as their subject, such as
-// signatures. Registries without an API for that have a tag with the list, or none.
-// Cosign's own tags are not among them: see SignatureTags.
+// Referrers lists the manifests whose subject is d, such as signatures. If the registry has no
+// referrers API, it reads the referrers tag. Cosign's own tags are not included; see SignatureTags.
 func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
 	if _, err := oci.ParseDigest(d.String()); err != nil {
 		return nil, err
 	}
-	q, err := r.request(repository, "referrers", d.String(), oci.ErrManifestUnknown)
+	q, err := r.newRequest(repository, "referrers", d.String(), oci.ErrManifestUnknown)
 	if err != nil {
 		return nil, err
 	}
 	q.accept = oci.TypeIndex
 	var all []oci.Descriptor
 	seen := map[digest.Digest]bool{}
-	err = r.pages(ctx, q, maxReferrerListBytes, func(body []byte) (bool, error) {
+	err = r.forEachPage(ctx, q, maxReferrerListBytes, func(body []byte) (bool, error) {
 		page, err := parseReferrers(body)
 		before := len(all)
 		for _, d := range page {
@@ -202,22 +201,22 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 				all = append(all, d)
 			}
 		}
-		if len(all) > maxReferrer {
-			return false, fmt.Errorf("more than %d referrers", maxReferrer)
+		if len(all) > maxReferrers {
+			return false, fmt.Errorf("more than %d referrers", maxReferrers)
 		}
 		return len(all) > before, err
 	})
-	switch statusOf(err) {
+	switch statusCode(err) {
 	case http.StatusNotFound, http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusNotAcceptable, http.StatusNotImplemented:
-		return r.taggedReferrers(ctx, repository, d)
+		return r.referrersFromTag(ctx, repository, d)
 	}
 	return all, err
 }
 
-// taggedReferrers reads the list under the tag that clients keep where a registry
-// has no API (distribution-spec, "Referrers Tag Schema"). It looks before it pulls.
-func (r *Registry) taggedReferrers(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
-	head, err := r.Head(ctx, repository, dashed(d))
+// referrersFromTag reads the index that clients store under a tag if a registry has no referrers API
+// (distribution-spec, "Referrers Tag Schema"). It sends HEAD first, because a GET counts as a pull.
+func (r *Registry) referrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
+	head, err := r.Head(ctx, repository, digestTag(d))
 	if errors.Is(err, oci.ErrManifestUnknown) || err == nil && head.MediaType != oci.TypeIndex {
 		return nil, nil
 	} else if err != nil {
@@ -229,17 +228,17 @@ func (r *Registry) taggedReferrers(ctx context.Context, repository string, d dig
 	}
 	all, err := parseReferrers(body)
 	if err != nil {
-		return nil, r.unusable(err)
+		return nil, r.badResponseError(err)
 	}
 	return all, nil
 }
 
-// parseReferrers reads an index with all that it says about each manifest.
+// parseReferrers returns the descriptors of an index, including their annotations.
 func parseReferrers(body []byte) ([]oci.Descriptor, error) {
 	var all []oci.Descriptor
 	add := entryDecoder[oci.Descriptor](func(d oci.Descriptor) error {
-		if len(all) == maxReferrer {
-			return fmt.Errorf("more than %d referrers", maxReferrer)
+		if len(all) == maxReferrers {
+			return fmt.Errorf("more than %d referrers", maxReferrers)
 		}
 		all = append(all, d)
 		_, err := oci.ParseDigest(d.Digest.String())
@@ -251,14 +250,15 @@ func parseReferrers(body []byte) ([]oci.Descriptor, error) {
 	return all, nil
 }
 
-// SignatureTags returns the tags under which cosign keeps what belongs to a
-// manifest, whether the registry has a referrers API or not. Most do not exist.
+// SignatureTags returns the tags under which cosign stores a manifest's signature, attestation and
+// SBOM, with or without a referrers API. Usually most of them do not exist.
 func SignatureTags(d digest.Digest) []string {
-	return []string{dashed(d) + ".sig", dashed(d) + ".att", dashed(d) + ".sbom"}
+	return []string{digestTag(d) + ".sig", digestTag(d) + ".att", digestTag(d) + ".sbom"}
 }
 
-// dashed is a digest as a tag, cut to the length of one (sha512 is longer).
-func dashed(d digest.Digest) string {
+// digestTag returns the tag form of a digest, such as "sha256-HEX". A sha512 digest is shortened to
+// fit a tag.
+func digestTag(d digest.Digest) string {
 	hex := d.Encoded()
 	return d.Algorithm().String() + "-" + hex[:min(len(hex), 64)]
 }

@@ -63,7 +63,7 @@ func TestParseLink(t *testing.T) {
 		`<>; rel="next"`:                                   "",
 		``:                                                 "",
 	} {
-		if got, _ := parseLink(s); got != want {
+		if got, _ := parseNextLink(s); got != want {
 			t.Errorf("%s: got %q, want %q", s, got, want)
 		}
 	}
@@ -81,7 +81,7 @@ func TestKeepTLS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if next, ok := nextPage(u, http.Header{"Link": {"<" + link + `>; rel="next"`}}); !ok || next.String() != want {
+		if next, ok := nextPageURL(u, http.Header{"Link": {"<" + link + `>; rel="next"`}}); !ok || next.String() != want {
 			t.Errorf("%s leads to %v, want %s", link, next, want)
 		}
 	}
@@ -121,7 +121,7 @@ func TestTokenLife(t *testing.T) {
 		`{"token":{}}`:                                      {},
 		`<html>`:                                            {},
 	} {
-		if got, err := readToken([]byte(body), now); got != want || (err == nil) != (want.Value != "") {
+		if got, err := parseToken([]byte(body), now); got != want || (err == nil) != (want.Value != "") {
 			t.Errorf("%s: got %+v, %v; want %+v", body, got, err, want)
 		}
 	}
@@ -139,7 +139,7 @@ func TestRetryAfterHeader(t *testing.T) {
 		now.Add(time.Hour).Format(http.TimeFormat):  now.Add(time.Hour),
 		now.Add(-time.Hour).Format(http.TimeFormat): {},
 	} {
-		if got := retryAfter(http.Header{"Retry-After": {s}}, now); !got.Equal(want) {
+		if got := parseRetryAfter(http.Header{"Retry-After": {s}}, now); !got.Equal(want) {
 			t.Errorf("%q: got %v, want %v", s, got, want)
 		}
 	}
@@ -149,7 +149,7 @@ func TestRetryAfterHeader(t *testing.T) {
 func TestPatienceIsBounded(t *testing.T) {
 	var r Registry
 	r.Heed(Budget{Until: time.Now().AddDate(10, 0, 0)})
-	if wait := time.Until(r.Budget().Until); wait > maxPatience {
+	if wait := time.Until(r.Budget().Until); wait > maxRetryAfter {
 		t.Errorf("would wait %v", wait)
 	}
 }
@@ -165,16 +165,16 @@ func FuzzHeaders(f *testing.F) {
 				t.Errorf("%q: %+v", s, c)
 			}
 		}
-		if target, ok := parseLink(s); ok && !strings.Contains(s, "<"+target+">") {
+		if target, ok := parseNextLink(s); ok && !strings.Contains(s, "<"+target+">") {
 			t.Errorf("%q: link %q", s, target)
 		}
 		if start, size, err := parseContentRange(s); err == nil && (start < 0 || size <= start) {
 			t.Errorf("%q: from %d of %d", s, start, size)
 		}
-		if n, window, ok := parseRate(s); ok && (n < 0 || window < 0) {
+		if n, window, ok := parseRateLimit(s); ok && (n < 0 || window < 0) {
 			t.Errorf("%q: %d in %v", s, n, window)
 		}
-		if parsed, err := parseReferrers([]byte(s)); err == nil && len(parsed) > maxReferrer {
+		if parsed, err := parseReferrers([]byte(s)); err == nil && len(parsed) > maxReferrers {
 			t.Errorf("%d referrers", len(parsed))
 		}
 	})

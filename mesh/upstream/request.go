@@ -17,84 +17,83 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// manifestTypes is what every request for a manifest accepts: some registries
-// hide an index from clients that do not name its type.
+// manifestTypes are accepted by every manifest request. Some registries hide an index from clients
+// that do not list its media type.
 var manifestTypes = []string{oci.TypeImage, oci.TypeIndex, oci.TypeDockerImage, oci.TypeDockerList}
 
-// request is a question to the registry's API.
+// request describes one request to the registry's API.
 type request struct {
-	method     string
-	url        *url.URL
-	repository string // whose token it needs
-	accept     string
-	span       string      // the Range wanted; "": all
-	missing    *oci.Error  // what 404 means
-	delta      http.Header // which deltas will do, for another mesh alone
+	method      string
+	url         *url.URL
+	repository  string // selects the token
+	accept      string
+	byteRange   string      // the Range header; empty for the whole content
+	notFound    *oci.Error  // the error to return for a 404
+	deltaHeader http.Header // headers that offer delta bases; sent only to another mesh
 }
 
-// maxRedirects is more than any registry needs.
+// maxRedirects is higher than any known registry needs.
 const maxRedirects = 5
 
-// fullName checks and completes the name of a repository: Docker Hub's official
-// images are in library/.
-func (r *Registry) fullName(repository string) (string, error) {
-	if repository == wholeCatalog {
+// normalizeRepository validates a repository name, and adds library/ for Docker Hub's official
+// images.
+func (r *Registry) normalizeRepository(repository string) (string, error) {
+	if repository == catalogRepository {
 		return repository, nil
 	}
-	if r.hub && !strings.Contains(repository, "/") {
+	if r.isDockerHub && !strings.Contains(repository, "/") {
 		repository = "library/" + repository
 	}
 	return repository, oci.CheckName(repository)
 }
 
-// request returns a GET below a repository.
-func (r *Registry) request(repository, kind, reference string, missing *oci.Error) (request, error) {
-	repository, err := r.fullName(repository)
+// newRequest returns a GET for /v2/REPOSITORY/KIND/REFERENCE.
+func (r *Registry) newRequest(repository, kind, reference string, notFound *oci.Error) (request, error) {
+	repository, err := r.normalizeRepository(repository)
 	if err != nil {
 		return request{}, err
 	}
 	u := *r.base
 	u.Path += "/v2/" + repository + "/" + kind + "/" + reference
-	return request{method: http.MethodGet, url: &u, repository: repository, missing: missing}, nil
+	return request{method: http.MethodGet, url: &u, repository: repository, notFound: notFound}, nil
 }
 
-func (r *Registry) manifestRequest(method, repository, reference string) (request, oci.Reference, error) {
+func (r *Registry) newManifestRequest(method, repository, reference string) (request, oci.Reference, error) {
 	ref, err := oci.ParseReference(reference)
 	if err != nil {
 		return request{}, ref, err
 	}
-	q, err := r.request(repository, "manifests", reference, oci.ErrManifestUnknown)
+	q, err := r.newRequest(repository, "manifests", reference, oci.ErrManifestUnknown)
 	q.method, q.accept = method, strings.Join(manifestTypes, ", ")+", */*"
 	return q, ref, err
 }
 
-// do asks q with the token that is held for its repository, and where that is
-// refused with another one. It returns answers that carry what was asked for,
-// whose body the caller closes; all others are errors.
-func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
-	token := r.held(ctx, q.repository)
+// doWithAuth sends q with the repository's cached token, and retries with a new token if that is
+// refused. It returns only successful responses, whose body the caller must close.
+func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, error) {
+	token := r.currentToken(ctx, q.repository)
 	renewals := 1
 	if r.cfg.Tokens != nil {
-		renewals = 2 // the first that others give may be one that they hold, refused by now
+		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid
 	}
 	for ; ; renewals-- {
-		if err := r.budget.check(r.cfg.Host); err != nil {
+		if err := r.budget.checkRetryAfter(r.cfg.Host); err != nil {
 			return nil, err
 		}
-		resp, err := r.send(ctx, q, token.Value)
+		resp, err := r.sendWithRedirects(ctx, q, token.Value)
 		if err != nil {
-			return nil, r.unreachable(err)
+			return nil, r.unreachableError(err)
 		}
-		if renewals == 0 || !r.refused(resp, token) {
-			resp, err = r.judge(resp, q)
-			if r.expired(ctx, err, token) {
-				err = r.noAccount(errors.Join(errSame, err))
+		if renewals == 0 || !r.needsNewToken(resp, token) {
+			resp, err = r.checkResponse(resp, q)
+			if r.isPasswordExpired(ctx, err, token) {
+				err = r.credentialsError(errors.Join(errPasswordRefused, err))
 			}
 			return resp, err
 		}
-		discard(resp)
+		drainAndClose(resp)
 		if r.cfg.Tokens == nil && resp.StatusCode == http.StatusUnauthorized {
-			if err := r.learn(ctx, q.repository, resp); err != nil {
+			if err := r.storeChallenge(ctx, q.repository, resp); err != nil {
 				return nil, err
 			}
 		}
@@ -104,11 +103,11 @@ func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
 	}
 }
 
-// refused reports whether another token may change the registry's answer.
-// Passwords that have run out are told by 403 or 400 at some.
-func (r *Registry) refused(resp *http.Response, token Token) bool {
-	if !r.net.isHome(resp.Request.URL) {
-		return false // storage that a redirect led to knows no tokens
+// needsNewToken reports whether a retry with a new token may succeed. Some registries answer an
+// expired password with 403 or 400 instead of 401.
+func (r *Registry) needsNewToken(resp *http.Response, token Token) bool {
+	if !r.transport.isRegistryURL(resp.Request.URL) {
+		return false // blob storage behind a redirect does not use tokens
 	}
 	switch resp.StatusCode {
 	case http.StatusUnauthorized:
@@ -119,102 +118,102 @@ func (r *Registry) refused(resp *http.Response, token Token) bool {
 	return false
 }
 
-// expired reports whether a request failed because the registry takes its password no more.
-// Amazon answers that with 403, as it does for one repository that the account may not read.
-// Only in the first case is /v2/ refused too.
-func (r *Registry) expired(ctx context.Context, failure error, token Token) bool {
+// isPasswordExpired reports whether a request was denied because the password has expired. Amazon
+// ECR answers 403 both for that and for a repository that the account may not read. Only an expired
+// password is also refused at /v2/.
+func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token Token) bool {
 	if !errors.Is(failure, oci.ErrDenied) || !strings.HasPrefix(token.Value, "Basic ") {
 		return false
 	}
 	u := *r.base
 	u.Path += "/v2/"
-	resp, err := r.send(ctx, request{method: http.MethodGet, url: &u}, token.Value)
+	resp, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, token.Value)
 	if err != nil {
 		return false
 	}
-	discard(resp)
+	drainAndClose(resp)
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-// send sends one request, and follows redirects without credentials: a signed
-// URL needs none, and nobody else is to see them. It holds a slot until the body
-// of the answer is closed.
-func (r *Registry) send(ctx context.Context, q request, authorization string) (*http.Response, error) {
-	release, err := acquire(ctx, r.slots)
+// sendWithRedirects sends one request and follows its redirects without credentials: a signed URL
+// needs none, and other hosts must not see them. It holds a request slot until the response body is
+// closed.
+func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {
+	release, err := acquireSlot(ctx, r.requestSlots)
 	if err != nil {
 		return nil, err
 	}
 	u := q.url
-	if !r.net.isHome(u) {
-		authorization = "" // the next page of a list, on another host
+	if !r.transport.isRegistryURL(u) {
+		authorization = "" // a list's next page can be on another host
 	}
 	for range maxRedirects {
-		resp, err := r.exchange(ctx, q, u, authorization)
+		resp, err := r.sendOnce(ctx, q, u, authorization)
 		if err != nil {
 			release()
 			return nil, err
 		}
 		next, err := resp.Location()
 		if resp.StatusCode/100 != 3 || err != nil {
-			resp.Body = &body{resp.Body, release}
+			resp.Body = &slotBody{resp.Body, release}
 			return resp, nil
 		}
-		discard(resp)
+		drainAndClose(resp)
 		next.User = nil
-		keepTLS(u, next)
+		upgradeToHTTPS(u, next)
 		u, authorization = next, ""
 	}
 	release()
 	return nil, fmt.Errorf("more than %d redirects", maxRedirects)
 }
 
-// keepTLS has a URL that an answer from u names use TLS, as u does, where both are of one host:
-// behind a proxy that ends TLS a registry may take its own address for http://.
-func keepTLS(u, next *url.URL) {
+// upgradeToHTTPS switches next to HTTPS if u uses HTTPS and both have the same host. A registry
+// behind a TLS-terminating proxy may wrongly name itself with http://.
+func upgradeToHTTPS(u, next *url.URL) {
 	if u.Scheme == "https" && next.Host == u.Host {
 		next.Scheme = "https"
 	}
 }
 
-func (r *Registry) exchange(ctx context.Context, q request, u *url.URL, authorization string) (*http.Response, error) {
+func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authorization string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, q.method, u.String(), nil)
 	if err != nil {
 		return nil, err
 	}
-	r.sign(req)
+	r.setClientHeaders(req)
 	if authorization != "" {
 		req.Header.Set("Authorization", authorization)
 	}
 	if q.accept != "" {
 		req.Header.Set("Accept", q.accept)
 	}
-	if q.span != "" {
-		req.Header.Set("Range", q.span)
+	if q.byteRange != "" {
+		req.Header.Set("Range", q.byteRange)
 	}
-	home := r.net.isHome(u)
-	if home {
-		maps.Copy(req.Header, q.delta)
+	isRegistry := r.transport.isRegistryURL(u)
+	if isRegistry {
+		maps.Copy(req.Header, q.deltaHeader)
 	}
-	resp, err := r.net.RoundTrip(req)
-	if err == nil && home {
-		r.budget.read(resp)
-		r.software.read(resp)
+	resp, err := r.transport.RoundTrip(req)
+	if err == nil && isRegistry {
+		r.budget.update(resp)
+		r.detector.update(resp)
 	}
 	return resp, err
 }
 
-// sign names this program, and where the request comes from.
-func (r *Registry) sign(req *http.Request) {
+// setClientHeaders sets the User-Agent, and the list of meshes that the request has passed.
+func (r *Registry) setClientHeaders(req *http.Request) {
 	req.Header.Set("User-Agent", "flotilla/"+r.cfg.Version)
 	if r.cfg.Mesh != "" {
 		req.Header.Set(oci.PassedHeader, strings.Join(append(slices.Clip(oci.Passed(req.Context())), r.cfg.Mesh), ", "))
 	}
 }
 
-// flightOf returns the key under which concurrent requests share one response. A request from
+// flightKey returns the key under which concurrent requests share one response. A request from
 // another mesh never waits for one of this mesh's own clients: two meshes that are upstreams
 // of each other would deadlock.
-func (r *Registry) flightOf(ctx context.Context, q request) string {
+func (r *Registry) flightKey(ctx context.Context, q request) string {
 	if len(oci.Passed(ctx)) > 0 {
 		return "passed " + q.url.Path + r.CacheScope(ctx)
 	}
@@ -227,14 +226,14 @@ func (r *Registry) flightOf(ctx context.Context, q request) string {
 // response is valid only for requests with the same header.
 func (r *Registry) CacheScope(ctx context.Context) string {
 	passed := oci.Passed(ctx)
-	if len(passed) == 0 || r.cfg.Mesh == "" || r.software.known.Load() && !r.software.mesh.Load() {
+	if len(passed) == 0 || r.cfg.Mesh == "" || r.detector.isKnown.Load() && !r.detector.isMesh.Load() {
 		return ""
 	}
 	return " via " + digest.FromString(strings.Join(passed, ",")).Encoded() // hashed to bound the key
 }
 
-// acquire takes one of a number of slots; release may be called more than once.
-func acquire(ctx context.Context, slots chan struct{}) (release func(), err error) {
+// acquireSlot waits for a free slot in the semaphore. release may be called more than once.
+func acquireSlot(ctx context.Context, slots chan struct{}) (release func(), err error) {
 	select {
 	case slots <- struct{}{}:
 		return sync.OnceFunc(func() { <-slots }), nil
@@ -243,13 +242,13 @@ func acquire(ctx context.Context, slots chan struct{}) (release func(), err erro
 	}
 }
 
-// body is that of an answer, which gives up its slot when it is closed.
-type body struct {
+// slotBody is a response body that releases its request slot when it is closed.
+type slotBody struct {
 	io.ReadCloser
 	release func()
 }
 
-func (b *body) Close() error {
+func (b *slotBody) Close() error {
 	defer b.release()
 	return b.ReadCloser.Close()
 }

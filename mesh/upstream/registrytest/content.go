@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// repository is what one name holds.
+// repository holds the content of one fake repository.
 type repository struct {
 	private   bool
 	blobs     map[digest.Digest][]byte
@@ -30,12 +30,12 @@ type manifest struct {
 	body      []byte
 }
 
-// Name returns the full name of a repository, as the system would have it: "app" is
-// library/app at Docker Hub.
-func (s *Server) Name(short string) string { return s.traits.prefix + short }
+// Name returns a repository's full name on this system. For example, "app" is library/app on Docker
+// Hub.
+func (s *Server) Name(short string) string { return s.quirks.prefix + short }
 
-// within calls f with a repository, which it makes if need be.
-func (s *Server) within(name string, f func(*repository)) {
+// withRepository calls f with the named repository under the lock, and creates it if necessary.
+func (s *Server) withRepository(name string, f func(*repository)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.repositories[name]
@@ -46,20 +46,22 @@ func (s *Server) within(name string, f func(*repository)) {
 	f(r)
 }
 
-// Private lets only the account read a repository.
-func (s *Server) Private(name string) { s.within(name, func(r *repository) { r.private = true }) }
+// Private makes a repository readable only with the account.
+func (s *Server) Private(name string) {
+	s.withRepository(name, func(r *repository) { r.private = true })
+}
 
-// Blob puts a blob into a repository.
+// Blob adds a blob to a repository.
 func (s *Server) Blob(name, mediaType string, body []byte) oci.Descriptor {
 	d := oci.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(body), Size: int64(len(body))}
-	s.within(name, func(r *repository) { r.blobs[d.Digest] = body })
+	s.withRepository(name, func(r *repository) { r.blobs[d.Digest] = body })
 	return d
 }
 
-// Manifest puts a manifest into a repository, under any number of tags.
+// Manifest adds a manifest to a repository, and points the given tags at it.
 func (s *Server) Manifest(name, mediaType string, body []byte, tags ...string) oci.Descriptor {
 	d := oci.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(body), Size: int64(len(body))}
-	s.within(name, func(r *repository) {
+	s.withRepository(name, func(r *repository) {
 		r.manifests[d.Digest] = manifest{mediaType, body}
 		for _, tag := range tags {
 			r.tags[tag] = d.Digest
@@ -68,61 +70,61 @@ func (s *Server) Manifest(name, mediaType string, body []byte, tags ...string) o
 	return d
 }
 
-// Image puts an image that a runtime can unpack, for linux on an architecture, with
-// layers of about these sizes. Equal arguments give equal digests.
+// Image adds a linux image that a container runtime can unpack, with layers of about the given
+// sizes. Equal arguments give equal digests.
 func (s *Server) Image(name, architecture string, sizes []int, tags ...string) oci.Descriptor {
 	m := v1.Manifest{MediaType: oci.TypeImage}
 	m.SchemaVersion = 2
 	var config v1.Image
 	config.OS, config.Architecture, config.RootFS.Type = "linux", architecture, "layers"
 	for i, size := range sizes {
-		packed, plain := layer(name+" "+architecture+" "+strconv.Itoa(i), size)
+		packed, plain := buildLayer(name+" "+architecture+" "+strconv.Itoa(i), size)
 		m.Layers = append(m.Layers, s.Blob(name, v1.MediaTypeImageLayerGzip, packed))
 		config.RootFS.DiffIDs = append(config.RootFS.DiffIDs, plain)
 	}
-	m.Config = s.Blob(name, v1.MediaTypeImageConfig, encode(config))
-	d := s.Manifest(name, oci.TypeImage, encode(m), tags...)
+	m.Config = s.Blob(name, v1.MediaTypeImageConfig, mustMarshal(config))
+	d := s.Manifest(name, oci.TypeImage, mustMarshal(m), tags...)
 	d.Platform = &v1.Platform{OS: "linux", Architecture: architecture}
 	return d
 }
 
-// Index puts an index of manifests that are there.
-func (s *Server) Index(name string, of []oci.Descriptor, tags ...string) oci.Descriptor {
-	m := v1.Index{MediaType: oci.TypeIndex, Manifests: of}
+// Index adds an index of manifests that the repository already has.
+func (s *Server) Index(name string, manifests []oci.Descriptor, tags ...string) oci.Descriptor {
+	m := v1.Index{MediaType: oci.TypeIndex, Manifests: manifests}
 	m.SchemaVersion = 2
-	return s.Manifest(name, oci.TypeIndex, encode(m), tags...)
+	return s.Manifest(name, oci.TypeIndex, mustMarshal(m), tags...)
 }
 
-// Referrer puts an artifact of a type that refers to a manifest, and lists it under
-// the tag that clients keep for registries without a referrers API.
+// Referrer adds an artifact that refers to subject. It also lists the artifact under the referrers
+// tag, for registries without a referrers API.
 func (s *Server) Referrer(name, artifactType string, subject oci.Descriptor) oci.Descriptor {
 	subject.Platform = nil
 	empty := s.Blob(name, v1.MediaTypeEmptyJSON, []byte("{}"))
 	m := v1.Manifest{MediaType: oci.TypeImage, ArtifactType: artifactType, Config: empty, Layers: []oci.Descriptor{empty}, Subject: &subject}
 	m.SchemaVersion = 2
-	d := s.Manifest(name, oci.TypeImage, encode(m))
+	d := s.Manifest(name, oci.TypeImage, mustMarshal(m))
 	d.ArtifactType = artifactType
-	s.Index(name, append(s.referrers(name, subject.Digest), d), dashed(subject.Digest))
+	s.Index(name, append(s.listReferrers(name, subject.Digest), d), referrersTag(subject.Digest))
 	return d
 }
 
-// dashed is the tag of the list of a manifest's referrers.
-func dashed(d digest.Digest) string { return d.Algorithm().String() + "-" + d.Encoded() }
+// referrersTag returns the tag under which the referrers of d are listed.
+func referrersTag(d digest.Digest) string { return d.Algorithm().String() + "-" + d.Encoded() }
 
-// referrers reads that list.
-func (s *Server) referrers(name string, subject digest.Digest) []oci.Descriptor {
+// listReferrers returns the descriptors under the referrers tag of subject.
+func (s *Server) listReferrers(name string, subject digest.Digest) []oci.Descriptor {
 	var list v1.Index
-	s.within(name, func(r *repository) {
-		if m, ok := r.manifests[r.tags[dashed(subject)]]; ok {
-			_ = json.Unmarshal(m.body, &list) // encoded here
+	s.withRepository(name, func(r *repository) {
+		if m, ok := r.manifests[r.tags[referrersTag(subject)]]; ok {
+			_ = json.Unmarshal(m.body, &list) // cannot fail: this package encoded it
 		}
 	})
 	return list.Manifests
 }
 
-// Tag lets a tag name a manifest, or removes it where that is "".
+// Tag points a tag at the manifest d, or deletes the tag if d is "".
 func (s *Server) Tag(name, tag string, d digest.Digest) {
-	s.within(name, func(r *repository) {
+	s.withRepository(name, func(r *repository) {
 		if d == "" {
 			delete(r.tags, tag)
 			return
@@ -131,17 +133,17 @@ func (s *Server) Tag(name, tag string, d digest.Digest) {
 	})
 }
 
-// sortedTags lists the tags of a repository.
 func (s *Server) sortedTags(name string) (tags []string) {
-	s.within(name, func(r *repository) { tags = slices.Sorted(maps.Keys(r.tags)) })
+	s.withRepository(name, func(r *repository) { tags = slices.Sorted(maps.Keys(r.tags)) })
 	return tags
 }
 
-// layer makes a layer of one file, whose bytes depend on what it is for alone. They
-// are stored without compression, so that the digest does not depend on a library.
-func layer(what string, size int) (packed []byte, plain digest.Digest) {
+// buildLayer returns a gzip layer with one file, and the digest of its tar. The content depends only
+// on seed and size. It is stored without compression, so that its digest does not depend on the gzip
+// library.
+func buildLayer(seed string, size int) (packed []byte, diffID digest.Digest) {
 	content := make([]byte, size)
-	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(what))).Read(content) // never fails
+	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(seed))).Read(content) // never fails
 	var archive, zipped bytes.Buffer
 	t := tar.NewWriter(&archive)
 	z, err := gzip.NewWriterLevel(&zipped, gzip.NoCompression)
@@ -156,13 +158,14 @@ func layer(what string, size int) (packed []byte, plain digest.Digest) {
 	return zipped.Bytes(), digest.FromBytes(archive.Bytes())
 }
 
-func encode(v any) []byte {
+func mustMarshal(v any) []byte {
 	b, err := json.Marshal(v)
 	must(err)
 	return b
 }
 
-// must is for writes to memory, which fail only where this package is wrong.
+// must panics on an error. It is for writes to memory, which fail only through a bug in this
+// package.
 func must(err error) {
 	if err != nil {
 		panic(err)

@@ -1,15 +1,15 @@
-// Package registrytest serves fakes of container registries on loopback, each with
-// the login and the oddities of a real system, for tests of what pulls from them.
+// Package registrytest serves fake container registries on loopback, for tests of code that pulls
+// from them. Each fake imitates the authentication and the quirks of a real system.
 //
-//	server.go   Start, Server, and how a request finds its answer
+//	server.go   Start, Server, and request routing
 //	system.go   the systems, and how each differs from the specification
-//	content.go  repositories, images, tags
-//	login.go    passwords, tokens, and credentials that are where they do not belong
-//	lists.go    tags and referrers
-//	fault.go    what can go wrong, and what is counted
+//	content.go  adding repositories, images and tags
+//	auth.go     passwords, tokens, and detection of leaked credentials
+//	lists.go    lists of tags, repositories and referrers
+//	fault.go    fault injection and request counts
 //
-// What the fakes do is from the systems' public documentation, and from what their
-// clients have to cope with. They are read-only and speak plain HTTP. Token servers
-// and storage that a system has on another host are at another port, by the name
-// localhost: clients tell hosts by their names.
+// The behaviour follows the systems' public documentation and the workarounds in their clients.
+// The fakes are read-only and use plain HTTP. If a system has its token server or storage on a
+// second host, the fake serves that on another port under the name localhost, because clients
+// tell hosts apart by name.
 package registrytest

@@ -12,56 +12,58 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Fault is what goes wrong. Its zero value is nothing.
+// Fault describes a failure to inject. The zero value injects nothing.
 type Fault struct {
-	// On is the kinds of request that it happens to: ping, token, manifests, blobs,
-	// storage, tags, referrers. None: all. What concerns bytes happens to blobs,
-	// from the registry or from its storage.
+	// On lists the affected kinds of request: ping, token, manifests, blobs, storage, tags,
+	// referrers. Empty means all. Faults in content apply to blobs, whether the API or the storage
+	// sends them.
 	On []string
-	// Times is how many answers it happens to; 0: all.
+	// Times is the number of responses that are affected; 0 means all.
 	Times int
 
-	Down       bool          // the connection ends without an answer
-	Status     int           // the answer is this status
-	RetryAfter time.Duration // told with it, in whole seconds
-	// Hold keeps answers back until it is closed; those with a blob from their middle on.
+	Down       bool          // close the connection without a response
+	Status     int           // respond with this status
+	RetryAfter time.Duration // send a Retry-After header, in whole seconds
+	// Hold delays responses until it is closed. A blob response stalls after half of its bytes.
 	Hold <-chan struct{}
 
-	Cut      int  // the connection ends after so many bytes of a blob
-	Truncate int  // so many bytes are missing at the end of a blob, whose answer seems whole
-	Corrupt  bool // a byte of each blob is another
-	NoRange  bool // Range is ignored
-	// Unsatisfiable says which Range headers are answered with 416; nil: none that can be sent.
+	Cut      int  // close the connection after this many bytes of a blob
+	Truncate int  // omit this many bytes at the end of a blob, in a response that looks complete
+	Corrupt  bool // flip one bit in each blob
+	NoRange  bool // ignore the Range header
+	// Unsatisfiable selects the Range headers that are answered with 416. If nil, every valid range
+	// is served.
 	Unsatisfiable func(span string) bool
-	NoLength      bool // answers do not say how long they are
+	NoLength      bool // omit Content-Length
 
-	NoDigest    bool // nor what their digest is
-	NoChallenge bool // only /v2/ says how to log in
+	NoDigest    bool // omit Docker-Content-Digest
+	NoChallenge bool // omit WWW-Authenticate, except at /v2/
 }
 
-// Break has f happen from now on, in place of what happened before.
+// Break injects f into all later responses, and replaces the previous fault.
 func (s *Server) Break(f Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fault, s.struck = f, 0
+	s.fault, s.faultHits = f, 0
 }
 
-// strike returns the fault that the answer to a request of this kind has.
-func (s *Server) strike(kind string) Fault {
+// nextFault returns the fault for the next response of the given kind, and counts it against Times.
+func (s *Server) nextFault(kind string) Fault {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.fault
-	if len(f.On) > 0 && !slices.Contains(f.On, kind) || f.Times > 0 && s.struck == f.Times {
+	if len(f.On) > 0 && !slices.Contains(f.On, kind) || f.Times > 0 && s.faultHits == f.Times {
 		return Fault{}
 	}
-	s.struck++
+	s.faultHits++
 	return f
 }
 
-// prevent answers a request where the fault leaves nothing else to do.
-func (f Fault) prevent(w http.ResponseWriter, q *http.Request, sendsBytes bool) bool {
+// intercept applies the faults that delay or replace a whole response. It reports whether it has
+// written the response.
+func (f Fault) intercept(w http.ResponseWriter, q *http.Request, sendsBytes bool) bool {
 	if f.Hold != nil && !sendsBytes {
-		wait(q, f.Hold)
+		waitOrAbort(q, f.Hold)
 	}
 	if f.Down {
 		panic(http.ErrAbortHandler)
@@ -70,12 +72,12 @@ func (f Fault) prevent(w http.ResponseWriter, q *http.Request, sendsBytes bool) 
 		w.Header().Set("Retry-After", strconv.Itoa(int(f.RetryAfter/time.Second)))
 	}
 	if f.Status != 0 {
-		refuse(w, f.Status, "UNAVAILABLE", "a fault")
+		writeError(w, f.Status, "UNAVAILABLE", "a fault")
 	}
 	return f.Status != 0
 }
 
-func wait(q *http.Request, until <-chan struct{}) {
+func waitOrAbort(q *http.Request, until <-chan struct{}) {
 	select {
 	case <-until:
 	case <-q.Context().Done():
@@ -83,23 +85,23 @@ func wait(q *http.Request, until <-chan struct{}) {
 	}
 }
 
-// Counts is what a Server was asked.
+// Counts summarises the requests that a Server has received.
 type Counts struct {
-	Requests map[string]int            // by method and kind, as "HEAD manifests"
-	Pulls    map[string]int            // manifests sent, by reference
-	Sent     map[digest.Digest]float64 // blobs: bytes sent by size, 1 where each crossed once
-	Bytes    int                       // of all blobs together
-	Tokens   int                       // given out
-	AtOnce   int                       // the most requests under way at one moment
-	Agents   map[string]int            // User-Agent
-	Strays   []string                  // credentials where they do not belong
+	Requests map[string]int            // by method and kind, such as "HEAD manifests"
+	Pulls    map[string]int            // manifest downloads, by reference
+	Sent     map[digest.Digest]float64 // bytes sent divided by the blob's size; 1 means that it was sent once
+	Bytes    int                       // total bytes of all blobs
+	Tokens   int                       // tokens issued
+	AtOnce   int                       // peak number of concurrent requests
+	Agents   map[string]int            // requests by User-Agent
+	Strays   []string                  // credentials that were sent to the wrong place
 }
 
 func newCounts() Counts {
 	return Counts{Requests: map[string]int{}, Pulls: map[string]int{}, Sent: map[digest.Digest]float64{}, Agents: map[string]int{}}
 }
 
-// Counts returns what was asked since Start, or the last call of Reset.
+// Counts returns the statistics since Start or the last Reset.
 func (s *Server) Counts() Counts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,67 +111,68 @@ func (s *Server) Counts() Counts {
 	return c
 }
 
-// Reset forgets what was asked.
-func (s *Server) Reset() { s.count(func(c *Counts) { *c = newCounts() }) }
+// Reset sets all counts to zero.
+func (s *Server) Reset() { s.updateCounts(func(c *Counts) { *c = newCounts() }) }
 
-func (s *Server) count(change func(*Counts)) {
+func (s *Server) updateCounts(change func(*Counts)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.counts)
 }
 
-func (s *Server) stray(format string, args ...any) {
-	s.count(func(c *Counts) { c.Strays = append(c.Strays, fmt.Sprintf(format, args...)) })
+func (s *Server) recordStray(format string, args ...any) {
+	s.updateCounts(func(c *Counts) { c.Strays = append(c.Strays, fmt.Sprintf(format, args...)) })
 }
 
-// enter counts a request until the function that it returns is called.
-func (s *Server) enter(q *http.Request, kind string) (leave func()) {
-	s.count(func(c *Counts) {
+// trackRequest counts a request, and counts it as running until the returned function is called.
+func (s *Server) trackRequest(q *http.Request, kind string) (leave func()) {
+	s.updateCounts(func(c *Counts) {
 		c.Requests[q.Method+" "+kind]++
 		c.Agents[q.UserAgent()]++
 		s.running++
 		c.AtOnce = max(c.AtOnce, s.running)
 	})
-	return func() { s.count(func(*Counts) { s.running-- }) }
+	return func() { s.updateCounts(func(*Counts) { s.running-- }) }
 }
 
-// Rate lets so many bytes of blobs leave in a second, all answers together, as a link
-// does that all clients share.
+// Rate limits the blob bytes per second of all responses together, like a link that all clients
+// share.
 func (s *Server) Rate(perSecond int) { s.link.SetLimit(rate.Limit(perSecond)) }
 
-// linkBurst is what a link that was idle for a moment sends at once: a timer that comes late costs no bandwidth.
+// linkBurst is the burst size of the rate limit, in bytes. It is large so that a late timer costs no
+// bandwidth.
 const linkBurst = 256 << 10
 
-// outlet is the way out of a blob.
-type outlet struct {
+// blobWriter writes a blob response. It applies the rate limit and the fault, and counts the bytes.
+type blobWriter struct {
 	http.ResponseWriter
 	q     *http.Request
 	link  *rate.Limiter
 	fault Fault
-	size  int // of this answer
+	size  int // Content-Length of this response
 	sent  int
 	count func(n int)
 }
 
-func (o *outlet) WriteHeader(status int) {
+func (o *blobWriter) WriteHeader(status int) {
 	o.size, _ = strconv.Atoi(o.Header().Get("Content-Length"))
 	if o.fault.NoLength {
 		o.Header().Del("Content-Length")
 	}
 	o.ResponseWriter.WriteHeader(status)
 	if o.fault.NoLength && o.q.Method != http.MethodHead {
-		_ = http.NewResponseController(o.ResponseWriter).Flush() // else a short answer gets its length back
+		_ = http.NewResponseController(o.ResponseWriter).Flush() // without a flush, net/http adds Content-Length to a short response
 	}
 }
 
-func (o *outlet) Write(p []byte) (n int, err error) {
+func (o *blobWriter) Write(p []byte) (n int, err error) {
 	for len(p) > 0 && err == nil {
 		piece := len(p)
 		if half := o.size / 2; o.fault.Hold != nil && o.sent < half {
 			piece = min(piece, half-o.sent)
 		} else if o.fault.Hold != nil {
 			_ = http.NewResponseController(o.ResponseWriter).Flush()
-			wait(o.q, o.fault.Hold)
+			waitOrAbort(o.q, o.fault.Hold)
 		}
 		if o.fault.Cut > 0 {
 			piece = min(piece, o.fault.Cut-o.sent)
@@ -178,7 +181,7 @@ func (o *outlet) Write(p []byte) (n int, err error) {
 		if o.link.WaitN(o.q.Context(), piece) != nil {
 			panic(http.ErrAbortHandler)
 		}
-		o.count(piece) // before the client can have it and look
+		o.count(piece) // count first, so that a test that has the bytes also sees the count
 		var wrote int
 		wrote, err = o.ResponseWriter.Write(p[:piece])
 		o.count(wrote - piece)

@@ -21,24 +21,24 @@ import (
 func (s *Server) serveTags(w http.ResponseWriter, q *http.Request, name string) {
 	s.servePage(w, q, s.sortedTags(name), func(page []string) map[string]any {
 		list := map[string]any{"name": name, "tags": page}
-		if s.traits.verbose {
+		if s.quirks.hasVerboseTags {
 			list["child"], list["manifest"] = []string{}, map[string]any{}
 		}
 		return list
 	})
 }
 
-// catalog is the name that tokens for the list of repositories have here.
-const catalog = "_catalog"
+// catalogRepository is the pseudo repository for which catalog tokens are issued.
+const catalogRepository = "_catalog"
 
 func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
-	defer s.enter(q, "catalog")()
-	f := s.strike("catalog")
-	if f.prevent(w, q, false) || !s.admit(w, q, catalog, f) {
+	defer s.trackRequest(q, "catalog")()
+	f := s.nextFault("catalog")
+	if f.intercept(w, q, false) || !s.authorize(w, q, catalogRepository, f) {
 		return
 	}
-	if !s.traits.catalog {
-		refuse(w, http.StatusNotFound, "UNSUPPORTED", "not here")
+	if !s.quirks.hasCatalog {
+		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 		return
 	}
 	s.mu.Lock()
@@ -47,25 +47,25 @@ func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
 	s.servePage(w, q, names, func(page []string) map[string]any { return map[string]any{"repositories": page} })
 }
 
-// servePage answers with a page of tags or repositories, as list has it. Where the next
-// page has an opaque name, they are in no order that a client could know.
+// servePage responds with one page of tags or repositories, in the JSON object that list builds.
+// Systems with opaque page tokens use an order that clients cannot predict.
 func (s *Server) servePage(w http.ResponseWriter, q *http.Request, tags []string, list func(page []string) map[string]any) {
 	n, err := strconv.Atoi(q.FormValue("n"))
-	if s.traits.most > 0 && n > s.traits.most {
-		refuse(w, http.StatusMethodNotAllowed, "UNSUPPORTED", fmt.Sprintf("n must be at most %d", s.traits.most))
+	if s.quirks.maxPageSize > 0 && n > s.quirks.maxPageSize {
+		writeError(w, http.StatusMethodNotAllowed, "UNSUPPORTED", fmt.Sprintf("n must be at most %d", s.quirks.maxPageSize))
 		return
 	}
-	if err != nil || n < 1 || n > s.traits.page {
-		n = s.traits.page
+	if err != nil || n < 1 || n > s.quirks.pageSize {
+		n = s.quirks.pageSize
 	}
 	start := 0
-	if s.traits.opaque != "" {
+	if s.quirks.pageTokenParam != "" {
 		slices.SortStableFunc(tags, func(a, b string) int {
 			return cmp.Compare(crc32.ChecksumIEEE([]byte(a)), crc32.ChecksumIEEE([]byte(b)))
 		})
-		last, err := base64.URLEncoding.DecodeString(q.FormValue(s.traits.opaque))
+		last, err := base64.URLEncoding.DecodeString(q.FormValue(s.quirks.pageTokenParam))
 		if err != nil {
-			refuse(w, http.StatusBadRequest, "UNSUPPORTED", "no such page")
+			writeError(w, http.StatusBadRequest, "UNSUPPORTED", "no such page")
 			return
 		}
 		start = slices.Index(tags, string(last)) + 1
@@ -77,26 +77,26 @@ func (s *Server) servePage(w http.ResponseWriter, q *http.Request, tags []string
 	}
 	page := tags[start:min(start+n, len(tags))]
 	if start+n < len(tags) {
-		w.Header().Set("Link", s.next(q, n, page[n-1]))
+		w.Header().Set("Link", s.nextPageLink(q, n, page[n-1]))
 	}
-	answer(w, list(page))
+	writeJSON(w, list(page))
 }
 
-// next is the Link to the page after a tag.
-func (s *Server) next(q *http.Request, n int, last string) string {
+// nextPageLink returns the Link header for the page that follows the name last.
+func (s *Server) nextPageLink(q *http.Request, n int, last string) string {
 	key := "last"
-	if s.traits.opaque != "" {
-		key, last = s.traits.opaque, base64.URLEncoding.EncodeToString([]byte(last))
+	if s.quirks.pageTokenParam != "" {
+		key, last = s.quirks.pageTokenParam, base64.URLEncoding.EncodeToString([]byte(last))
 	}
 	query := url.Values{"n": {strconv.Itoa(n)}, key: {last}}
-	return fmt.Sprintf("<%s?%s>; rel=\"next\"", strings.Replace(q.URL.Path, s.traits.drops, "", 1), query.Encode())
+	return fmt.Sprintf("<%s?%s>; rel=\"next\"", strings.Replace(q.URL.Path, s.quirks.linkOmits, "", 1), query.Encode())
 }
 
 func (s *Server) serveReferrers(w http.ResponseWriter, name string, subject digest.Digest) {
-	list := v1.Index{MediaType: oci.TypeIndex, Manifests: s.referrers(name, subject)}
+	list := v1.Index{MediaType: oci.TypeIndex, Manifests: s.listReferrers(name, subject)}
 	if list.SchemaVersion = 2; list.Manifests == nil {
 		list.Manifests = []oci.Descriptor{}
 	}
 	w.Header().Set("Content-Type", oci.TypeIndex)
-	_, _ = w.Write(encode(list)) // the client may have gone
+	_, _ = w.Write(mustMarshal(list)) // fails only if the client has disconnected
 }

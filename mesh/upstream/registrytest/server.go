@@ -23,53 +23,53 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Server is one fake registry, with its token server and its storage. All methods
-// may be called while it serves.
+// Server is one fake registry with its token server and blob storage. Its methods may be called
+// while it serves requests.
 type Server struct {
-	Host string // in references to images
-	URL  string // of the API, without /v2/
+	Host string // the registry's name in image references
+	URL  string // base address of the API, without /v2/
 
-	traits    traits
-	ip        string // that it listens at
-	elsewhere string // URL of the other host
-	servers   []*http.Server
-	serving   sync.WaitGroup
-	link      *rate.Limiter // of bytes of blobs
+	quirks        quirks
+	ip            string // listen address
+	secondHostURL string // base address of the second host, for tokens and storage
+	servers       []*http.Server
+	serving       sync.WaitGroup
+	link          *rate.Limiter // limits the blob bytes per second
 
-	mu           sync.Mutex
-	repositories map[string]*repository
-	tokens       map[string]token
-	password     string
-	former       []string // passwords that have run out
-	life         time.Duration
-	pulls        map[string]int // by account or address
-	fault        Fault
-	struck       int // how many answers it happened to
-	counts       Counts
-	running      int
+	mu               sync.Mutex
+	repositories     map[string]*repository
+	tokens           map[string]issuedToken
+	password         string
+	expiredPasswords []string // passwords that Expire has replaced
+	tokenTTL         time.Duration
+	pulls            map[string]int // manifest downloads by account or client address
+	fault            Fault
+	faultHits        int // responses that the current fault has affected
+	counts           Counts
+	running          int
 }
 
-// Start serves a system without any repositories. Close ends it.
+// Start starts an empty fake of the given system on loopback. Call Close to stop it.
 func Start(system System) (*Server, error) { return StartAt(system, "127.0.0.1") }
 
-// StartAt is Start at another IPv4 address of this machine, for clients in networks of their
-// own. There the other host of a system has the same name, and only another port.
+// StartAt is like Start, but listens on another IPv4 address of this machine, for clients in their
+// own network namespaces. The system's second host then differs only in its port.
 func StartAt(system System, ip string) (*Server, error) {
 	s := &Server{
-		Host: string(system), traits: traitsOf(system), ip: ip,
-		repositories: map[string]*repository{}, tokens: map[string]token{}, pulls: map[string]int{}, counts: newCounts(),
+		Host: string(system), quirks: quirksOf(system), ip: ip,
+		repositories: map[string]*repository{}, tokens: map[string]issuedToken{}, pulls: map[string]int{}, counts: newCounts(),
 		link: rate.NewLimiter(rate.Inf, linkBurst),
 	}
-	s.password, s.life = s.traits.password, s.traits.life
+	s.password, s.tokenTTL = s.quirks.password, s.quirks.tokenTTL
 	api, err := s.listen(s.serveAPI)
 	if err != nil {
 		return nil, err
 	}
-	other, err := s.listen(s.serveElsewhere)
+	other, err := s.listen(s.serveSecondHost)
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.URL, s.elsewhere = "http://"+api, "http://"+strings.Replace(other, "127.0.0.1", "localhost", 1)
+	s.URL, s.secondHostURL = "http://"+api, "http://"+strings.Replace(other, "127.0.0.1", "localhost", 1)
 	return s, nil
 }
 
@@ -84,7 +84,7 @@ func (s *Server) listen(h http.HandlerFunc) (address string, err error) {
 	return l.Addr().String(), nil
 }
 
-// Close cuts all connections.
+// Close stops the server and closes all connections.
 func (s *Server) Close() error {
 	var errs []error
 	for _, server := range s.servers {
@@ -94,26 +94,26 @@ func (s *Server) Close() error {
 	return errors.Join(errs...)
 }
 
-// serveAPI answers at the registry's own host.
+// serveAPI handles requests to the registry's main host.
 func (s *Server) serveAPI(w http.ResponseWriter, q *http.Request) {
 	switch {
-	case q.URL.Path == s.traits.realm && s.traits.scheme == "Bearer" && !s.traits.away:
+	case q.URL.Path == s.quirks.realm && s.quirks.scheme == "Bearer" && !s.quirks.hasTokenHost:
 		s.serveToken(w, q)
 	case strings.HasPrefix(q.URL.Path, storagePath):
 		s.serveStorage(w, q)
 	case q.URL.Path == "/v2/":
 		s.servePing(w, q)
-	case q.URL.Path == "/v2/"+catalog:
+	case q.URL.Path == "/v2/"+catalogRepository:
 		s.serveCatalog(w, q)
 	default:
 		s.serveRepository(w, q)
 	}
 }
 
-// serveElsewhere answers at the other host.
-func (s *Server) serveElsewhere(w http.ResponseWriter, q *http.Request) {
+// serveSecondHost handles requests to the separate host for tokens and storage.
+func (s *Server) serveSecondHost(w http.ResponseWriter, q *http.Request) {
 	switch {
-	case q.URL.Path == s.traits.realm && s.traits.away:
+	case q.URL.Path == s.quirks.realm && s.quirks.hasTokenHost:
 		s.serveToken(w, q)
 	case strings.HasPrefix(q.URL.Path, storagePath):
 		s.serveStorage(w, q)
@@ -123,68 +123,68 @@ func (s *Server) serveElsewhere(w http.ResponseWriter, q *http.Request) {
 }
 
 func (s *Server) servePing(w http.ResponseWriter, q *http.Request) {
-	defer s.enter(q, "ping")()
-	if s.strike("ping").prevent(w, q, false) || !s.admit(w, q, "", Fault{}) {
+	defer s.trackRequest(q, "ping")()
+	if s.nextFault("ping").intercept(w, q, false) || !s.authorize(w, q, "", Fault{}) {
 		return
 	}
-	answer(w, map[string]any{})
+	writeJSON(w, map[string]any{})
 }
 
-// serveRepository answers /v2/NAME/KIND/REFERENCE.
+// serveRepository handles /v2/NAME/KIND/REFERENCE.
 func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
 	parts := strings.Split(strings.TrimPrefix(q.URL.Path, "/v2/"), "/")
 	if len(parts) < 3 || q.Method != http.MethodGet && q.Method != http.MethodHead {
-		refuse(w, http.StatusNotFound, "UNSUPPORTED", "not here")
+		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 		return
 	}
 	name, kind, reference := strings.Join(parts[:len(parts)-2], "/"), parts[len(parts)-2], parts[len(parts)-1]
-	defer s.enter(q, kind)()
-	f := s.strike(kind)
-	if f.prevent(w, q, kind == "blobs" && s.traits.storage == own) || !s.admit(w, q, name, f) {
+	defer s.trackRequest(q, kind)()
+	f := s.nextFault(kind)
+	if f.intercept(w, q, kind == "blobs" && s.quirks.storage == storageInline) || !s.authorize(w, q, name, f) {
 		return
 	}
 	switch {
-	case !s.has(name):
-		refuse(w, http.StatusNotFound, "NAME_UNKNOWN", "repository name not known to registry")
+	case !s.hasRepository(name):
+		writeError(w, http.StatusNotFound, "NAME_UNKNOWN", "repository name not known to registry")
 	case kind == "manifests":
 		s.serveManifest(w, q, name, reference, f)
 	case kind == "blobs":
 		s.serveBlob(w, q, name, digest.Digest(reference), f)
 	case kind == "tags" && reference == "list":
 		s.serveTags(w, q, name)
-	case kind == "referrers" && s.traits.referrers:
+	case kind == "referrers" && s.quirks.hasReferrers:
 		s.serveReferrers(w, name, digest.Digest(reference))
 	default:
-		refuse(w, http.StatusNotFound, "UNSUPPORTED", "not here")
+		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 	}
 }
 
-func (s *Server) has(name string) bool {
+func (s *Server) hasRepository(name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.repositories[name] != nil
 }
 
 func (s *Server) serveManifest(w http.ResponseWriter, q *http.Request, name, reference string, f Fault) {
-	if s.traits.pulls > 0 && !s.spend(w, q) {
-		refuse(w, http.StatusTooManyRequests, "TOOMANYREQUESTS", "You have reached your pull rate limit.")
+	if s.quirks.pullLimit > 0 && !s.chargePull(w, q) {
+		writeError(w, http.StatusTooManyRequests, "TOOMANYREQUESTS", "You have reached your pull rate limit.")
 		return
 	}
 	var m manifest
 	d := digest.Digest(reference)
-	s.within(name, func(r *repository) {
+	s.withRepository(name, func(r *repository) {
 		if tagged, ok := r.tags[reference]; ok {
 			d = tagged
 		}
 		m = r.manifests[d]
 	})
-	hidden := s.traits.accepts && m.mediaType == oci.TypeIndex && !strings.Contains(strings.Join(q.Header.Values("Accept"), ","), oci.TypeIndex)
+	hidden := s.quirks.requiresAccept && m.mediaType == oci.TypeIndex && !strings.Contains(strings.Join(q.Header.Values("Accept"), ","), oci.TypeIndex)
 	if m.body == nil || hidden {
-		refuse(w, http.StatusNotFound, "MANIFEST_UNKNOWN", "manifest unknown")
+		writeError(w, http.StatusNotFound, "MANIFEST_UNKNOWN", "manifest unknown")
 		return
 	}
 	if q.Method == http.MethodGet {
-		s.count(func(c *Counts) { c.Pulls[reference]++ })
+		s.updateCounts(func(c *Counts) { c.Pulls[reference]++ })
 	}
 	w.Header().Set("Content-Type", m.mediaType)
 	if !f.NoDigest {
@@ -200,94 +200,96 @@ func (s *Server) serveManifest(w http.ResponseWriter, q *http.Request, name, ref
 	if f.NoLength {
 		_ = http.NewResponseController(w).Flush()
 	}
-	_, _ = w.Write(m.body) // the client may have gone
+	_, _ = w.Write(m.body) // fails only if the client has disconnected
 }
 
-// spend takes a GET off the pulls of its account or address, and tells what is left.
-func (s *Server) spend(w http.ResponseWriter, q *http.Request) bool {
-	who := s.whose(q)
+// chargePull counts a GET against the pull limit of its account or address, and sets the RateLimit
+// headers. It returns false if the limit is used up.
+func (s *Server) chargePull(w http.ResponseWriter, q *http.Request) bool {
+	who := s.requestUser(q)
 	if who == "" {
 		who, _, _ = net.SplitHostPort(q.RemoteAddr)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	enough := s.pulls[who] < s.traits.pulls || q.Method == http.MethodHead
+	enough := s.pulls[who] < s.quirks.pullLimit || q.Method == http.MethodHead
 	if q.Method == http.MethodGet && enough {
 		s.pulls[who]++
 	}
 	window := ";w=" + strconv.Itoa(int(pullWindow/time.Second))
-	w.Header().Set("RateLimit-Limit", strconv.Itoa(s.traits.pulls)+window)
-	w.Header().Set("RateLimit-Remaining", strconv.Itoa(s.traits.pulls-s.pulls[who])+window)
+	w.Header().Set("RateLimit-Limit", strconv.Itoa(s.quirks.pullLimit)+window)
+	w.Header().Set("RateLimit-Remaining", strconv.Itoa(s.quirks.pullLimit-s.pulls[who])+window)
 	return enough
 }
 
-// Pulls lets each account and address fetch n manifests more, where the system counts them.
+// Pulls resets the pull limit to n for each account and address. It does nothing on systems without
+// a limit.
 func (s *Server) Pulls(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.traits.pulls > 0 {
-		s.traits.pulls, s.pulls = n, map[string]int{}
+	if s.quirks.pullLimit > 0 {
+		s.quirks.pullLimit, s.pulls = n, map[string]int{}
 	}
 }
 
 func (s *Server) serveBlob(w http.ResponseWriter, q *http.Request, name string, d digest.Digest, f Fault) {
-	body, ok := s.blob(name, d)
+	body, ok := s.lookupBlob(name, d)
 	switch {
 	case !ok:
-		refuse(w, http.StatusNotFound, "BLOB_UNKNOWN", "blob unknown to registry")
-	case s.traits.storage == own:
-		s.send(w, q, d, body, f)
+		writeError(w, http.StatusNotFound, "BLOB_UNKNOWN", "blob unknown to registry")
+	case s.quirks.storage == storageInline:
+		s.sendBlob(w, q, d, body, f)
 	default:
 		at := s.URL
-		if s.traits.storage == distant {
-			at = s.elsewhere
+		if s.quirks.storage == storageSecondHost {
+			at = s.secondHostURL
 		}
-		query := url.Values{"repository": {name}, "signature": {signature(q.Method, name, d.String())}}
+		query := url.Values{"repository": {name}, "signature": {signStorageURL(q.Method, name, d.String())}}
 		http.Redirect(w, q, at+storagePath+d.String()+"?"+query.Encode(), http.StatusTemporaryRedirect)
 	}
 }
 
-func (s *Server) blob(name string, d digest.Digest) (body []byte, ok bool) {
-	s.within(name, func(r *repository) { body, ok = r.blobs[d] })
+func (s *Server) lookupBlob(name string, d digest.Digest) (body []byte, ok bool) {
+	s.withRepository(name, func(r *repository) { body, ok = r.blobs[d] })
 	return body, ok
 }
 
-// storagePath is where redirects lead.
+// storagePath is the path prefix of blob redirects.
 const storagePath = "/storage/"
 
-// signature makes a URL good for one method and one blob.
-func signature(of ...string) string {
+// signStorageURL returns the signature that makes a storage URL valid for one method and one blob.
+func signStorageURL(parts ...string) string {
 	m := hmac.New(sha256.New, []byte("registrytest"))
-	_, _ = m.Write([]byte(strings.Join(of, "\n")))
+	_, _ = m.Write([]byte(strings.Join(parts, "\n")))
 	return hex.EncodeToString(m.Sum(nil))
 }
 
 func (s *Server) serveStorage(w http.ResponseWriter, q *http.Request) {
-	defer s.enter(q, "storage")()
-	f := s.strike("storage")
-	if f.prevent(w, q, true) {
+	defer s.trackRequest(q, "storage")()
+	f := s.nextFault("storage")
+	if f.intercept(w, q, true) {
 		return
 	}
 	name, d := q.FormValue("repository"), strings.TrimPrefix(q.URL.Path, storagePath)
 	if q.Header.Get("Authorization") != "" {
-		s.stray("credentials at the storage")
+		s.recordStray("credentials at the storage")
 		http.Error(w, "only one way to log in is allowed", http.StatusBadRequest)
 		return
 	}
-	if q.FormValue("signature") != signature(q.Method, name, d) {
+	if q.FormValue("signature") != signStorageURL(q.Method, name, d) {
 		http.Error(w, "the signature does not match", http.StatusForbidden)
 		return
 	}
-	body, ok := s.blob(name, digest.Digest(d))
+	body, ok := s.lookupBlob(name, digest.Digest(d))
 	if !ok {
 		http.NotFound(w, q)
 		return
 	}
-	s.send(w, q, digest.Digest(d), body, f)
+	s.sendBlob(w, q, digest.Digest(d), body, f)
 }
 
-// send answers with a blob, or with what the fault makes of it.
-func (s *Server) send(w http.ResponseWriter, q *http.Request, d digest.Digest, body []byte, f Fault) {
+// sendBlob responds with a blob's content, as altered by the fault.
+func (s *Server) sendBlob(w http.ResponseWriter, q *http.Request, d digest.Digest, body []byte, f Fault) {
 	whole := float64(len(body))
 	if f.Corrupt && len(body) > 0 {
 		body = slices.Clone(body)
@@ -298,26 +300,26 @@ func (s *Server) send(w http.ResponseWriter, q *http.Request, d digest.Digest, b
 		q.Header.Del("Range")
 	}
 	if span := q.Header.Get("Range"); span != "" && f.Unsatisfiable != nil && f.Unsatisfiable(span) {
-		refuse(w, http.StatusRequestedRangeNotSatisfiable, "BLOB_UNKNOWN", "We don't understand your Range")
+		writeError(w, http.StatusRequestedRangeNotSatisfiable, "BLOB_UNKNOWN", "We don't understand your Range")
 		return
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	if !f.NoDigest {
 		w.Header().Set("Docker-Content-Digest", d.String())
 	}
-	out := &outlet{ResponseWriter: w, q: q, link: s.link, fault: f, count: func(n int) {
-		s.count(func(c *Counts) { c.Sent[d], c.Bytes = c.Sent[d]+float64(n)/whole, c.Bytes+n })
+	out := &blobWriter{ResponseWriter: w, q: q, link: s.link, fault: f, count: func(n int) {
+		s.updateCounts(func(c *Counts) { c.Sent[d], c.Bytes = c.Sent[d]+float64(n)/whole, c.Bytes+n })
 	}}
 	http.ServeContent(out, q, "", time.Time{}, bytes.NewReader(body))
 }
 
-func answer(w http.ResponseWriter, v any) {
+func writeJSON(w http.ResponseWriter, v any) {
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(v) // the client may have gone
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }
 
-// refuse answers with an error as the specification has it.
-func refuse(w http.ResponseWriter, status int, code, message string) {
+// writeError responds with an error in the specification's format.
+func writeError(w http.ResponseWriter, status int, code, message string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []any{map[string]string{"code": code, "message": message}}})

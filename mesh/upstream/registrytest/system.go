@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// System is a registry that a Server can stand for, by its host in references.
+// System identifies a real registry that a Server can imitate, by its host in image references.
 type System string
 
-// The systems.
+// The systems that can be imitated.
 const (
 	DockerHub   System = "docker.io"
 	GitHub      System = "ghcr.io"
@@ -19,104 +19,104 @@ const (
 	Artifactory System = "acme.jfrog.io"
 	Huawei      System = "swr.cn-north-4.myhuaweicloud.com"
 	Harbor      System = "harbor.example"
-	Plain       System = "registry.example" // the specification's, open to all
+	Plain       System = "registry.example" // follows the specification and needs no login
 )
 
-// Systems returns all of them.
+// Systems returns every System.
 func Systems() []System {
 	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain}
 }
 
-// traits are how a system differs from the specification.
-type traits struct {
-	prefix string // of the names of its repositories
+// quirks lists how a system differs from the specification.
+type quirks struct {
+	prefix string // prepended to repository names by Server.Name
 
-	scheme    string // Bearer, Basic, or "": nobody logs in
-	user      string
-	password  string
-	service   string
-	realm     string // path of the token server
-	away      bool   // the token server is on another host
-	life      time.Duration
-	silent    bool   // about how long a token lives
-	field     string // of the answer that holds the token; "": both
-	post      int    // status of POST at the token server; 0: it gives a token
-	strict    bool   // the token server refuses a scope, in place of a token for nothing
-	passwords bool   // the registry takes passwords beside tokens
-	example   bool   // the challenge of /v2/ names another's repository
-	hides     bool   // what is not there looks like what needs a login
+	scheme          string // "Bearer", "Basic", or "" for no authentication
+	user            string
+	password        string
+	service         string
+	realm           string // URL path of the token server
+	hasTokenHost    bool   // the token server is on another host
+	tokenTTL        time.Duration
+	omitsExpiry     bool   // token responses lack expires_in
+	tokenField      string // the JSON field that holds the token; "" for both standard fields
+	postStatus      int    // status of a POST to the token server; 0 issues a token
+	refusesScope    bool   // the token server answers 403 instead of issuing a token without access
+	acceptsBasic    bool   // the API accepts Basic authentication as well as tokens
+	hasExampleScope bool   // the challenge of /v2/ has a placeholder scope
+	hidesMissing    bool   // a missing repository is answered like a private one
 
-	storage storage
-	accepts bool // an index is hidden from clients that do not accept its type
+	storage        blobLocation
+	requiresAccept bool // an index is 404 unless the Accept header lists its type
 
-	page      int    // tags on a page
-	most      int    // that may be asked for; more is an error
-	opaque    string // name of the parameter with the next page's token; "": last
-	drops     string // a part of the path that the link to the next page lacks
-	verbose   bool   // a list says more than the tags
-	referrers bool   // there is a referrers API
-	catalog   bool   // there is a list of repositories, for accounts
+	pageSize       int    // the most names on one page
+	maxPageSize    int    // a larger n parameter is an error; 0 for no limit
+	pageTokenParam string // query parameter for an opaque page token; "" pages by the last name
+	linkOmits      string // a part of the path that Link headers omit
+	hasVerboseTags bool   // tag lists have additional fields, as Google's do
+	hasReferrers   bool   // the referrers API exists
+	hasCatalog     bool   // /v2/_catalog exists, for accounts only
 
-	pulls int // manifests to an account or address in pullWindow
+	pullLimit int // manifest downloads per account or address in pullWindow; 0 for no limit
 }
 
-// storage is where a system keeps blobs.
-type storage int
+// blobLocation says from where a system serves blob content.
+type blobLocation int
 
 const (
-	own     storage = iota // the registry sends them
-	sibling                // a redirect leads to another path
-	distant                // a redirect leads to another host, which takes a signature only
+	storageInline     blobLocation = iota // the API sends the bytes itself
+	storageSameHost                       // the API redirects to another path on its host
+	storageSecondHost                     // the API redirects to a signed URL on another host, which refuses credentials
 )
 
 const pullWindow = 6 * time.Hour
 
-func traitsOf(system System) traits {
+func quirksOf(system System) quirks {
 	switch system {
 	case DockerHub:
-		return traits{
+		return quirks{
 			prefix: "library/", scheme: "Bearer", user: "ann", password: "dckr_pat_1", service: "registry.docker.io",
-			realm: "/token", away: true, life: 5 * time.Minute, hides: true, storage: distant, page: 100, pulls: 100,
+			realm: "/token", hasTokenHost: true, tokenTTL: 5 * time.Minute, hidesMissing: true, storage: storageSecondHost, pageSize: 100, pullLimit: 100,
 		}
 	case GitHub:
-		return traits{
+		return quirks{
 			prefix: "acme/", scheme: "Bearer", user: "ann", password: "ghp_1", service: "ghcr.io", realm: "/token",
-			life: 5 * time.Minute, silent: true, strict: true, example: true, hides: true, storage: distant, accepts: true, page: 100,
+			tokenTTL: 5 * time.Minute, omitsExpiry: true, refusesScope: true, hasExampleScope: true, hidesMissing: true, storage: storageSecondHost, requiresAccept: true, pageSize: 100,
 		}
 	case Google:
-		return traits{
+		return quirks{
 			prefix: "acme/images/", scheme: "Bearer", user: "_json_key", password: "{\n  \"type\": \"service_account\"\n}\n",
-			realm: "/v2/token", life: time.Hour, field: "token", post: http.StatusNotFound, storage: sibling, page: 10_000,
-			verbose: true, referrers: true, catalog: true,
+			realm: "/v2/token", tokenTTL: time.Hour, tokenField: "token", postStatus: http.StatusNotFound, storage: storageSameHost, pageSize: 10_000,
+			hasVerboseTags: true, hasReferrers: true, hasCatalog: true,
 		}
 	case Amazon:
-		return traits{
-			scheme: "Basic", user: "AWS", password: "first", storage: distant, page: 100, most: 1000, opaque: "last", referrers: true, catalog: true,
+		return quirks{
+			scheme: "Basic", user: "AWS", password: "first", storage: storageSecondHost, pageSize: 100, maxPageSize: 1000, pageTokenParam: "last", hasReferrers: true, hasCatalog: true,
 		}
 	case Quay:
-		return traits{
-			prefix: "acme/", scheme: "Bearer", user: "acme+robot", password: "ROBOT", realm: "/v2/auth", life: time.Hour,
-			silent: true, field: "token", post: http.StatusMethodNotAllowed, storage: distant, page: 100, opaque: "next_page", referrers: true, catalog: true,
+		return quirks{
+			prefix: "acme/", scheme: "Bearer", user: "acme+robot", password: "ROBOT", realm: "/v2/auth", tokenTTL: time.Hour,
+			omitsExpiry: true, tokenField: "token", postStatus: http.StatusMethodNotAllowed, storage: storageSecondHost, pageSize: 100, pageTokenParam: "next_page", hasReferrers: true, hasCatalog: true,
 		}
 	case GitLab:
-		return traits{
+		return quirks{
 			prefix: "acme/shop/", scheme: "Bearer", user: "gitlab+deploy-token-1", password: "gldt-1", service: "container_registry",
-			realm: "/jwt/auth", away: true, life: 5 * time.Minute, silent: true, field: "token", post: http.StatusNotFound, hides: true, page: 100,
+			realm: "/jwt/auth", hasTokenHost: true, tokenTTL: 5 * time.Minute, omitsExpiry: true, tokenField: "token", postStatus: http.StatusNotFound, hidesMissing: true, pageSize: 100,
 		}
 	case Artifactory:
-		return traits{
+		return quirks{
 			prefix: "docker-remote/acme/", scheme: "Bearer", user: "ann", password: "AKC1", realm: "/artifactory/api/docker/docker-remote/v2/token",
-			life: time.Hour, post: http.StatusUnauthorized, passwords: true, storage: sibling, page: 1000, drops: "docker-remote/", referrers: true, catalog: true,
+			tokenTTL: time.Hour, postStatus: http.StatusUnauthorized, acceptsBasic: true, storage: storageSameHost, pageSize: 1000, linkOmits: "docker-remote/", hasReferrers: true, hasCatalog: true,
 		}
 	case Huawei:
-		return traits{
-			prefix: "acme/", scheme: "Bearer", user: "cn-north-4@AK1", password: "login-key", realm: "/token", life: 30 * time.Minute, page: 100,
+		return quirks{
+			prefix: "acme/", scheme: "Bearer", user: "cn-north-4@AK1", password: "login-key", realm: "/token", tokenTTL: 30 * time.Minute, pageSize: 100,
 		}
 	case Harbor:
-		return traits{
+		return quirks{
 			prefix: "library/", scheme: "Bearer", user: "robot$mirror", password: "robot", service: "harbor-registry", realm: "/service/token",
-			life: 30 * time.Minute, field: "token", post: http.StatusMethodNotAllowed, passwords: true, page: 100, referrers: true, catalog: true,
+			tokenTTL: 30 * time.Minute, tokenField: "token", postStatus: http.StatusMethodNotAllowed, acceptsBasic: true, pageSize: 100, hasReferrers: true, hasCatalog: true,
 		}
 	}
-	return traits{page: 100, referrers: true, catalog: true}
+	return quirks{pageSize: 100, hasReferrers: true, hasCatalog: true}
 }

@@ -64,7 +64,7 @@ func TestTokenServerOnThisMachine(t *testing.T) {
 			w.Header().Set("WWW-Authenticate", `Bearer realm="`+realm+`"`)
 			w.WriteHeader(http.StatusUnauthorized)
 		})
-		if _, err := r.Head(t.Context(), "app", "v1"); !errors.Is(err, oci.ErrUnavailable) || !errors.Is(err, errNear) {
+		if _, err := r.Head(t.Context(), "app", "v1"); !errors.Is(err, oci.ErrUnavailable) || !errors.Is(err, errLocalAddress) {
 			t.Errorf("%s: got %v, want a refusal", realm, err)
 		}
 	}
@@ -84,14 +84,14 @@ func TestRedirectToThisMachine(t *testing.T) {
 		}
 		http.Redirect(w, q, own.URL, http.StatusTemporaryRedirect)
 	})
-	if _, _, err := r.Blob(t.Context(), "app", oci.Descriptor{Digest: digest.FromString("private")}, 0); !errors.Is(err, errNear) {
+	if _, _, err := r.Blob(t.Context(), "app", oci.Descriptor{Digest: digest.FromString("private")}, 0); !errors.Is(err, errLocalAddress) {
 		t.Errorf("got %v, want a refusal", err)
 	}
 	var last error
 	for _, err := range r.Tags(t.Context(), "app") {
 		last = err
 	}
-	if !errors.Is(last, errNear) {
+	if !errors.Is(last, errLocalAddress) {
 		t.Errorf("got %v, want a refusal", last)
 	}
 	if reached.Load() != 0 {
@@ -101,29 +101,29 @@ func TestRedirectToThisMachine(t *testing.T) {
 
 // TestReach says which addresses mean something here alone. It connects to none.
 func TestReach(t *testing.T) {
-	for address, want := range map[string]reach{
-		"93.184.215.14": everywhere, "10.0.0.1": everywhere, "192.168.1.1": everywhere, "2001:db8::1": everywhere, "fd00::1": everywhere,
-		"127.0.0.1": loopback, "127.255.0.9": loopback, "::1": loopback, "0.0.0.0": loopback, "::": loopback, "::ffff:127.0.0.1": loopback,
-		"64:ff9b::7f00:1": loopback, "169.254.1.1": linkLocal, "fe80::1%eth0": linkLocal,
-		"169.254.169.254": metadata, "::ffff:169.254.169.254": metadata, "64:ff9b::a9fe:a9fe": metadata, "fd00:ec2::254": metadata, "100.100.100.200": metadata,
+	for address, want := range map[string]addressClass{
+		"93.184.215.14": classRoutable, "10.0.0.1": classRoutable, "192.168.1.1": classRoutable, "2001:db8::1": classRoutable, "fd00::1": classRoutable,
+		"127.0.0.1": classLoopback, "127.255.0.9": classLoopback, "::1": classLoopback, "0.0.0.0": classLoopback, "::": classLoopback, "::ffff:127.0.0.1": classLoopback,
+		"64:ff9b::7f00:1": classLoopback, "169.254.1.1": classLinkLocal, "fe80::1%eth0": classLinkLocal,
+		"169.254.169.254": classMetadata, "::ffff:169.254.169.254": classMetadata, "64:ff9b::a9fe:a9fe": classMetadata, "fd00:ec2::254": classMetadata, "100.100.100.200": classMetadata,
 	} {
-		if got := reachOf(netip.MustParseAddr(address)); got != want {
+		if got := classifyIP(netip.MustParseAddr(address)); got != want {
 			t.Errorf("%s has reach %d, want %d", address, got, want)
 		}
 	}
-	if reachOfAddress("unreadable") == everywhere {
+	if classifyHostPort("unreadable") == classRoutable {
 		t.Error("what cannot be read would be dialled")
 	}
 }
 
 // TestControl: a registry may lead to addresses of its own kind, and of no other.
 func TestControl(t *testing.T) {
-	addresses := map[reach]string{everywhere: "10.0.0.1:80", loopback: "127.0.0.1:80", linkLocal: "[fe80::1%eth0]:80", metadata: "169.254.169.254:80"}
+	addresses := map[addressClass]string{classRoutable: "10.0.0.1:80", classLoopback: "127.0.0.1:80", classLinkLocal: "[fe80::1%eth0]:80", classMetadata: "169.254.169.254:80"}
 	for own := range addresses {
-		var n network
-		n.near.Store(int32(own))
+		var n guardedTransport
+		n.registryClass.Store(int32(own))
 		for to, address := range addresses {
-			if err := n.control("tcp", address, nil); (err == nil) != (to == everywhere || to == own) {
+			if err := n.checkDialAddress("tcp", address, nil); (err == nil) != (to == classRoutable || to == own) {
 				t.Errorf("from reach %d to %s: %v", own, address, err)
 			}
 		}
@@ -132,12 +132,12 @@ func TestControl(t *testing.T) {
 
 // TestMayName: a proxy dials by itself, so what it is asked for is looked at.
 func TestMayName(t *testing.T) {
-	var n network
+	var n guardedTransport
 	for host, want := range map[string]bool{
 		"storage.example": true, "storage.xn--p1ai": true, "s3.example.": true, "10.0.0.1": true,
 		"169.254.169.254": false, "::1": false, "2130706433": false, "0x7f.1": false, "127.1": false, "127.1.": false, "0177.0.0.0x1": false,
 	} {
-		if n.mayName(host) != want {
+		if n.allowsProxiedHost(host) != want {
 			t.Errorf("%s: %v", host, !want)
 		}
 	}
@@ -227,7 +227,7 @@ func TestWhyUnreachable(t *testing.T) {
 	_, untrusted := r.Head(t.Context(), "app", "v1")
 	for want, err := range map[string]error{
 		"its certificate is not trusted": untrusted,
-		"its name is not known":          r.unreachable(&net.DNSError{IsNotFound: true}),
+		"its name is not known":          r.unreachableError(&net.DNSError{IsNotFound: true}),
 	} {
 		var known *oci.Error
 		if !errors.As(err, &known) || !strings.Contains(known.Message, want) {

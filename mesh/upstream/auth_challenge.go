@@ -5,16 +5,16 @@ import (
 	"strings"
 )
 
-// challenge is how a registry says to log in.
+// challenge is one authentication challenge of a WWW-Authenticate header.
 type challenge struct {
-	scheme  string // basic or bearer
-	realm   string // of the token server
+	scheme  string // in lower case, such as "basic" or "bearer"
+	realm   string // URL of the token server
 	service string
 }
 
-// choose returns the challenge to follow: one that names a token server, or else
-// Basic. Others, such as Negotiate, are for other programs.
-func choose(h http.Header) (challenge, bool) {
+// selectChallenge returns the first Bearer challenge that names a token server, or else a Basic
+// challenge. Other schemes, such as Negotiate, are ignored.
+func selectChallenge(h http.Header) (challenge, bool) {
 	var basic challenge
 	for _, value := range h.Values("WWW-Authenticate") {
 		for _, c := range parseChallenges(value) {
@@ -29,9 +29,8 @@ func choose(h http.Header) (challenge, bool) {
 	return basic, basic.scheme != ""
 }
 
-// parseChallenges reads a WWW-Authenticate header as RFC 9110, section 11.6.1, has
-// it: a comma separates parameters, and challenges too. It makes the most of what
-// does not follow the grammar.
+// parseChallenges parses a WWW-Authenticate header (RFC 9110, section 11.6.1), in which commas
+// separate both parameters and challenges. It skips malformed parts instead of failing.
 func parseChallenges(s string) []challenge {
 	var all []challenge
 	for s != "" {
@@ -42,7 +41,7 @@ func parseChallenges(s string) []challenge {
 			continue
 		}
 		after := strings.TrimLeft(rest, " \t")
-		if !strings.HasPrefix(after, "=") { // no parameter: a scheme begins
+		if !strings.HasPrefix(after, "=") { // a name without "=" starts a new challenge
 			all = append(all, challenge{scheme: strings.ToLower(name)})
 			s = rest
 			continue
@@ -62,7 +61,7 @@ func parseChallenges(s string) []challenge {
 	return all
 }
 
-// cutToken splits s after the characters that may be in a name.
+// cutToken splits s after its leading scheme or parameter name.
 func cutToken(s string) (token, rest string) {
 	i := strings.IndexAny(s, " \t,=\"")
 	if i < 0 {
@@ -71,7 +70,7 @@ func cutToken(s string) (token, rest string) {
 	return s[:i], s[i:]
 }
 
-// cutValue splits s after a value, which may be quoted.
+// cutValue splits s after its leading parameter value, and unquotes that value.
 func cutValue(s string) (value, rest string) {
 	if !strings.HasPrefix(s, `"`) {
 		i := strings.IndexAny(s, " \t,")

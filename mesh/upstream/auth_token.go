@@ -1,0 +1,334 @@
+package upstream
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Token authorises requests that read one repository.
+type Token struct {
+	// Value is the Authorization header. It is "Bearer …", or "Basic …" with the password itself
+	// if the registry has no token server. It is empty if no authentication is needed.
+	Value string `json:"value"`
+	// Expires is when to renew the token, which is before the registry stops accepting it. It is
+	// zero if no expiry is known.
+	Expires time.Time `json:"expires"`
+}
+
+func (t Token) isFresh() bool {
+	return t.Value != "" && (t.Expires.IsZero() || time.Now().Before(t.Expires))
+}
+
+// Tokens supplies tokens for pulling from a repository. A Registry that logs in implements it.
+// Several clients can share one client's account and tokens if their Config.Tokens forwards to that
+// client.
+//
+// The argument refused is the value of the last token that the registry rejected, or "". Token
+// returns a different one.
+type Tokens interface {
+	Token(ctx context.Context, repository, refused string) (Token, error)
+}
+
+// defaultTokenTTL is the lifetime that the specification gives a token without expires_in.
+const defaultTokenTTL = 60 * time.Second
+
+// Limits on a token server's response.
+const (
+	maxTokenTTL      = 24 * time.Hour
+	maxTokenResponse = 256 << 10
+)
+
+// maxCachedTokens is the most repositories whose tokens are cached.
+const maxCachedTokens = 10_000
+
+// repoAuth is the last challenge and the current token for one repository.
+type repoAuth struct {
+	challenge challenge
+	token     Token
+}
+
+// authCache stores a repoAuth for each repository. The key is never the scope in the challenge,
+// because some registries send an example scope for /v2/, and others a wider scope than necessary.
+type authCache struct {
+	mu           sync.Mutex
+	byRepository map[string]repoAuth
+}
+
+func (g *authCache) get(repository string) repoAuth {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.byRepository[repository]
+}
+
+func (g *authCache) update(repository string, change func(*repoAuth)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	auth, isCached := g.byRepository[repository]
+	if g.byRepository == nil || !isCached && len(g.byRepository) >= maxCachedTokens {
+		g.byRepository = map[string]repoAuth{} // clearing is cheap: each entry costs one request to restore
+	}
+	change(&auth)
+	g.byRepository[repository] = auth
+}
+
+// currentToken returns the token for a request's first attempt. It renews a token that is about to
+// expire. If that fails, it returns the old one, which the registry may still accept.
+func (r *Registry) currentToken(ctx context.Context, repository string) Token {
+	token := r.authCache.get(repository).token
+	if token.Value == "" || token.isFresh() {
+		return token
+	}
+	if other, err := r.Token(ctx, repository, token.Value); err == nil {
+		return other
+	}
+	return token
+}
+
+// Token implements Tokens. It returns the cached token for a repository, or a new one if that has
+// expired or was refused. Concurrent calls share one request to the token server.
+func (r *Registry) Token(ctx context.Context, repository, refused string) (Token, error) {
+	repository, err := r.normalizeRepository(repository)
+	if err != nil {
+		return Token{}, err
+	}
+	token, err := r.renewToken(ctx, repository, refused)
+	if err == nil && refused != "" && token.Value == refused {
+		// This call shared a renewal with a caller that did not know about the refusal.
+		return r.renewToken(ctx, repository, refused)
+	}
+	return token, err
+}
+
+func (r *Registry) renewToken(ctx context.Context, repository, refused string) (Token, error) {
+	return r.renewals.do(ctx, repository, func() (Token, error) {
+		known := r.authCache.get(repository)
+		if known.token.isFresh() && known.token.Value != refused {
+			return known.token, nil
+		}
+		var token Token
+		var err error
+		if r.cfg.Tokens != nil {
+			token, err = r.cfg.Tokens.Token(ctx, repository, refused)
+		} else {
+			token, err = r.login(ctx, repository, refused)
+		}
+		if err != nil {
+			return Token{}, err
+		}
+		r.authCache.update(repository, func(g *repoAuth) { g.token = token })
+		return token, nil
+	})
+}
+
+// login obtains a new token by following the registry's last challenge.
+func (r *Registry) login(ctx context.Context, repository, refused string) (Token, error) {
+	c := r.authCache.get(repository).challenge
+	if c.scheme == "" {
+		// Another client needs a token before this one has seen a challenge.
+		open, err := r.probeChallenge(ctx, repository)
+		if err != nil || open {
+			return Token{}, err
+		}
+		c = r.authCache.get(repository).challenge
+	}
+	if c.scheme == "basic" {
+		creds, err := r.credentials.get(ctx, func(l credentials) bool { return l.basicAuth() == refused })
+		if err == nil && creds == (credentials{}) {
+			err = errAccountRequired
+		}
+		if err != nil {
+			return Token{}, r.credentialsError(err)
+		}
+		return Token{Value: creds.basicAuth()}, nil
+	}
+	creds, err := r.credentials.get(ctx, func(l credentials) bool { return r.credentials.isLockedOut(l, repository) })
+	if err != nil {
+		return Token{}, r.credentialsError(err)
+	}
+	token, err := r.fetchToken(ctx, c, repository, creds)
+	switch {
+	case IsRefusedLogin(err):
+		r.credentials.lockOut(creds, repository)
+	case err == nil && creds != (credentials{}):
+		r.credentials.hasSucceeded.Store(true)
+	}
+	switch statusCode(err) {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusBadRequest:
+		// The helper's password may have expired, so ask the helper for a new one.
+		if other, helperErr := r.credentials.get(ctx, func(l credentials) bool { return l == creds }); helperErr == nil {
+			return r.fetchToken(ctx, c, repository, other)
+		}
+	}
+	return token, err
+}
+
+// credentialsError converts a failure to obtain usable credentials into an oci error.
+func (r *Registry) credentialsError(err error) error {
+	if errors.Is(err, errAccountRequired) || errors.Is(err, errPasswordRefused) {
+		return oci.ErrDenied.Because("%s requires another account", r.cfg.Host).Wrap(err)
+	}
+	return oci.ErrUnavailable.Because("the credential helper for %s fails", r.cfg.Host).Wrap(err)
+}
+
+// probeChallenge makes the registry send its challenge, with a request that does not count as a
+// pull. It reports whether the repository needs no authentication.
+func (r *Registry) probeChallenge(ctx context.Context, repository string) (isPublic bool, err error) {
+	q, err := r.newRequest(repository, "tags", "list", oci.ErrNameUnknown)
+	if err != nil {
+		return false, err
+	}
+	if err := r.budget.checkRetryAfter(r.cfg.Host); err != nil {
+		return false, err
+	}
+	q.url.RawQuery = "n=1"
+	resp, err := r.sendWithRedirects(ctx, q, "")
+	if err != nil {
+		return false, r.unreachableError(err)
+	}
+	if resp.StatusCode != http.StatusUnauthorized {
+		resp, err = r.checkResponse(resp, q)
+		if err == nil {
+			drainAndClose(resp)
+		}
+		return err == nil, err
+	}
+	drainAndClose(resp)
+	return false, r.storeChallenge(ctx, repository, resp)
+}
+
+// storeChallenge caches the challenge of a 401 response. If the response has none, it takes that of
+// /v2/.
+func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *http.Response) error {
+	c, ok := selectChallenge(resp.Header)
+	if !ok {
+		u := *r.base
+		u.Path += "/v2/"
+		ping, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, "")
+		if err != nil {
+			return r.unreachableError(err)
+		}
+		drainAndClose(ping)
+		if c, ok = selectChallenge(ping.Header); !ok {
+			return oci.ErrDenied.Because("%s does not say how to log in", r.cfg.Host)
+		}
+	}
+	r.authCache.update(repository, func(g *repoAuth) { g.challenge = c })
+	return nil
+}
+
+// fetchToken requests a token for pulling from one repository. The token server may be on another
+// host. It is the only host besides the registry that receives the password.
+func (r *Registry) fetchToken(ctx context.Context, c challenge, repository string, creds credentials) (Token, error) {
+	release, err := acquireSlot(ctx, r.requestSlots)
+	if err != nil {
+		return Token{}, err
+	}
+	defer release()
+	req, err := r.newTokenRequest(ctx, c, repository, creds)
+	if err != nil {
+		return Token{}, err
+	}
+	resp, err := r.transport.RoundTrip(req)
+	if err != nil {
+		return Token{}, oci.ErrUnavailable.Because("the token server of %s cannot be reached", r.cfg.Host).Wrap(errors.Join(errNoResponse, err))
+	}
+	if resp.StatusCode != http.StatusOK {
+		drainAndClose(resp)
+		return Token{}, r.tokenServerError(resp)
+	}
+	body, err := readBody(resp, maxTokenResponse)
+	if err != nil {
+		return Token{}, oci.ErrUnavailable.Because("the token server of %s cannot be reached", r.cfg.Host).Wrap(errors.Join(errNoResponse, err))
+	}
+	token, err := parseToken(body, time.Now())
+	if err != nil {
+		return Token{}, oci.ErrUnavailable.Because("the token server of %s gives no token", r.cfg.Host).Wrap(err)
+	}
+	return token, nil
+}
+
+// tokenServerError converts a token server's response that is not 200 into an error. Redirects are
+// errors too, because their target must not receive the password.
+func (r *Registry) tokenServerError(resp *http.Response) error {
+	_, _, hasPassword := resp.Request.BasicAuth()
+	a := &statusError{status: resp.StatusCode, retryAt: parseRetryAfter(resp.Header, time.Now())}
+	a.isLoginRefused = a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
+	switch {
+	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
+		return oci.ErrTooManyRequests.Because("the token server of %s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
+	case a.status == http.StatusUnauthorized || a.status == http.StatusForbidden:
+		return oci.ErrDenied.Because("the token server of %s refuses this account", r.cfg.Host).Wrap(a)
+	}
+	return oci.ErrUnavailable.Because("the token server of %s answered %d", r.cfg.Host, a.status).Wrap(a)
+}
+
+// newTokenRequest builds a GET with Basic authentication, which all token servers accept, or a POST
+// if the password is a refresh token.
+func (r *Registry) newTokenRequest(ctx context.Context, c challenge, repository string, creds credentials) (*http.Request, error) {
+	u, err := url.Parse(c.realm)
+	if err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http" {
+		return nil, oci.ErrUnavailable.Because("%s names a token server that has no address", r.cfg.Host)
+	}
+	if r.base.Scheme == "https" && u.Scheme != "https" {
+		return nil, oci.ErrUnavailable.Because("%s names a token server without TLS", r.cfg.Host)
+	}
+	form := u.Query()
+	form.Set("scope", tokenScope(repository))
+	if c.service != "" {
+		form.Set("service", c.service)
+	}
+	if creds.user == refreshTokenUser {
+		form.Set("grant_type", "refresh_token")
+		form.Set("client_id", "flotilla")
+		form.Set("refresh_token", creds.password)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, u.String(), strings.NewReader(form.Encode()))
+		if err != nil {
+			return nil, err
+		}
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		r.setClientHeaders(req)
+		return req, nil
+	}
+	u.RawQuery = form.Encode()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	r.setClientHeaders(req)
+	if creds != (credentials{}) {
+		req.SetBasicAuth(creds.user, creds.password)
+	}
+	return req, nil
+}
+
+// parseToken parses a token server's response that arrived at now. The token expires after three
+// quarters of its lifetime, so that it is renewed in time.
+func parseToken(body []byte, now time.Time) (Token, error) {
+	var a struct {
+		Token       string      `json:"token"`
+		AccessToken string      `json:"access_token"`
+		ExpiresIn   json.Number `json:"expires_in"`
+	}
+	if err := json.Unmarshal(body, &a); err != nil {
+		return Token{}, err
+	}
+	if a.Token == "" {
+		a.Token = a.AccessToken
+	}
+	if a.Token == "" {
+		return Token{}, errors.New("neither token nor access_token")
+	}
+	ttl := defaultTokenTTL
+	if seconds, err := a.ExpiresIn.Float64(); err == nil && seconds > 0 {
+		ttl = time.Duration(min(seconds, maxTokenTTL.Seconds()) * float64(time.Second))
+	}
+	return Token{Value: "Bearer " + a.Token, Expires: now.Add(ttl * 3 / 4)}, nil
+}

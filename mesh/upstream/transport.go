@@ -1,0 +1,219 @@
+package upstream
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// Timeouts of one request. The timeout for a stalled body is set by whoever reads it.
+const (
+	connectTimeout        = 10 * time.Second
+	responseHeaderTimeout = 30 * time.Second
+)
+
+type proxyFunc = func(*http.Request) (*url.URL, error)
+
+// guardedTransport sends requests to the registry and to the hosts that it refers to: token servers
+// and blob storage. The operator chose only the registry's address. The other hosts must therefore
+// not be loopback, link-local or cloud metadata addresses, or a registry could make this client call
+// the machine's own services (SSRF).
+type guardedTransport struct {
+	registryURL *url.URL
+	proxy       proxyFunc
+
+	direct  *http.Transport // for the registry itself
+	guarded *http.Transport // for all other hosts; checks each address before it connects
+	proxied *http.Transport // for any host for which a proxy is configured
+
+	registryClass atomic.Int32 // the addressClass of the registry's address at the last connection
+}
+
+func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*guardedTransport, error) {
+	n := &guardedTransport{registryURL: registryURL, proxy: proxy}
+	config, err := newTLSConfig(ca)
+	if err != nil {
+		return nil, err
+	}
+	if ip, err := netip.ParseAddr(registryURL.Hostname()); err == nil {
+		n.registryClass.Store(int32(classifyIP(ip)))
+	}
+	dialer := &net.Dialer{Timeout: connectTimeout}
+	n.direct = newTransport(config, func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dialer.DialContext(ctx, network, address)
+		if err == nil {
+			n.registryClass.Store(int32(classifyHostPort(conn.RemoteAddr().String())))
+		}
+		return conn, err
+	})
+	n.guarded = newTransport(config, (&net.Dialer{Timeout: connectTimeout, Control: n.checkDialAddress}).DialContext)
+	n.proxied = newTransport(config, dialer.DialContext)
+	n.proxied.Proxy = proxy
+	return n, nil
+}
+
+// newTLSConfig returns a configuration that trusts ca in addition to the system's roots.
+func newTLSConfig(ca []byte) (*tls.Config, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if len(ca) == 0 {
+		return config, nil
+	}
+	pool, err := x509.SystemCertPool()
+	if err != nil {
+		pool = x509.NewCertPool()
+	}
+	if !pool.AppendCertsFromPEM(ca) {
+		return nil, errors.New("the CA has no certificate in PEM")
+	}
+	config.RootCAs = pool
+	return config, nil
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func newTransport(config *tls.Config, dial dialFunc) *http.Transport {
+	return &http.Transport{
+		DialContext:            dial,
+		TLSClientConfig:        config.Clone(),
+		ForceAttemptHTTP2:      true,
+		DisableCompression:     true, // transparent decompression would hide the length and change the bytes
+		TLSHandshakeTimeout:    connectTimeout,
+		ResponseHeaderTimeout:  responseHeaderTimeout,
+		ExpectContinueTimeout:  time.Second,
+		IdleConnTimeout:        90 * time.Second,
+		MaxIdleConnsPerHost:    maxRequests,
+		MaxIdleConns:           4 * maxRequests,
+		MaxResponseHeaderBytes: 1 << 20,
+	}
+}
+
+func (n *guardedTransport) closeIdleConnections() {
+	n.direct.CloseIdleConnections()
+	n.guarded.CloseIdleConnections()
+	n.proxied.CloseIdleConnections()
+}
+
+// isRegistryURL reports whether u has the registry's scheme, host and port. Only such URLs receive
+// tokens.
+func (n *guardedTransport) isRegistryURL(u *url.URL) bool {
+	return u.Scheme == n.registryURL.Scheme && strings.EqualFold(hostPort(u), hostPort(n.registryURL))
+}
+
+func hostPort(u *url.URL) string {
+	port := u.Port()
+	if port == "" {
+		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
+	}
+	return net.JoinHostPort(u.Hostname(), port)
+}
+
+// RoundTrip implements http.RoundTripper. It does not follow redirects.
+func (n *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	isRegistry := n.isRegistryURL(req.URL)
+	proxyURL, err := n.proxy(req)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("choose a proxy: %w", err)
+	case proxyURL != nil && !isRegistry && !n.allowsProxiedHost(req.URL.Hostname()):
+		return nil, errLocalAddress
+	case proxyURL != nil:
+		return n.proxied.RoundTrip(req)
+	case isRegistry:
+		return n.direct.RoundTrip(req)
+	}
+	return n.guarded.RoundTrip(req)
+}
+
+// addressClass classifies an IP address by how local its meaning is.
+type addressClass int32
+
+const (
+	classRoutable  addressClass = iota // public addresses, and the operator's private networks
+	classLoopback                      // this machine
+	classLinkLocal                     // the network segment of this machine
+	classMetadata                      // a cloud's metadata service, which hands out this machine's credentials
+)
+
+var errLocalAddress = errors.New("the registry leads to an address that is for this machine only")
+
+// checkDialAddress is the dialer's Control function. It runs after name resolution, so no DNS name
+// can lead to a forbidden address.
+func (n *guardedTransport) checkDialAddress(_, address string, _ syscall.RawConn) error {
+	if !n.allowsClass(classifyHostPort(address)) {
+		return errLocalAddress
+	}
+	return nil
+}
+
+// allowsClass reports whether the registry may refer to an address of the given class. A local class
+// is allowed only if the registry's own address is of that class.
+func (n *guardedTransport) allowsClass(to addressClass) bool {
+	return to == classRoutable || to == addressClass(n.registryClass.Load())
+}
+
+// allowsProxiedHost reports whether a request for host may go to a proxy. The proxy resolves names
+// and applies its own rules, so only literal addresses are checked here. A host that looks numeric
+// must be a well-formed address.
+func (n *guardedTransport) allowsProxiedHost(host string) bool {
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return n.allowsClass(classifyIP(ip))
+	}
+	last := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]
+	_, err := strconv.ParseUint(strings.TrimSuffix(last, "."), 0, 64)
+	return err != nil // refuses forms such as 2130706433 or 0x7f.1, which some resolvers read as 127.0.0.1
+}
+
+// classifyHostPort returns the class of an "ip:port" address.
+func classifyHostPort(address string) addressClass {
+	a, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return classLoopback // an unparsable address counts as local, to be safe
+	}
+	return classifyIP(a.Addr())
+}
+
+// metadataAddresses are the addresses at which clouds serve a machine's credentials. After the
+// common one come AWS containers, AWS over IPv6, Alibaba, Azure's host agent and Oracle's older
+// service.
+var metadataAddresses = []netip.Addr{
+	netip.MustParseAddr("169.254.169.254"),
+	netip.MustParseAddr("169.254.170.2"),
+	netip.MustParseAddr("fd00:ec2::254"),
+	netip.MustParseAddr("100.100.100.200"),
+	netip.MustParseAddr("168.63.129.16"),
+	netip.MustParseAddr("192.0.0.192"),
+}
+
+// nat64 is the IPv6 prefix through which IPv4 addresses can be reached (RFC 6052).
+var nat64 = netip.MustParsePrefix("64:ff9b::/96")
+
+func classifyIP(ip netip.Addr) addressClass {
+	ip = ip.WithZone("").Unmap()
+	if nat64.Contains(ip) {
+		b := ip.As16()
+		ip = netip.AddrFrom4([4]byte(b[12:]))
+	}
+	for _, m := range metadataAddresses {
+		if ip == m {
+			return classMetadata
+		}
+	}
+	switch {
+	case ip.IsLoopback(), ip.IsUnspecified(): // a connection to the unspecified address reaches this machine
+		return classLoopback
+	case ip.IsLinkLocalUnicast(), ip.IsLinkLocalMulticast():
+		return classLinkLocal
+	}
+	return classRoutable
+}
