@@ -1,6 +1,12 @@
 package node
 
-import "github.com/flotilla-registry/flotilla/api/admin"
+import (
+	"context"
+	"io"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
+)
 
 // These aliases keep released names working. Package admin defines and documents the types.
 type (
@@ -60,3 +66,19 @@ const (
 	SyncCurrent   = admin.SyncCurrent
 	SyncBehind    = admin.SyncBehind
 )
+
+// Names of the entries of a backup archive.
+const (
+	ArchiveBlobs     = backup.BlobsPrefix
+	ArchiveCatalogue = backup.MetadataEntry
+)
+
+// Backup implements api.Archive.
+func (n *Node) Backup(ctx context.Context, w io.Writer, blobs bool) error {
+	return n.archiver.Backup(ctx, w, blobs)
+}
+
+// Restore implements api.Archive.
+func (n *Node) Restore(ctx context.Context, r io.Reader) (any, error) {
+	return n.archiver.Restore(ctx, r)
+}

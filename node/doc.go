@@ -28,7 +28,6 @@
 //
 //	admin.go      drain, remove and garbage collection, for the admin API
 //	purge.go      freeing the space of deleted images now
-//	archive.go    backup and restore
 //	where.go      which members hold an image
 //	holdings.go   the same of the latest images, for the first web page
 //	progress.go   how much of what a zone lacks has arrived, and why no more does
@@ -46,7 +45,6 @@
 //	metrics.go    /metrics
 //	timings.go    its histograms of latencies, and what operators forget
 //	metricport.go a port of its own for /metrics
-//	lastbackup.go when the last backup was taken
 //	compat.go     released names of types that moved to other packages
 //
 // Only this package knows all parts of a process: the packages mesh and metadata do not

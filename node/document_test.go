@@ -163,7 +163,7 @@ func TestUpstreamPasswordSurvivesNewSecret(t *testing.T) {
 		}
 		c.nodes[0].Stop()
 		c.restart(0)
-		c.awaitTogether()
+		c.awaitVoters(1)
 	}
 	revision := func() uint64 {
 		stored, err := c.nodes[0].catalog.Settings("upstream/")

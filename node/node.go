@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -37,18 +38,18 @@ type Node struct {
 	memberClient *http.Client // for requests to members about blobs and garbage collection
 	joinClient   *http.Client // for the join requests, which need no membership
 
-	disk    *disk.Store
-	members *mesh.Members
-	catalog *metadata.Catalog
-	pins    *pins
-	mirror  *mirror.Mirror
-	blobs   *mesh.Blobs
-	metrics *metrics
-	timings *timings
+	disk     *disk.Store
+	members  *mesh.Members
+	catalog  *metadata.Catalog
+	pins     *pins
+	mirror   *mirror.Mirror
+	blobs    *mesh.Blobs
+	archiver *backup.Archiver
+	metrics  *metrics
+	timings  *timings
 
 	metricsLn     net.Listener // nil: the public port has /metrics
 	metricsServer *http.Server
-	lastBackup    atomic.Int64 // Unix time; 0: none
 
 	publicLn  net.Listener
 	pair      *keyPair       // nil: no TLS on the public port
@@ -143,7 +144,6 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 	if n.folder, err = openFolder(n.cfg.Data); err != nil {
 		return err
 	}
-	n.recallBackup()
 	if err := n.openTrust(); err != nil {
 		return err
 	}
@@ -166,6 +166,7 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 		return err
 	}
 	n.mirror.Use(n.blobs)
+	n.archiver = n.openArchiver()
 	n.lookAgain = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.lookAgain.Stop()
 	n.metrics = newMetrics(n)

@@ -4,6 +4,7 @@ package node
 // other only through small interfaces that they declare.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -52,6 +54,18 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
 	}
 	return mesh.NewBlobs(cfg), nil
+}
+
+func (n *Node) openArchiver() *backup.Archiver {
+	return backup.New(backup.Config{
+		Catalog:   n.catalog,
+		Blobs:     n.blobs,
+		Disk:      n.disk,
+		IsOpen:    func() bool { return n.auth.Open() },
+		UnusedTTL: cmp.Or(n.cfg.Unused, 24*time.Hour),
+		TimeFile:  n.folder.path("last-backup"),
+		Log:       n.log,
+	})
 }
 
 // openTrust reads the secrets. A node that creates a mesh may make one; a node that joins must
@@ -290,7 +304,7 @@ func (n *Node) servePublic() (err error) {
 		Latest:  n.Holdings,
 		Admin: api.Admin{
 			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
-			Members: n, Collector: n, Archive: n, Checker: n, Pinner: n, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
+			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
 			Sections: n.mirror.Sections(),
 		},
 		Auth:       n.auth,

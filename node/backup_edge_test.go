@@ -3,13 +3,16 @@ package node
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/opencontainers/go-digest"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
 )
 
 // TestBackupWhileNamesGo: a blob that nothing names any more is left out of a
@@ -19,24 +22,42 @@ func TestBackupWhileNamesGo(t *testing.T) {
 	n, img := c.nodes[0], newImage(1000)
 	c.push(0, "app", "v1", img)
 	d := img.layer()
-	names, err := n.catalog.Backup(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer names.Close()
 	if err := os.Remove(c.blobFile(0, d)); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.archiveBlobs(t.Context(), tar.NewWriter(io.Discard), names); err == nil {
+	if err := n.Backup(t.Context(), io.Discard, true); err == nil {
 		t.Error("a blob is missing and the backup is none the wiser")
 	}
-	if _, err := n.catalog.DeleteManifest(t.Context(), "app", img.digest); err != nil {
-		t.Fatal(err)
-	}
-	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/blobs/"+d.String(), nil)
-	if err := n.archiveBlobs(t.Context(), tar.NewWriter(io.Discard), names); err != nil {
+	deleteAfterSnapshot := hookedCatalog{Catalog: n.catalog, afterBackup: func() {
+		if _, err := n.catalog.DeleteManifest(t.Context(), "app", img.digest); err != nil {
+			t.Fatal(err)
+		}
+		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/blobs/"+d.String(), nil)
+	}}
+	if err := newArchiver(t, n, deleteAfterSnapshot).Backup(t.Context(), io.Discard, true); err != nil {
 		t.Errorf("nothing names the missing blob any more: %v", err)
 	}
+}
+
+// hookedCatalog lets a test act in the middle of a backup or restore.
+type hookedCatalog struct {
+	*metadata.Catalog
+	afterBackup func()
+	logTime     func() time.Time
+}
+
+func (c hookedCatalog) Backup(ctx context.Context) (*metadata.Backup, error) {
+	defer c.afterBackup()
+	return c.Catalog.Backup(ctx)
+}
+
+func (c hookedCatalog) LogTime() time.Time { return c.logTime() }
+
+func newArchiver(t *testing.T, n *Node, catalog backup.Catalog) *backup.Archiver {
+	return backup.New(backup.Config{
+		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, IsOpen: n.auth.Open, UnusedTTL: 24 * time.Hour,
+		TimeFile: filepath.Join(t.TempDir(), "last-backup"), Log: n.log,
+	})
 }
 
 // TestRestoreOrder: an archive whose metadata is not its last entry is refused
@@ -74,7 +95,7 @@ func TestRestoreOrder(t *testing.T) {
 			var made bytes.Buffer
 			w := tar.NewWriter(&made)
 			add := func(name string, b []byte) {
-				if err := w.WriteHeader(entry(name, int64(len(b)))); err != nil {
+				if err := w.WriteHeader(&tar.Header{Name: name, Size: int64(len(b))}); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := w.Write(b); err != nil {
@@ -100,13 +121,25 @@ func TestRestoreRenews(t *testing.T) {
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	content, d := random(100)
-	if err := n.blobs.Put(t.Context(), d, 100, bytes.NewReader(content)); err != nil {
+	var archive bytes.Buffer
+	w := tar.NewWriter(&archive)
+	if err := w.WriteHeader(&tar.Header{Name: ArchiveBlobs + "sha256/" + d.Encoded(), Size: 100}); err != nil {
 		t.Fatal(err)
 	}
-	before := time.Now()
-	p := placed{node: n, blobs: []digest.Digest{d}, since: before.Add(-24 * time.Hour)}
-	if err := p.renew(t.Context()); err != nil {
+	if _, err := w.Write(content); err != nil {
 		t.Fatal(err)
+	}
+	// A day passes between the start of the restore and the moment after it has stored the blob.
+	var before time.Time
+	slow := hookedCatalog{Catalog: n.catalog, logTime: func() time.Time {
+		if !n.disk.Has(d) {
+			return time.Now().Add(-24 * time.Hour)
+		}
+		before = time.Now()
+		return before
+	}}
+	if _, err := newArchiver(t, n, slow).Restore(t.Context(), &archive); err == nil || before.IsZero() {
+		t.Fatalf("an archive with one blob and no metadata: %v", err)
 	}
 	if removed, err := n.disk.Remove(d, before); removed || err != nil {
 		t.Errorf("removed %v, %v: it was not marked used", removed, err)

@@ -1,0 +1,32 @@
+package backup
+
+import (
+	"os"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// LastTime returns when this node last completed a backup, in Unix seconds, or 0 if it never has.
+func (a *Archiver) LastTime() int64 { return a.last.Load() }
+
+func (a *Archiver) loadLastTime() {
+	text, err := os.ReadFile(a.cfg.TimeFile)
+	if err != nil {
+		return // no backup yet
+	}
+	at, err := time.Parse(time.RFC3339, strings.TrimSpace(string(text)))
+	if err != nil {
+		a.cfg.Log.Warn("the time of the last backup cannot be read", "file", a.cfg.TimeFile, "error", err)
+		return
+	}
+	a.last.Store(at.Unix())
+}
+
+func (a *Archiver) saveLastTime(at time.Time) {
+	a.last.Store(at.Unix())
+	if err := durable.WriteFile(a.cfg.TimeFile, []byte(at.UTC().Format(time.RFC3339)+"\n")); err != nil {
+		a.cfg.Log.Warn("could not record the time of the backup", "error", err)
+	}
+}

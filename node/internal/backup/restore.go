@@ -1,0 +1,129 @@
+package backup
+
+import (
+	"archive/tar"
+	"context"
+	"fmt"
+	"io"
+	"path"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+var errNotArchive = oci.ErrUnsupported.Because("this is not a tar archive, or it ends early")
+
+// Restore reads a backup into a mesh without repositories, and returns an admin.Restored. It
+// stores the blobs on their owners as a push does, and then restores the metadata in one step. If
+// the archive ends early, garbage collection deletes the blobs.
+func (a *Archiver) Restore(ctx context.Context, r io.Reader) (any, error) {
+	if err := a.cfg.Disk.Full(); err != nil { // also for a backup without blobs
+		return nil, err
+	}
+	repos, err := a.cfg.Catalog.Repositories(ctx, metadata.Page{N: 1}, nil)
+	if err != nil {
+		return nil, err
+	}
+	if len(repos.Items) > 0 {
+		return nil, oci.ErrDenied.Because("the mesh holds repositories: a backup is restored into a new mesh only")
+	}
+	var restored admin.Restored
+	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
+	for archive := tar.NewReader(r); ; {
+		header, err := archive.Next()
+		switch {
+		case err == io.EOF:
+			return nil, oci.ErrUnsupported.Because("the archive has no metadata: it is not a backup, or it is incomplete")
+		case err != nil:
+			return nil, errNotArchive.Wrap(err)
+		case header.Name == MetadataEntry:
+			if err := a.renewIfDue(ctx, &pending); err != nil {
+				return nil, err
+			}
+			entry := &lastEntryReader{archive: archive, remaining: header.Size}
+			if restored.Opened, err = a.restoreMetadata(ctx, entry, pending.usedSince); err != nil {
+				return nil, err
+			}
+			return restored, nil
+		case strings.HasPrefix(header.Name, BlobsPrefix):
+			d, err := oci.ParseDigest(path.Base(path.Dir(header.Name)) + ":" + path.Base(header.Name))
+			if err != nil {
+				return nil, err
+			}
+			if err := a.cfg.Blobs.Put(ctx, d, header.Size, archive); err != nil {
+				return nil, fmt.Errorf("restore %s: %w", d, err)
+			}
+			pending.digests = append(pending.digests, d)
+			if err := a.renewIfDue(ctx, &pending); err != nil {
+				return nil, err
+			}
+			restored.Blobs++
+			restored.Bytes += header.Size
+		}
+	}
+}
+
+// restoreMetadata reports whether the backup replaced the mesh's accounts with none.
+func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, blobsUsedSince time.Time) (becameOpen bool, err error) {
+	wasOpen := a.cfg.IsOpen()
+	if err := a.cfg.Catalog.Restore(ctx, entry, blobsUsedSince); err != nil {
+		if entry.hasFailed.Load() { // err is only a consequence of the damaged archive
+			err = errNotArchive.Wrap(err)
+		}
+		return false, err
+	}
+	if becameOpen = !wasOpen && a.cfg.IsOpen(); becameOpen {
+		a.cfg.Log.Warn("the restored backup held no accounts: every client that reaches the public port can pull, push and delete")
+	}
+	return becameOpen, nil
+}
+
+// pendingBlobs lists the blobs that a restore has stored and no metadata references yet.
+type pendingBlobs struct {
+	digests   []digest.Digest
+	usedSince time.Time // log time, which garbage collection uses; every blob was marked as used after it
+}
+
+// renewIfDue marks the pending blobs as used again, so that garbage collection keeps them however
+// long the restore takes.
+func (a *Archiver) renewIfDue(ctx context.Context, pending *pendingBlobs) error {
+	now := a.cfg.Catalog.LogTime()
+	if now.Sub(pending.usedSince) < a.cfg.UnusedTTL/4 {
+		return nil
+	}
+	for _, d := range pending.digests {
+		if err := a.cfg.Blobs.Renew(ctx, d); err != nil {
+			return fmt.Errorf("renew %s: %w", d, err)
+		}
+	}
+	pending.usedSince = now
+	return nil
+}
+
+// lastEntryReader reads the entry that must end the archive. It withholds the entry's final bytes
+// if anything follows, so that the catalog, which verifies the whole entry first, rejects it.
+type lastEntryReader struct {
+	archive   *tar.Reader
+	remaining int64
+	hasFailed atomic.Bool // atomic, because another goroutine reads the entry to forward it to the leader
+}
+
+// Read implements io.Reader.
+func (l *lastEntryReader) Read(p []byte) (int, error) {
+	n, err := l.archive.Read(p)
+	if l.remaining -= int64(n); n > 0 && l.remaining == 0 {
+		if _, end := l.archive.Next(); end != io.EOF {
+			n, err = 0, oci.ErrUnsupported.Because("the metadata is not the last entry of the archive, or the archive ends early").Wrap(end)
+		}
+	}
+	if err != nil && err != io.EOF {
+		l.hasFailed.Store(true)
+	}
+	return n, err
+}
