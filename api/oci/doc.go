@@ -7,6 +7,7 @@
 //	digest.go    digests
 //	manifest.go  manifests and indexes
 //	platform.go  names of platforms
+//	walk.go      traversal of an image: its manifests, platforms and blobs
 //	error.go     errors with the codes of the specification
 //	request.go   the id of a request, and the meshes that it has passed
 //
