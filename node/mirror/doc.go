@@ -4,13 +4,11 @@
 // knows how to talk to a registry.
 //
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
-// to fetcher.go. For syncs, begin with schedule.go.
+// to fetcher.go. For syncs, begin with sync_schedule.go.
 //
 //	upstreams.go    the admin API of upstreams, and lookups in package upstreams
 //	mirror.go       what the public port asks: a manifest, a blob
 //	coordinator.go  the one node that asks an upstream about names
-//	move.go         when a tag moves: a synced or pinned one waits for its image
-//	platforms.go    which images of an index are whole here
 //	lists.go        lists that an upstream is asked for, such as tags
 //	fetcher.go      the one node that fetches a blob from it
 //	delta_bases.go  which delta bases an upstream may be offered
@@ -19,15 +17,20 @@
 //	access.go       what the account of the mesh may read no more
 //	upstream_clients.go  this node's registry client for each upstream
 //	sync_settings.go     adding and removing syncs
-//	keep.go         what a zone pins is held like pushed images
-//	release.go      until no pin is for it any more
-//	want.go         and looked for outside, where the pin names one image
 //	loose.go        what only its digest names, within bounds
 //	counts.go       what came and went, for people and metrics
 //	syncs.go        what is copied by the clock: settings of the mesh too
-//	schedule.go     which node runs a sync, when, and what the others know of it
-//	run.go          one run: repositories, tags, and the patience of the upstream
-//	copy.go         one tag: images, platforms, signatures
+//	copier.go           compares an image with what is linked, and copies the rest
+//	copier_tag.go       copies a tag from the upstream, with its signatures
+//	copier_session.go   limits, retries and the pull budget of background copies
+//	pinned.go           manifests and blobs of pinned images
+//	release.go          unlinks the images that no pin requires any more
+//	release_pending.go  stored releases, which outlast restarts and outages
+//	tag_move.go         a synced or pinned tag moves only when its new image is complete
+//	tag_platforms.go    which platforms of an index are complete
+//	sync_schedule.go    which node runs a sync, when, and its status
+//	sync_run.go         one run of a sync: repositories, tags and pruning
+//	retry.go            retries with exponential back-off
 //	hold.go         a blob fetched for no client, and held like a pushed one
 //	flights.go      one attempt for all who want the same
 //	memory.go       what is remembered for a while, within bounds

@@ -39,15 +39,6 @@ type syncPlan struct {
 	repos     oci.Pattern
 	platforms []v1.Platform
 	last      syncOutcome
-	pinOnly   bool // made by keeping for a tag that no sync is for: signatures are not copied
-}
-
-// cause is what the bytes of a run count as.
-func (p *syncPlan) cause() string {
-	if p.pinOnly {
-		return CauseKeep
-	}
-	return CauseSync
 }
 
 // syncOutcome is how the last run of a sync ended, as the mesh keeps it.

@@ -8,6 +8,8 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,7 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // syncsPath is where members ask each other, by POST, about the syncs that one runs.
@@ -32,8 +34,8 @@ const repeatEarly = 10 * time.Minute
 // syncer has the syncs that run here.
 type syncer struct {
 	mu     sync.Mutex
-	runs   map[string]*run   // by key
-	shares map[string]*share // by folder
+	runs   map[string]*syncRun // by key
+	shares map[string]*share   // by folder
 }
 
 // next is when a sync is due.
@@ -52,6 +54,7 @@ func (p *syncPlan) due() bool { return !time.Now().Before(p.next()) }
 // StartSyncs begins the syncs that are due and whose upstream this node coordinates, and
 // ends those that it should not run any more. It is to be called now and then.
 func (m *Mirror) StartSyncs(ctx context.Context) {
+	m.deleteOrphanedOutcomes(ctx)
 	plans, err := m.syncPlans()
 	runs := m.syncs.all()
 	busy := len(runs) > 0
@@ -93,14 +96,14 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 	}
 }
 
-var errChanged = errors.New("the sync has changed")
+var errSyncChanged = errors.New("the sync has changed")
 
 // obsolete says why a run is to end before its time, p being its sync by now.
-func (m *Mirror) obsolete(ctx context.Context, r *run, p *syncPlan) error {
+func (m *Mirror) obsolete(ctx context.Context, r *syncRun, p *syncPlan) error {
 	u := m.syncUpstream(r.plan)
 	switch {
 	case p == nil || p.revision != r.plan.revision:
-		return errChanged
+		return errSyncChanged
 	case u == nil || u.Revision != r.u.Revision:
 		return errors.New("the upstream has changed")
 	}
@@ -134,8 +137,7 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 	if err != nil {
 		return err
 	}
-	s := &m.syncs
-	share := s.shareOf(u.Folder)
+	s, r := &m.syncs, newSyncRun(p, u, o)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
@@ -143,13 +145,12 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 		return nil
 	}
 	if s.runs == nil {
-		s.runs = map[string]*run{}
+		s.runs = map[string]*syncRun{}
 	}
-	r := newRun(m, p, u, o, share)
 	begun := m.background(ctx, func(ctx context.Context) {
 		m.Log.Info("a sync begins", "repositories", p.Repo)
-		if err := r.all(ctx); ctx.Err() == nil {
-			m.conclude(ctx, r, err)
+		if err := r.execute(ctx); ctx.Err() == nil {
+			m.storeOutcome(ctx, r, err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -161,14 +162,14 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 		return errStopping
 	}
 	if old != nil {
-		old.stop(errChanged)
+		old.stop(errSyncChanged)
 	}
 	s.runs[p.key] = r
 	return nil
 }
 
 // all returns the runs by key.
-func (s *syncer) all() map[string]*run {
+func (s *syncer) all() map[string]*syncRun {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.runs)
@@ -187,21 +188,47 @@ func (s *syncer) shareOf(folder string) *share {
 	return s.shares[folder]
 }
 
-// conclude has the mesh know how a run ended, so that any node can tell, and the next
-// coordinator does not repeat it.
-func (m *Mirror) conclude(ctx context.Context, r *run, err error) {
-	if errors.Is(err, errStopped) {
-		m.Log.Info("a sync ends early", "repositories", r.plan.Repo, "why", err)
+// storeOutcome records how a run ended, so that any node can report it and the next coordinator
+// does not repeat it. A run that was stopped, or whose sync has changed, leaves no outcome.
+func (m *Mirror) storeOutcome(ctx context.Context, r *syncRun, runErr error) {
+	if errors.Is(runErr, errRunStopped) {
+		m.Log.Info("a sync ends early", "repositories", r.plan.Repo, "why", runErr)
 		return
 	}
-	o := syncOutcome{Of: r.plan.revision, SyncStatus: r.outcome(err), Early: err != nil || r.isEarly()}
+	o := r.finalOutcome(runErr)
 	m.Log.Info("a sync has ended", "repositories", o.Repo, "state", o.State, "tags", o.TagsDone, "moved", o.Moved, "failed", o.Failed, "why", o.Why)
-	value, err := json.Marshal(o)
-	if err == nil {
-		_, err = m.Catalog.Change(ctx, "", metadata.Change{Key: syncedPrefix + r.plan.key, Value: value})
-	}
-	if err != nil {
+	_, err := settings.Update(ctx, m.settings, "", func(p *settings.Plan) error {
+		if err := r.stopIfChanged(); err != nil {
+			return err
+		}
+		return outcomeTable().Put(p, r.plan.key, o)
+	})
+	if err != nil && !errors.Is(err, errSyncChanged) {
 		m.Log.Warn("the end of a sync could not be recorded; it will be repeated", "repositories", o.Repo, "error", err)
+	}
+	m.deleteOrphanedOutcomes(ctx) // the sync may have been removed between the check and the write
+}
+
+// deleteOrphanedOutcomes deletes stored outcomes whose sync does not exist. StartSyncs calls it
+// regularly, so a failure is only logged.
+func (m *Mirror) deleteOrphanedOutcomes(ctx context.Context) {
+	// Outcomes are read first: a sync is older than its outcome, so the second read cannot miss it.
+	outcomes, err := m.settings.List(syncedPrefix)
+	if err != nil || len(outcomes) == 0 {
+		return
+	}
+	syncs, err := m.settings.List(syncPrefix)
+	if err != nil {
+		return
+	}
+	for _, stored := range outcomes {
+		key := syncPrefix + strings.TrimPrefix(stored.Key, syncedPrefix)
+		if slices.ContainsFunc(syncs, func(s settings.Record) bool { return s.Key == key }) {
+			continue
+		}
+		if _, err := m.settings.Change(ctx, "", settings.Change{Key: stored.Key, If: &stored.Revision}); err != nil {
+			m.Log.Debug("could not delete the outcome of a removed sync", "key", stored.Key, "error", err)
+		}
 	}
 }
 
@@ -284,7 +311,7 @@ func (m *Mirror) runHere(ctx context.Context, key string) error {
 func (m *Mirror) runsHere() map[string]api.SyncStatus {
 	all := map[string]api.SyncStatus{}
 	for key, r := range m.syncs.all() {
-		all[key] = r.progress()
+		all[key] = r.liveStatus()
 	}
 	return all
 }

@@ -1,0 +1,218 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// share limits all background copies from one upstream at one node, so that they neither
+// delay clients nor need much memory, however many tags there are. Each channel is a semaphore.
+type share struct {
+	questions chan struct{} // requests to the registry
+	pulls     chan struct{} // manifest downloads that count against the registry's pull limit
+	images    chan struct{} // tags being copied
+	blobs     chan struct{} // blobs being copied by any node
+	downloads chan struct{} // blobs that this node downloads; fewer than upstream.Registry allows
+
+	client atomic.Int64 // Unix time in nanoseconds at which blob bytes last arrived for a client
+}
+
+func newShare() *share {
+	return &share{
+		questions: make(chan struct{}, 2), pulls: make(chan struct{}, 1), images: make(chan struct{}, 6),
+		blobs: make(chan struct{}, 8), downloads: make(chan struct{}, 2),
+	}
+}
+
+// take waits for a slot of the semaphore, and returns the function that frees it.
+func take(ctx context.Context, semaphore chan struct{}) (release func(), err error) {
+	select {
+	case semaphore <- struct{}{}:
+		return func() { <-semaphore }, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+const (
+	upstreamAttempts = 3 // for a request to the upstream, and for the copy of a blob
+	metadataAttempts = 5 // for a read or write of the metadata; they outlast an election
+
+	maxUnansweredRequests = 5   // in a row, after which the upstream counts as unreachable
+	maxErrorSummary       = 300 // bytes
+
+	// defaultPullWindow is assumed if a registry does not state the period of its pull limit.
+	// It is Docker Hub's.
+	defaultPullWindow = 6 * time.Hour
+	// pullLimitPollPauses is the interval between checks of an exhausted pull limit, as a
+	// multiple of Config.Pause: a minute by default.
+	pullLimitPollPauses = 12
+)
+
+// copySession paces the requests of one sync run, or of the copy of one moved tag. It runs at
+// the upstream's coordinator, retries failures, and honours the upstream's back-off and pull limit.
+type copySession struct {
+	m      *Mirror
+	u      *upstreamConfig
+	client *upstreamClient
+	limits *share
+
+	// checkCurrent returns an error once the work is no longer wanted. It is called before each
+	// request, blob copy and metadata operation, and reads only local state.
+	checkCurrent func() error
+	// abort is called with the last error when the upstream counts as unreachable.
+	abort func(error)
+
+	mu         sync.Mutex // guards the fields below
+	waiting    int        // goroutines in waitWithReason
+	waitReason string     // of the goroutine that began to wait last
+	unanswered int        // consecutive requests that failed with ErrUnavailable
+}
+
+func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
+	return &copySession{
+		m: client.m, u: u, client: client, limits: client.m.syncs.shareOf(u.Folder),
+		checkCurrent: func() error { return nil }, abort: func(error) {},
+	}
+}
+
+func isUnavailable(err error) bool { return errors.Is(err, oci.ErrUnavailable) }
+func isRateLimited(err error) bool { return errors.Is(err, oci.ErrTooManyRequests) }
+
+// retry calls op with back-off while it fails with an error that isRetryable selects. The waits
+// show in the status of a sync.
+func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() error) error {
+	policy.firstDelay = s.m.Pause
+	policy.wait = func(ctx context.Context, delay time.Duration, err error) error {
+		if isRateLimited(err) {
+			return s.waitWithReason(ctx, delay, s.u.Host+" asks to wait")
+		}
+		return s.waitWithReason(ctx, delay, summarizeError(err))
+	}
+	return policy.do(ctx, func() error {
+		if err := s.checkCurrent(); err != nil {
+			return err
+		}
+		return op()
+	})
+}
+
+// callUpstream sends a request to the registry within the limits for background work. It retries
+// if there is no answer, and for as long as the registry answers 429.
+func (s *copySession) callUpstream(ctx context.Context, request func() error) error {
+	err := s.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: isUnavailable, isFree: isRateLimited}, func() error {
+		if err := s.waitForBackoff(ctx); err != nil {
+			return err
+		}
+		release, err := take(ctx, s.limits.questions)
+		if err != nil {
+			return err
+		}
+		defer release()
+		return request()
+	})
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	s.countUnanswered(err)
+	return err
+}
+
+// callMetadata retries op while the mesh is unavailable, as during an election.
+func (s *copySession) callMetadata(ctx context.Context, op func() error) error {
+	return s.retry(ctx, retryPolicy{attempts: metadataAttempts, isRetryable: isUnavailable}, op)
+}
+
+// waitForBackoff waits while the registry has asked for a pause, or has just failed to answer.
+func (s *copySession) waitForBackoff(ctx context.Context) error {
+	for {
+		left, why := time.Until(s.client.registry.Budget().Until), s.u.Host+" asks to wait"
+		if err := s.client.resting(); left <= 0 && err != nil {
+			left, why = s.client.rest(), summarizeError(err)
+		}
+		if left <= 0 {
+			return nil
+		}
+		if err := s.waitWithReason(ctx, left, why); err != nil {
+			return err
+		}
+	}
+}
+
+// countUnanswered records the result of a request, and aborts the session after
+// maxUnansweredRequests in a row.
+func (s *copySession) countUnanswered(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !isUnavailable(err) {
+		s.unanswered = 0
+		return
+	}
+	if s.unanswered++; s.unanswered >= maxUnansweredRequests {
+		s.abort(err)
+	}
+}
+
+// waitWithReason sleeps for d, during which currentWait returns why.
+func (s *copySession) waitWithReason(ctx context.Context, d time.Duration, why string) error {
+	s.mu.Lock()
+	s.waiting, s.waitReason = s.waiting+1, why
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		s.waiting--
+		s.mu.Unlock()
+	}()
+	return sleep(ctx, d)
+}
+
+// currentWait reports whether any goroutine of the session is waiting, and why.
+func (s *copySession) currentWait() (why string, isWaiting bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.waitReason, s.waiting > 0
+}
+
+// waitForPullBudget waits while less than a tenth of the registry's pull limit is left, because
+// that part is reserved for clients. It refreshes the count with HEAD requests, which are free.
+func (s *copySession) waitForPullBudget(ctx context.Context, upstreamRepo, reference string) error {
+	for {
+		b := s.client.registry.Budget()
+		isSpent := !b.Told.IsZero() && b.Remaining*10 < b.Limit && time.Since(b.Told) < cmp.Or(b.Window, defaultPullWindow)
+		if !isSpent {
+			return nil
+		}
+		why := fmt.Sprintf("%s allows %d more pulls of %d: the last tenth is for clients", s.u.Host, b.Remaining, b.Limit)
+		if err := s.waitWithReason(ctx, pullLimitPollPauses*s.m.Pause, why); err != nil {
+			return err
+		}
+		if err := s.headManifest(ctx, upstreamRepo, reference); err != nil {
+			return err
+		}
+	}
+}
+
+// headManifest returns nil if the upstream has the manifest.
+func (s *copySession) headManifest(ctx context.Context, upstreamRepo, reference string) error {
+	return s.callUpstream(ctx, func() error {
+		_, err := s.client.registry.Head(ctx, upstreamRepo, reference)
+		return err
+	})
+}
+
+// summarizeError returns the text of err for a status: without internal causes, and of bounded length.
+func summarizeError(err error) string {
+	text := err.Error()
+	if known := (*oci.Error)(nil); errors.As(err, &known) {
+		text = known.Message
+	}
+	return strings.ToValidUTF8(text[:min(len(text), maxErrorSummary)], "")
+}

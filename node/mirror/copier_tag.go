@@ -1,0 +1,318 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/sync/singleflight"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
+)
+
+// attachmentTag matches the tags that attach something to the image with that digest: cosign's
+// signatures, attestations and SBOMs, and the fallback tag of the referrers API.
+var attachmentTag = regexp.MustCompile(`^(sha256|sha512)-([0-9a-f]{64})(\.(sig|att|sbom))?$`)
+
+func isAttachmentTag(tag string) bool { return attachmentTag.MatchString(tag) }
+
+// AttachedTo returns the image that a tag such as sha256-HEX.sig belongs to, or "" for any other tag.
+func AttachedTo(tag string) digest.Digest {
+	match := attachmentTag.FindStringSubmatch(tag)
+	if match == nil {
+		return ""
+	}
+	return digest.Digest(match[1] + ":" + match[2])
+}
+
+// copyRule says what is copied with a tag.
+type copyRule struct {
+	platforms []v1.Platform // empty: all
+	// isSync is false if only a pin requires the tag. Attachments are then not copied, and the
+	// bytes count as CauseKeep.
+	isSync bool
+	// selectsTag reports whether a tag is copied anyway, so that it need not be copied as an attachment.
+	selectsTag func(tag string) bool
+}
+
+func (r copyRule) cause() string {
+	if r.isSync {
+		return CauseSync
+	}
+	return CauseKeep
+}
+
+// tagCopier copies tags of one repository straight from the upstream, at its coordinator. It is
+// safe for concurrent use once listTags has returned.
+type tagCopier struct {
+	*copySession
+	copier
+	rule         copyRule
+	upstreamRepo string   // repository name at the upstream
+	upstreamTags []string // sorted; set by listTags
+	// onBlobCopied is called with the size of each blob that was linked.
+	onBlobCopied func(size int64)
+
+	inFlight singleflight.Group // copies of images, by digest
+	copied   sync.Map           // set of the digests that were copied with their attachments
+}
+
+func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier {
+	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo, onBlobCopied: func(int64) {}}
+	c.copier = copier{
+		catalog: s.m.Catalog, repo: s.u.LocalName(upstreamRepo), filter: oci.WalkFilter{Platforms: rule.platforms},
+		loadManifest: c.readOrFetchManifest, storeManifest: c.storeIfAbsent, copyBlob: c.copyBlobViaFetcher,
+		parallel: cap(s.limits.blobs),
+	}
+	return c
+}
+
+// listTags sets upstreamTags, and returns the tags in the registry's order.
+func (c *tagCopier) listTags(ctx context.Context) (tags []string, err error) {
+	err = c.callUpstream(ctx, func() error {
+		tags = nil
+		for tag, err := range c.client.registry.Tags(ctx, c.upstreamRepo) {
+			if err != nil {
+				return err
+			}
+			tags = append(tags, tag)
+		}
+		return nil
+	})
+	c.upstreamTags = slices.Sorted(slices.Values(tags))
+	return tags, err
+}
+
+// upstreamHasTag reports whether listTags saw the tag.
+func (c *tagCopier) upstreamHasTag(tag string) bool {
+	_, found := slices.BinarySearch(c.upstreamTags, tag)
+	return found
+}
+
+// copyTag copies the image that the tag names at the upstream, with its attachments, and then
+// moves the tag. Until the new image is complete, the mesh keeps the old one under the tag.
+func (c *tagCopier) copyTag(ctx context.Context, tag string) (moved bool, err error) {
+	const attempts = 3
+	for range attempts {
+		movedNow, err := c.tryCopyTag(ctx, tag)
+		if moved = moved || movedNow; !errors.Is(err, errOvertaken) {
+			return moved, err
+		}
+	}
+	return moved, oci.ErrUnavailable.Because("the tag moves faster than its images are copied")
+}
+
+// tryCopyTag is one attempt of copyTag. It returns errOvertaken if the tag moved again during the copy.
+func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err error) {
+	key := reference{c.repo, tag}
+	var from digest.Digest
+	err = c.callMetadata(ctx, func() (err error) {
+		from, err = c.m.tagged(ctx, key)
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	to, resolvedAt := from, time.Time{}
+	if from == "" || !c.m.Immutable(c.repo, tag) {
+		if to, resolvedAt, err = c.resolveAtUpstream(ctx, tag); err != nil {
+			return false, err
+		}
+	}
+	if !c.rule.isSync && to != from { // the tag may never reach this image, whose links must then go
+		if err := c.callMetadata(ctx, func() error { return c.m.recordTagRelease(ctx, key, to) }); err != nil {
+			return false, err
+		}
+	}
+	if isAttachmentTag(tag) {
+		_, err = c.copyImage(ctx, to)
+	} else if err = c.copyWithAttachments(ctx, to); err == nil {
+		err = c.checkPlatformsKept(ctx, from, to)
+	}
+	if err != nil {
+		return false, err
+	}
+	if to != from {
+		parsed, body, err := c.readOrFetchManifest(ctx, to)
+		if err != nil {
+			return false, err
+		}
+		if err := c.callMetadata(ctx, func() error { return c.client.move(ctx, key, from, parsed, body) }); err != nil {
+			return false, err
+		}
+	}
+	if !resolvedAt.IsZero() && c.client.confirm(key, confirmation{to, resolvedAt, c.u.CheckAfter}) != to {
+		return to != from, errOvertaken
+	}
+	return to != from, nil
+}
+
+// resolveAtUpstream returns the digest that the tag names at the upstream, and when the request was sent.
+func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (d digest.Digest, sent time.Time, err error) {
+	err = c.callUpstream(ctx, func() error {
+		sent = time.Now()
+		head, err := c.client.registry.Head(ctx, c.upstreamRepo, tag)
+		d = head.Digest
+		return err
+	})
+	if errors.Is(err, oci.ErrManifestUnknown) {
+		err = oci.ErrManifestUnknown.Because("%s lists the tag, but does not have it", c.u.Host)
+	}
+	return d, sent, err
+}
+
+// copyWithAttachments copies the image d and, for a sync, its attachments. Tags that name the
+// same image share one copy.
+func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) error {
+	_, err, _ := c.inFlight.Do(d.String(), func() (any, error) {
+		if _, done := c.copied.Load(d); done {
+			return nil, nil
+		}
+		manifests, err := c.copyImage(ctx, d)
+		if err == nil && c.rule.isSync {
+			err = c.copyAttachments(ctx, manifests)
+		}
+		if err == nil {
+			c.copied.Store(d, nil)
+		}
+		return nil, err
+	})
+	return err
+}
+
+// maxAttachmentDepth bounds chains of attachments, such as the signature of an image's SBOM.
+const maxAttachmentDepth = 3
+
+// copyAttachments copies the referrers and attachment tags of the subjects, and theirs in turn.
+// Subjects that the mesh already had are checked too, because they may have been signed since.
+func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Digest) error {
+	seen := map[digest.Digest]bool{}
+	for range maxAttachmentDepth {
+		var next []digest.Digest
+		for _, d := range subjects {
+			if seen[d] {
+				continue
+			}
+			seen[d] = true
+			copied, err := c.copyReferrers(ctx, d)
+			if err == nil {
+				err = c.copyAttachmentTags(ctx, d)
+			}
+			if err != nil {
+				return err
+			}
+			next = append(next, copied...)
+		}
+		subjects = next
+	}
+	return nil
+}
+
+// copyAttachmentTags copies those attachment tags of subject that the upstream lists.
+func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) error {
+	tags := upstream.SignatureTags(subject)
+	for _, tag := range append(tags, strings.TrimSuffix(tags[0], ".sig")) {
+		if !c.upstreamHasTag(tag) || c.rule.selectsTag(tag) {
+			continue
+		}
+		if _, err := c.copyTag(ctx, tag); err != nil && !isSkippableAttachment(err) {
+			return fmt.Errorf("%s: %w", tag, err)
+		}
+	}
+	return nil
+}
+
+// copyReferrers copies the artifacts that refer to subject, and returns their manifests.
+func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (copied []digest.Digest, err error) {
+	var referrers []oci.Descriptor
+	err = c.callUpstream(ctx, func() (err error) {
+		referrers, err = c.client.registry.Referrers(ctx, c.upstreamRepo, subject)
+		return err
+	})
+	if err != nil && !isSkippableAttachment(err) {
+		return nil, fmt.Errorf("what refers to %s: %w", subject, err)
+	}
+	for _, referrer := range referrers {
+		manifests, err := c.copyImage(ctx, referrer.Digest)
+		if err != nil && !isSkippableAttachment(err) {
+			return nil, fmt.Errorf("%s, which refers to %s: %w", referrer.Digest, subject, err)
+		}
+		copied = append(copied, manifests...)
+	}
+	return copied, nil
+}
+
+// isSkippableAttachment reports whether an attachment failed permanently, so that its image is
+// copied without it: it was deleted, or has a format that registries no longer accept.
+func isSkippableAttachment(err error) bool {
+	return isManifestUnknown(err) || errors.Is(err, oci.ErrManifestInvalid)
+}
+
+// readOrFetchManifest returns a manifest from the mesh, or else downloads it, which counts
+// against the registry's pull limit.
+func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
+	if c.m.holds(c.repo, d) {
+		if parsed, body, err = c.m.read(ctx, c.repo, d); err == nil {
+			return parsed, body, nil
+		}
+	}
+	if hasPullLimit := !c.client.registry.Budget().Told.IsZero(); hasPullLimit {
+		release, err := take(ctx, c.limits.pulls)
+		if err != nil {
+			return parsed, nil, err
+		}
+		defer release()
+		if err := c.waitForPullBudget(ctx, c.upstreamRepo, d.String()); err != nil {
+			return parsed, nil, err
+		}
+	}
+	err = c.callUpstream(ctx, func() (err error) {
+		parsed, body, err = c.client.registry.Manifest(ctx, c.upstreamRepo, d.String())
+		return err
+	})
+	if err != nil {
+		return parsed, nil, err
+	}
+	c.m.counts(c.u.Host).received(c.rule.cause(), int64(len(body)), true)
+	return parsed, body, nil
+}
+
+// storeIfAbsent stores a manifest without a tag, unless the repository has it.
+func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
+	if c.m.holds(c.repo, v.Digest) {
+		return nil
+	}
+	return c.callMetadata(ctx, func() error { return c.m.store(ctx, c.repo, v.Manifest, v.Body, nil) })
+}
+
+// copyBlobViaFetcher has the blob's fetcher node download and place it, and then links it.
+func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) error {
+	release, err := take(ctx, c.limits.blobs)
+	if err != nil {
+		return err
+	}
+	defer release()
+	request := order{Repo: c.repo, Name: c.upstreamRepo, Digest: b.Digest, Size: b.Size, Hold: true, Cause: c.rule.cause()}
+	mayExist := func(err error) bool { return !errors.Is(err, oci.ErrBlobUnknown) }
+	err = c.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: mayExist}, func() error {
+		return c.linkBlob(ctx, b, func() error { return c.m.holdAnywhere(ctx, c.u, request) })
+	})
+	switch {
+	case err == nil:
+		c.onBlobCopied(b.Size)
+		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case !mayExist(err):
+		return oci.ErrBlobUnknown.Because("%s does not have the blob %s, which the image needs", c.u.Host, b.Digest)
+	}
+	return fmt.Errorf("blob %s: %w", b.Digest, outward(c.u, err))
+}

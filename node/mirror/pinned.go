@@ -1,0 +1,136 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Wants reports whether Want asks an upstream for images of repo.
+func (m *Mirror) Wants(repo string) bool {
+	repo, ok := m.Resolve("", repo)
+	if !ok {
+		return false
+	}
+	u, _, err := m.upstreamFor(repo)
+	return err == nil && u.IsOnline()
+}
+
+// Want stores the manifests of a mirrored image before a client pulls it; Keep copies the blobs.
+// Of an index it stores the images for platform, or if that is nil, for Linux on this node's
+// architecture. The upstream is asked only for manifests that the mesh lacks.
+func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) error {
+	repo, ok := m.Resolve("", repo)
+	if !ok {
+		return nil
+	}
+	u, name, err := m.upstreamFor(repo)
+	if err != nil || !u.IsOnline() {
+		return err
+	}
+	fetchManifest := func(reference string) (digest.Digest, error) {
+		f, err := m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: reference, Cause: CauseKeep})
+		if err != nil {
+			return "", err
+		}
+		return f.Digest, m.Catalog.Sync(ctx) // the coordinator stored it, and this replica may lag
+	}
+	stored, err := m.Catalog.Manifest(ctx, repo, ref)
+	root := stored.Digest
+	if isManifestUnknown(err) {
+		root, err = fetchManifest(ref.String())
+	}
+	if err != nil {
+		return err
+	}
+	if platform == nil {
+		platform = &v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
+	}
+	c := m.newLocalCopier(repo)
+	c.filter = oci.WalkFilter{Platforms: []v1.Platform{*platform}, SkipAttestations: true}
+	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		if d != root && !m.holds(repo, d) {
+			if _, err := fetchManifest(d.String()); err != nil {
+				return oci.Manifest{}, nil, err
+			}
+		}
+		return m.read(ctx, repo, d)
+	}
+	if _, err := c.diff(ctx, root); !errors.Is(err, errOtherPlatforms) {
+		return err
+	}
+	return nil
+}
+
+// Diff returns what the mesh lacks of a mirrored image, as this replica knows it. Of an index it
+// covers the images whose manifests the mesh has. Keep acts on the same comparison.
+func (m *Mirror) Diff(ctx context.Context, repo string, d digest.Digest) (ImageDiff, error) {
+	return m.newLocalCopier(repo).diff(ctx, d)
+}
+
+// Missing returns the blobs of a mirrored image that its repository does not link. Use Diff to
+// learn whether that list is complete.
+func (m *Mirror) Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor {
+	diff, _ := m.Diff(ctx, repo, d)
+	return diff.Unlinked
+}
+
+// Keep links the blobs of a mirrored image, so that their owners store copies as for a pushed
+// image and none is evicted. Every member of the pinning zone calls it, and copies only the blobs
+// whose keeper it is (ring.Keeper). It does nothing for a repository without an upstream, or for
+// a manifest that has been deleted.
+func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
+	if _, ok := m.Resolve("", repo); !ok {
+		return nil
+	}
+	u, name, err := m.upstreamFor(repo)
+	if err != nil {
+		return err
+	}
+	c := m.newLocalCopier(repo)
+	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
+		if keeper, ok := m.Ring().Keeper(b.Digest, m.Zone); !ok || keeper.ID != m.ID {
+			return nil
+		}
+		request := order{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
+		if err := c.linkBlob(ctx, b, func() error { return m.placeAsKeeper(ctx, u, request) }); err != nil {
+			return fmt.Errorf("%s: %w", b.Digest, err)
+		}
+		return nil
+	}
+	if manifests, err := c.copyImage(ctx, d); len(manifests) > 0 || !isManifestUnknown(err) {
+		return err
+	}
+	return nil
+}
+
+// placeAsKeeper gets a blob onto this node and gives its owners their copies. If the upstream is
+// offline, only a copy in the mesh can be used.
+func (m *Mirror) placeAsKeeper(ctx context.Context, u *upstreamConfig, request order) error {
+	if u.IsOnline() && !m.Held(request.Digest) {
+		j, err := m.bring(ctx, u, request)
+		if err != nil {
+			return err
+		}
+		select {
+		case <-j.done:
+		case <-ctx.Done():
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		}
+		if j.err != nil {
+			return j.err
+		}
+	}
+	return m.blobs.Adopt(ctx, request.Digest)
+}
+
+// isManifestUnknown reports whether err says that a manifest or its repository does not exist.
+func isManifestUnknown(err error) bool {
+	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+}

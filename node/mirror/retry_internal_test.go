@@ -1,0 +1,42 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+func TestRetryPolicy(t *testing.T) {
+	down, limited := error(oci.ErrUnavailable), error(oci.ErrTooManyRequests)
+	for _, row := range []struct {
+		name    string
+		results []error // all are used, and the last one is returned
+		took    time.Duration
+	}{
+		{"success", []error{nil}, 0},
+		{"attempts run out", []error{down, down, down}, 3 * time.Minute},
+		{"a permanent error", []error{down, io.EOF}, time.Minute},
+		{"free errors, and the longest delay", []error{limited, limited, limited, down, down, nil}, (1 + 2 + 4 + 5 + 5) * time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			policy := retryPolicy{attempts: 3, firstDelay: time.Minute, isRetryable: isUnavailable, isFree: isRateLimited}
+			calls, began := 0, time.Now()
+			err := policy.do(t.Context(), func() error { calls++; return row.results[calls-1] })
+			if calls != len(row.results) || !errors.Is(err, row.results[calls-1]) || time.Since(began) != row.took {
+				t.Errorf("%s: %d calls in %v: %v", row.name, calls, time.Since(began), err)
+			}
+		})
+	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := (retryPolicy{attempts: 2, firstDelay: time.Hour}).do(ctx, func() error { return down }); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("after the deadline: %v", err)
+		}
+	})
+}

@@ -1,0 +1,304 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	maxLiveFailures   = 100 // failed tags that the status of a running sync lists
+	maxStoredFailures = 20  // failed tags that the stored outcome of a run lists
+)
+
+// errRunStopped marks a run that was cancelled on purpose. Its outcome is not stored.
+var errRunStopped = errors.New("stopped")
+
+// syncRun is one run of a sync, at the coordinator of its upstream.
+type syncRun struct {
+	*copySession
+	plan *syncPlan
+
+	checkedVersion atomic.Uint64 // settings version at which the sync was last found unchanged
+
+	statusMu  sync.Mutex              // guards the fields below
+	cancel    context.CancelCauseFunc // nil until execute has begun
+	endCause  error                   // of the first call of cancelWith
+	status    api.SyncStatus
+	retrySoon bool // a tag failed for a temporary reason
+}
+
+func newSyncRun(p *syncPlan, u *upstreamConfig, client *upstreamClient) *syncRun {
+	r := &syncRun{copySession: newCopySession(client, u), plan: p}
+	r.status = api.SyncStatus{Sync: p.Sync, Node: r.m.ID, Began: time.Now()}
+	r.abort, r.checkCurrent = r.cancelWith, r.stopIfChanged
+	return r
+}
+
+// stop cancels the run without an outcome. why is only logged.
+func (r *syncRun) stop(why error) { r.cancelWith(fmt.Errorf("%w: %w", errRunStopped, why)) }
+
+func (r *syncRun) cancelWith(cause error) {
+	r.statusMu.Lock()
+	defer r.statusMu.Unlock()
+	if r.endCause == nil {
+		r.endCause = cause
+	}
+	if r.cancel != nil {
+		r.cancel(cause)
+	}
+}
+
+// stopIfChanged stops the run and returns errSyncChanged if this replica knows that the sync was
+// removed or changed.
+func (r *syncRun) stopIfChanged() error {
+	version := r.m.Catalog.SettingsVersion()
+	if version == r.checkedVersion.Load() {
+		return nil
+	}
+	plans, err := r.m.syncPlans()
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(plans, func(p *syncPlan) bool { return p.key == r.plan.key && p.revision == r.plan.revision }) {
+		r.stop(errSyncChanged)
+		return errSyncChanged
+	}
+	r.checkedVersion.Store(version)
+	return nil
+}
+
+// syncAndStopIfChanged is stopIfChanged after this replica has caught up with the leader. It
+// precedes writes that a removed sync must not make.
+func (r *syncRun) syncAndStopIfChanged(ctx context.Context) error {
+	if err := r.m.Catalog.Sync(ctx); err != nil {
+		return err
+	}
+	return r.stopIfChanged()
+}
+
+func (r *syncRun) updateStatus(change func(*api.SyncStatus)) {
+	r.statusMu.Lock()
+	defer r.statusMu.Unlock()
+	change(&r.status)
+}
+
+// liveStatus returns a snapshot of the running sync's status.
+func (r *syncRun) liveStatus() api.SyncStatus {
+	why, isWaiting := r.currentWait()
+	r.statusMu.Lock()
+	defer r.statusMu.Unlock()
+	s := r.status
+	s.Failures = slices.Clone(s.Failures)
+	s.State = api.SyncRunning
+	if isWaiting {
+		s.State, s.Why = api.SyncWaiting, why
+	}
+	return s
+}
+
+// finalOutcome returns the outcome to store. runErr is the result of execute.
+func (r *syncRun) finalOutcome(runErr error) syncOutcome {
+	s := r.liveStatus()
+	s.State, s.Why, s.Ended, s.Succeeded = api.SyncCurrent, "", time.Now(), r.plan.last.Succeeded
+	s.Failures = s.Failures[:min(len(s.Failures), maxStoredFailures)]
+	switch {
+	case runErr != nil:
+		s.State, s.Why = api.SyncBehind, summarizeError(runErr)
+	case s.Failed > 0:
+		s.State = api.SyncBehind
+	default:
+		s.Succeeded = s.Ended
+	}
+	r.statusMu.Lock()
+	defer r.statusMu.Unlock()
+	return syncOutcome{Of: r.plan.revision, SyncStatus: s, Early: runErr != nil || r.retrySoon}
+}
+
+// recordFailure adds a failed tag to the status, or with an empty tag, a failed repository.
+func (r *syncRun) recordFailure(repo, tag string, err error) {
+	r.statusMu.Lock()
+	defer r.statusMu.Unlock()
+	r.retrySoon = r.retrySoon || isUnavailable(err)
+	r.status.Failed++
+	if len(r.status.Failures) < maxLiveFailures {
+		r.status.Failures = append(r.status.Failures, api.SyncFailure{Repo: repo, Tag: tag, Why: summarizeError(err)})
+	}
+}
+
+// execute copies everything that the sync selects. A tag that fails is recorded, and the others
+// continue. An error means that the run ended before it had tried every tag.
+func (r *syncRun) execute(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	r.statusMu.Lock()
+	if r.cancel = cancel; r.endCause != nil {
+		cancel(r.endCause)
+	}
+	r.statusMu.Unlock()
+	names, err := r.listRepositories(ctx)
+	if err != nil {
+		return err
+	}
+	r.updateStatus(func(s *api.SyncStatus) { s.Repositories = len(names) })
+	var workers sync.WaitGroup
+	for _, name := range names {
+		if ctx.Err() != nil {
+			break
+		}
+		c := newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, selectsTag: r.plan.matchesTag})
+		c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
+		if err := r.startRepository(ctx, c, &workers); err != nil && ctx.Err() == nil {
+			r.recordFailure(c.repo, "", err)
+		}
+	}
+	workers.Wait()
+	return context.Cause(ctx)
+}
+
+// listRepositories returns the upstream's names of the repositories that the sync selects. If the
+// registry has no catalog, it falls back to the repositories that the mesh already has.
+func (r *syncRun) listRepositories(ctx context.Context) (names []string, err error) {
+	if r.plan.isSingleRepo() {
+		return []string{strings.TrimPrefix(r.plan.Repo, r.u.LocalName(""))}, nil
+	}
+	isSelected := func(name string) bool {
+		repo := r.u.LocalName(name)
+		u := r.m.upstreamSet().Lookup(repo) // a name at the wildcard upstream may belong to another upstream here
+		return r.plan.repos.Match(oci.Components(repo)) && u != nil && u.Folder == r.u.Folder && u.Allows(name)
+	}
+	err = r.callUpstream(ctx, func() error {
+		names = nil
+		for name, err := range r.client.registry.Repositories(ctx) {
+			if err != nil {
+				return err
+			}
+			if isSelected(name) {
+				names = append(names, name)
+			}
+		}
+		return nil
+	})
+	if !errors.Is(err, oci.ErrNotFound) && !errors.Is(err, oci.ErrDenied) {
+		return names, err
+	}
+	r.recordFailure(r.plan.Repo, "", oci.ErrNotFound.Because("%s does not list its repositories to this mesh: only those are copied that clients have pulled from; add a sync for each of the others", r.u.Host))
+	return r.listLocalRepositories(ctx, isSelected)
+}
+
+// listLocalRepositories returns the upstream's names of the selected repositories that the mesh has.
+func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(name string) bool) (names []string, err error) {
+	for last, more := "", true; more; {
+		page, err := r.m.Catalog.Repositories(ctx, metadata.Page{Last: last, N: keptList}, func(repo string) bool {
+			name, isMirrored := strings.CutPrefix(repo, r.u.LocalName(""))
+			return isMirrored && isSelected(name)
+		})
+		if err != nil {
+			return nil, err
+		}
+		for _, repo := range page.Items {
+			last = repo
+			names = append(names, strings.TrimPrefix(repo, r.u.LocalName("")))
+		}
+		more = page.More && len(page.Items) > 0
+	}
+	return names, nil
+}
+
+// startRepository starts the copies of a repository's tags in workers, followed by its pruning.
+// It keeps the registry's order of tags, which tends to put the newest ones together.
+func (r *syncRun) startRepository(ctx context.Context, c *tagCopier, workers *sync.WaitGroup) error {
+	tags, err := c.listTags(ctx)
+	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.isSingleRepo() {
+		err = nil // some registries list repositories whose last tag was deleted
+	}
+	if err != nil {
+		return err
+	}
+	tags = slices.DeleteFunc(tags, func(tag string) bool { return !r.plan.matchesTag(tag) })
+	r.updateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
+	var copies sync.WaitGroup
+	for _, tag := range tags {
+		release, err := take(ctx, r.limits.images)
+		if err != nil {
+			break
+		}
+		copies.Go(func() {
+			defer release()
+			r.copyAndCountTag(ctx, c, tag)
+		})
+	}
+	workers.Go(func() {
+		copies.Wait()
+		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
+			r.recordFailure(c.repo, "", err)
+		}
+		r.updateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
+	})
+	return nil
+}
+
+// copyAndCountTag copies one tag, and adds the result to the status.
+func (r *syncRun) copyAndCountTag(ctx context.Context, c *tagCopier, tag string) {
+	moved, err := c.copyTag(ctx, tag)
+	switch {
+	case ctx.Err() != nil:
+		return
+	case errors.Is(err, errOtherPlatforms):
+		r.updateStatus(func(s *api.SyncStatus) { s.OtherPlatforms++ })
+	case err != nil:
+		r.m.Log.Info("a tag could not be copied", "repository", c.repo, "tag", tag, "error", err)
+		r.recordFailure(c.repo, tag, err)
+	}
+	r.updateStatus(func(s *api.SyncStatus) {
+		s.TagsDone++
+		if moved {
+			s.Moved++
+		}
+	})
+}
+
+// pruneRemovedTags counts the tags that the upstream no longer lists, and deletes them if the
+// sync has Prune set. Lists can be incomplete, so a HEAD request must confirm each removal. An
+// empty list is treated as an error of the registry, and deletes nothing.
+func (r *syncRun) pruneRemovedTags(ctx context.Context, c *tagCopier) error {
+	for last, more := "", true; more && ctx.Err() == nil; {
+		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: keptList})
+		if errors.Is(err, oci.ErrNameUnknown) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for _, tag := range page.Items {
+			if last = tag; c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
+				continue
+			}
+			r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
+			if !r.plan.Prune || len(c.upstreamTags) == 0 || r.m.Immutable(c.repo, tag) {
+				continue
+			}
+			if err := r.headManifest(ctx, c.upstreamRepo, tag); !errors.Is(err, oci.ErrManifestUnknown) {
+				continue
+			}
+			if err := r.syncAndStopIfChanged(ctx); err != nil {
+				return err
+			}
+			if _, err := r.m.Catalog.DeleteTag(ctx, c.repo, tag); err != nil {
+				return err
+			}
+			r.updateStatus(func(s *api.SyncStatus) { s.Pruned++ })
+		}
+		more = page.More && len(page.Items) > 0
+	}
+	return nil
+}

@@ -1,0 +1,192 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"hash/crc32"
+	"slices"
+	"sync"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// A tag in the metadata names the image that clients get when the upstream is down. A synced or
+// pinned tag therefore lags behind the upstream until its new image is complete. Meanwhile only
+// the coordinator knows the new digest, and serves it for as long as the upstream confirms it.
+
+// errOvertaken means that a tag moved again while its image was being copied.
+var errOvertaken = errors.New("the tag moved while its image was copied")
+
+// moves serializes the pulls and syncs that move the same tag at one coordinator.
+type moves struct {
+	tagLocks  [64]sync.Mutex // striped by hash; held from reading a tag until it is written
+	confirmMu sync.Mutex     // held from reading a cached upstream answer until it is replaced
+	copying   sync.Map       // set of the pendingMoves that have a background copy
+}
+
+// pendingMove is a lagging tag and the image that it will move to.
+type pendingMove struct {
+	tag reference
+	to  digest.Digest
+}
+
+// tagged returns the digest that a tag names in the mesh, or "" if the tag does not exist.
+func (m *Mirror) tagged(ctx context.Context, tag reference) (digest.Digest, error) {
+	stored, err := m.Catalog.Manifest(ctx, tag.repo, oci.Reference{Tag: tag.name})
+	if isManifestUnknown(err) {
+		return "", nil
+	}
+	return stored.Digest, err
+}
+
+// move points a tag at the manifest to, if the tag still names from, as it did before the
+// upstream was asked. Otherwise it may name a newer image, and the result is errOvertaken.
+func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
+	mu := &o.moves.tagLocks[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tagLocks))]
+	mu.Lock()
+	defer mu.Unlock()
+	switch current, err := o.m.tagged(ctx, tag); {
+	case err != nil || current == to.Digest:
+		return err
+	case current != from:
+		return errOvertaken
+	}
+	if from != "" { // before the move, so that a crash in between cannot lose the release
+		if err := o.m.recordTagRelease(ctx, tag, from); err != nil {
+			return err
+		}
+	}
+	return o.m.store(ctx, tag.repo, to, body, []string{tag.name})
+}
+
+// confirm caches the upstream's answer for a tag, unless a later answer is cached. It returns
+// the digest of whichever is later.
+func (o *upstreamClient) confirm(tag reference, answer confirmation) digest.Digest {
+	o.moves.confirmMu.Lock()
+	defer o.moves.confirmMu.Unlock()
+	if last, _ := o.confirmed.get(tag); last.at.After(answer.at) {
+		return last.digest
+	}
+	o.confirmed.put(tag, answer, confirmTime)
+	return answer.digest
+}
+
+// advance stores the manifest that a pulled tag now names at the upstream. It moves the tag
+// there, unless the tag must lag until the image is copied.
+func (o *upstreamClient) advance(ctx context.Context, q question, from, to digest.Digest) (fetched, lags bool, err error) {
+	tag := reference{q.Repo, q.Reference}
+	rule, err := o.m.copyRuleForMove(ctx, tag, from)
+	if err != nil {
+		return false, false, err
+	}
+	parsed, body, fetched, err := o.load(ctx, q, to)
+	if err != nil {
+		return fetched, false, err
+	}
+	if rule == nil {
+		if err := o.move(ctx, tag, from, parsed, body); !errors.Is(err, errOvertaken) {
+			return fetched, false, err
+		}
+	}
+	if !o.m.holds(q.Repo, to) {
+		err = o.m.store(ctx, q.Repo, parsed, body, nil)
+	}
+	return fetched, true, err
+}
+
+// copyRuleForMove returns what must be copied before a tag leaves the image from: the platforms
+// of its syncs, and for a pin those that are complete now. It returns nil if the tag may move at
+// once, because it is only cached or has no complete image to lose.
+func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest.Digest) (*copyRule, error) {
+	if from == "" {
+		return nil, nil
+	}
+	syncs, err := m.syncsOfRepo(tag.repo)
+	if err != nil {
+		return nil, err
+	}
+	rule, allPlatforms := &copyRule{selectsTag: func(name string) bool { return name == tag.name }}, false
+	for _, s := range syncs {
+		if s.copiesTag(tag.name) {
+			rule.isSync, allPlatforms = true, allPlatforms || len(s.platforms) == 0
+			rule.platforms = append(rule.platforms, s.platforms...)
+		}
+	}
+	isPinned, err := m.Pinned(tag.repo, []string{tag.name})
+	if err != nil || !rule.isSync && !isPinned {
+		return nil, err
+	}
+	complete, _, err := m.splitByCompleteness(ctx, tag.repo, from)
+	if err != nil || len(complete) == 0 {
+		return nil, err
+	}
+	for _, image := range complete {
+		if isPinned && image.Platform != nil {
+			rule.platforms = append(rule.platforms, *image.Platform)
+		}
+	}
+	if allPlatforms {
+		rule.platforms = nil
+	}
+	return rule, nil
+}
+
+// syncsOfRepo returns the syncs whose repository pattern matches repo.
+func (m *Mirror) syncsOfRepo(repo string) ([]*syncPlan, error) {
+	plans, err := m.syncPlans()
+	name := oci.Components(repo)
+	return slices.DeleteFunc(slices.Clone(plans), func(p *syncPlan) bool { return !p.repos.Match(name) }), err
+}
+
+// copiesTag reports whether the sync may copy a tag: for its own sake, or as an attachment.
+func (p *syncPlan) copiesTag(tag string) bool { return p.matchesTag(tag) || isAttachmentTag(tag) }
+
+// catchUp copies the new image of a lagging tag in the background, and then moves the tag. It
+// gives up after about an hour; the next pull or sync starts it again.
+func (o *upstreamClient) catchUp(ctx context.Context, q question, to digest.Digest) {
+	pending := pendingMove{reference{q.Repo, q.Reference}, to}
+	if _, isRunning := o.moves.copying.LoadOrStore(pending, nil); isRunning {
+		return
+	}
+	o.m.background(ctx, func(ctx context.Context) {
+		defer o.moves.copying.Delete(pending)
+		o.m.retryAndLog(ctx, "a tag keeps its old image until the new one is complete",
+			func() error { return o.copyPendingMove(ctx, pending, q.Name) }, "repository", q.Repo, "tag", q.Reference)
+	})
+}
+
+// copyPendingMove copies the image of a lagging tag and moves the tag, unless the move has become
+// obsolete.
+func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMove, upstreamRepo string) error {
+	session := newCopySession(o, o.u)
+	release, err := take(ctx, session.limits.images)
+	if err != nil {
+		return err
+	}
+	defer release()
+	last, isConfirmed := o.confirmed.get(pending.tag)
+	if u := o.m.upstreamSet().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
+		return nil
+	}
+	from, err := o.m.tagged(ctx, pending.tag)
+	if err != nil || from == pending.to {
+		return err
+	}
+	rule, err := o.m.copyRuleForMove(ctx, pending.tag, from)
+	if rule == nil {
+		return err
+	}
+	c := newTagCopier(session, upstreamRepo, *rule)
+	if rule.isSync { // attachment tags are found in the list
+		if _, err := c.listTags(ctx); err != nil {
+			return err
+		}
+	}
+	_, err = c.copyTag(ctx, pending.tag.name)
+	if !rule.isSync {
+		err = errors.Join(err, o.m.releaseIfUnpinned(ctx, pending))
+	}
+	return err
+}

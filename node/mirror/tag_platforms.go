@@ -1,0 +1,83 @@
+package mirror
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// splitByCompleteness splits the images of an index, or the single image root, by whether the
+// repository links all their blobs. The descriptors carry the platforms. Attestations are left out.
+func (m *Mirror) splitByCompleteness(ctx context.Context, repo string, root digest.Digest) (complete, incomplete []v1.Descriptor, err error) {
+	c := m.newLocalCopier(repo)
+	isUnlinked := func(b oci.Descriptor) bool { return !c.isLinked(b) }
+	for v, err := range oci.Walk(ctx, root, c.loadManifest, oci.WalkFilter{SkipAttestations: true}) {
+		switch {
+		case err != nil && !isManifestUnknown(err):
+			return nil, nil, err
+		case v.State == oci.VisitMissing || slices.ContainsFunc(v.Blobs, isUnlinked):
+			incomplete = append(incomplete, v.Descriptor)
+		case v.IsImage():
+			if v.Digest == root && len(v.Manifest.Blobs) > 0 { // no index states its platform
+				v.Platform = m.readConfigPlatform(ctx, v.Manifest.Blobs[0])
+			}
+			complete = append(complete, v.Descriptor)
+		}
+	}
+	return complete, incomplete, nil
+}
+
+// readConfigPlatform returns the platform in an image's config blob, or nil if it has none or
+// cannot be read.
+func (m *Mirror) readConfigPlatform(ctx context.Context, config v1.Descriptor) *v1.Platform {
+	if config.Size > oci.MaxManifest {
+		return nil
+	}
+	f, _, err := m.blobs.Open(ctx, config.Digest)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	var p v1.Platform
+	if json.NewDecoder(io.LimitReader(f, oci.MaxManifest)).Decode(&p) != nil || p.OS == "" {
+		return nil
+	}
+	return &p
+}
+
+// checkPlatformsKept returns an error if a tag must not move to the index that was just copied.
+// The upstream may lack some of its images, but not all, and none for a platform that the tag
+// serves now.
+func (c *tagCopier) checkPlatformsKept(ctx context.Context, from, to digest.Digest) error {
+	if parsed, _, err := c.m.read(ctx, c.repo, to); err != nil || len(parsed.Children) == 0 {
+		return err
+	}
+	complete, incomplete, err := c.m.splitByCompleteness(ctx, c.repo, to)
+	if err != nil || len(incomplete) == 0 {
+		return err
+	}
+	var served []v1.Descriptor
+	if from != "" && from != to {
+		if served, _, err = c.m.splitByCompleteness(ctx, c.repo, from); err != nil {
+			return err
+		}
+	}
+	for _, image := range incomplete {
+		p := image.Platform
+		fits := func(want v1.Platform) bool { return p == nil || oci.PlatformFits(want, p) }
+		if len(c.rule.platforms) > 0 && !slices.ContainsFunc(c.rule.platforms, fits) {
+			continue
+		}
+		samePlatform := func(other v1.Descriptor) bool { return p != nil && other.Platform != nil && fits(*other.Platform) }
+		if len(complete) == 0 || slices.ContainsFunc(served, samePlatform) && !slices.ContainsFunc(complete, samePlatform) {
+			return oci.ErrManifestUnknown.Because("%s does not have the image %s, which the index names", c.u.Host, image.Digest)
+		}
+	}
+	return nil
+}
