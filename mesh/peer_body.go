@@ -14,11 +14,12 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 const (
 	copyBufferSize = 256 << 10
-	maxMessageSize = 64 << 10 // limit for small JSON messages and error bodies
+	maxMessageSize = 64 << 10 // limit for small JSON messages
 
 	// deniedHeader marks a 404 that means "this node lacks the blob". A response to HEAD has no body
 	// that could distinguish it from other 404s.
@@ -33,15 +34,7 @@ var (
 
 // decodePeerError returns the error in a peer's unsuccessful response.
 func decodePeerError(resp *http.Response) error {
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxMessageSize))
-	if err != nil {
-		return oci.ErrUnavailable.Wrap(err)
-	}
-	err = oci.DecodeError(body)
-	if resp.StatusCode == http.StatusForbidden { // the peer port rejected this node, which must not look like a denial of the client
-		return oci.ErrUnavailable.Because("another member refuses this node").Wrap(errors.New(err.Error()))
-	}
-	return err
+	return unavailableIfUnreadable(peer.ResponseError(resp))
 }
 
 // writePeerError sends err as the response to a peer's request.

@@ -1,17 +1,16 @@
 package mesh
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
-	"io"
+	"errors"
 	"net/http"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -21,54 +20,41 @@ const maxCallResponseSize = 512 * (MaxCandidates + 1)
 
 // callPeer sends a small request to a member and returns the response body, which must arrive
 // completely within timeout. A member that does not answer is marked as unresponsive.
-func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, method, node, path string, body []byte) ([]byte, error) {
-	late, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
+func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, req peer.Request) ([]byte, error) {
+	callCtx, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
 	defer cancel()
-	req, err := http.NewRequestWithContext(late, method, "https://"+node+path, bytes.NewReader(body))
-	if err != nil {
-		return nil, err
+	req.Idempotent, req.MaxResponse = true, maxCallResponseSize
+	body, err := peer.Do(callCtx, b.client, req)
+	if errors.Is(err, peer.ErrNoResponse) && ctx.Err() == nil {
+		b.unresponsive.Store(req.Node, time.Now())
 	}
-	req.Header["Idempotency-Key"] = nil // lets the transport retry on a stale connection, as in doWithBody
-	resp, err := b.client.Do(req)
-	if err != nil {
-		if ctx.Err() == nil {
-			b.unresponsive.Store(node, time.Now())
-		}
-		if cause := context.Cause(late); cause != nil {
-			err = cause
-		}
-		return nil, fmt.Errorf("ask node %s: %w", node, err)
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode/100 != 2 {
-		return nil, decodePeerError(resp)
-	}
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxCallResponseSize+1))
-	if err != nil || len(answer) > maxCallResponseSize {
-		return nil, oci.ErrUnavailable.Because("half an answer from a peer").Wrap(err)
-	}
-	return answer, nil
+	return body, unavailableIfUnreadable(err)
 }
 
 // callPeerJSON is callPeer for JSON. It POSTs in, or sends a GET if in is nil, and decodes the
 // response into out.
 func (b *Blobs) callPeerJSON(ctx context.Context, timeout time.Duration, node, path string, in, out any) error {
-	method, body := http.MethodGet, []byte(nil)
-	if in != nil {
-		var err error
-		if body, err = json.Marshal(in); err != nil {
-			return err
-		}
-		method = http.MethodPost
+	req := peer.Request{Node: node, Path: path, JSON: in}
+	if in == nil {
+		req.Method = http.MethodGet
 	}
-	answer, err := b.callPeer(ctx, timeout, method, node, path, body)
+	body, err := b.callPeer(ctx, timeout, req)
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(answer, out); err != nil {
+	if err := json.Unmarshal(body, out); err != nil {
 		return oci.ErrUnavailable.Because("unreadable answer from a peer").Wrap(err)
 	}
 	return nil
+}
+
+// unavailableIfUnreadable wraps peer.ErrBadResponse in ErrUnavailable, so that a client whose request
+// depended on the peer retries. It returns other errors, and nil, unchanged.
+func unavailableIfUnreadable(err error) error {
+	if errors.Is(err, peer.ErrBadResponse) {
+		return oci.ErrUnavailable.Because("unreadable answer from a peer").Wrap(err)
+	}
+	return err
 }
 
 // writeJSON responds with v as JSON. It always returns nil, so that a handler can return its result.

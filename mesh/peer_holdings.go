@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // maxHoldingsDigests limits the digests in one holdings request, and so the disk lookups that it
@@ -39,7 +41,7 @@ func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Di
 		// directory.
 		path, wait = path+"?"+membershipParam+"="+url.QueryEscape(membership), b.timeouts.Stall
 	}
-	answer, err := b.callPeer(ctx, wait, http.MethodPost, node, path, body)
+	answer, err := b.callPeer(ctx, wait, peer.Request{Node: node, Path: path, Body: bytes.NewReader(body)})
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // minWakeInterval is the minimum time between passes that one kind of event triggers, such as nudges
@@ -99,7 +101,7 @@ func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 func (b *Blobs) Nudge(ctx context.Context, node string) {
 	if node == b.id {
 		b.wakeRateLimited(&b.lastNudge)
-	} else if _, err := b.callPeer(ctx, b.timeouts.Answer, http.MethodPost, node, "/blobs/wake", nil); err != nil {
+	} else if _, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: node, Path: "/blobs/wake"}); err != nil {
 		b.log.Debug("could not tell a member that it lacks copies", "node", node, "error", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // maxVerifiedSizes limits the entries of verifiedSizes.
@@ -99,7 +100,7 @@ func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int
 		if node == b.id || b.isUnresponsive(node) {
 			return
 		}
-		if _, err := b.callPeer(ctx, b.timeouts.Link, http.MethodPost, node, path, nil); err != nil {
+		if _, err := b.callPeer(ctx, b.timeouts.Link, peer.Request{Node: node, Path: path}); err != nil {
 			b.log.Debug("a member did not check its copy of a blob", "node", node, "digest", d, "error", err)
 		}
 	})

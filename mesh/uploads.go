@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // uploadSizeResponse is the home node's response to a forwarded upload request.
@@ -56,7 +57,7 @@ func (b *Blobs) startLocalUpload(ctx context.Context, repo string, alg digest.Al
 
 func (b *Blobs) startRemoteUpload(ctx context.Context, node, repo string, alg digest.Algorithm) (string, error) {
 	query := url.Values{"repo": {repo}, "algorithm": {alg.String()}}
-	body, err := b.callPeer(ctx, b.timeouts.Answer, http.MethodPost, node, "/uploads/?"+query.Encode(), nil)
+	body, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: node, Path: "/uploads/?" + query.Encode()})
 	if err != nil {
 		return "", err
 	}
