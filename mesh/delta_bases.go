@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -143,24 +142,13 @@ func (b *Blobs) openBase(ctx context.Context, from deltaBase) (io.ReadCloser, er
 		f, _, err := b.local.Open(ctx, from.digest)
 		return f, err
 	}
+	ctx, cancel := context.WithCancel(ctx)
 	body, _, err := b.requestBlob(ctx, http.MethodGet, blobRequest{node: from.node, digest: from.digest, durableOnly: true})
 	if err != nil {
+		cancel()
 		return nil, err
 	}
-	return idleTimeoutReader{body, b.timeouts.Stall}, nil
-}
-
-// idleTimeoutReader closes its body if a Read blocks for longer than timeout.
-type idleTimeoutReader struct {
-	io.ReadCloser
-	timeout time.Duration
-}
-
-// Read implements io.Reader.
-func (r idleTimeoutReader) Read(p []byte) (int, error) {
-	silent := time.AfterFunc(r.timeout, func() { _ = r.Close() })
-	defer silent.Stop()
-	return r.ReadCloser.Read(p)
+	return idleTimeoutReader{body, b.timeouts.Stall, cancel}, nil
 }
 
 // maxExpansionRatio limits the uncompressed size of a delta's target layer, and of its base, to this

@@ -146,28 +146,9 @@ func (dl *download) openPartialCopy(ctx context.Context, off int64) (io.ReadClos
 		stop()
 		return nil, err
 	}
-	return partialCopyBody{body, stop}, nil
-}
-
-// partialCopyBody reads another node's partial copy, and gives up after probeTimeout without bytes.
-// At the end of its copy that node waits for this one, which must then fetch the rest from the
-// upstream.
-type partialCopyBody struct {
-	io.ReadCloser
-	stop context.CancelFunc
-}
-
-// Read implements io.Reader.
-func (b partialCopyBody) Read(p []byte) (int, error) {
-	silent := time.AfterFunc(probeTimeout, b.stop)
-	defer silent.Stop()
-	return b.ReadCloser.Read(p)
-}
-
-// Close implements io.Closer.
-func (b partialCopyBody) Close() error {
-	defer b.stop()
-	return b.ReadCloser.Close()
+	// At the end of its partial copy the other node waits for this one, which must then fetch the
+	// rest from the upstream. So a short silence ends the body.
+	return idleTimeoutReader{body, probeTimeout, stop}, nil
 }
 
 // openUpstream requests the bytes from offset off from the upstream. An upstream that is a mesh may

@@ -277,3 +277,24 @@ func (i *incomingBody) Close() error {
 	i.cancel(nil)
 	return i.ReadCloser.Close()
 }
+
+// idleTimeoutReader is a response body that cancels its request if a Read blocks for longer than
+// timeout.
+type idleTimeoutReader struct {
+	io.ReadCloser
+	timeout time.Duration
+	cancel  context.CancelFunc // cancels the request's context
+}
+
+// Read implements io.Reader.
+func (r idleTimeoutReader) Read(p []byte) (int, error) {
+	timer := time.AfterFunc(r.timeout, r.cancel)
+	defer timer.Stop()
+	return r.ReadCloser.Read(p)
+}
+
+// Close implements io.Closer.
+func (r idleTimeoutReader) Close() error {
+	defer r.cancel()
+	return r.ReadCloser.Close()
+}
