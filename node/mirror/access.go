@@ -8,24 +8,26 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// What the mesh read with an account is served for a while after the upstream refuses that
-// account, and then no more. Tags are checked anyway. For what is pulled by digest, and is
-// here, the upstream is asked now and then.
+// If an upstream starts to refuse the mesh's account, the copies that were fetched with it are
+// served for a grace period (Config.Withdrawn), and refused after that. Tag lookups notice the
+// refusal by themselves. Pulls by digest never reach the upstream, so they trigger a periodic access
+// check.
 
 const (
-	deniedTime   = 24 * time.Hour // until copies are refused too
-	accessChecks = 24             // within that time
+	deniedTime   = 24 * time.Hour // default of Config.Withdrawn
+	accessChecks = 24             // access checks in one grace period
 )
 
-// access is what a node heard of a repository.
+// accessState is the result of this node's last access check for a repository.
 type access struct {
-	err    error     // why its copies are refused
-	denied time.Time // since when the upstream refuses the account
-	next   time.Time // when to ask again
+	err    error     // set once the grace period has ended
+	denied time.Time // when the upstream began to refuse the account; zero if it does not
+	next   time.Time // when the next check is due
 }
 
-// readable returns an error where copies of a repository are not to be served any more.
-// Clients do not wait for the upstream: what it says counts for those that come after.
+// checkNotRevoked returns an error if cached copies of q.Repo may no longer be served. If a check is
+// due, it runs in the background and affects only later requests, so no client waits for the
+// upstream.
 func (m *Mirror) readable(ctx context.Context, u *upstreamConfig, q question) error {
 	if !u.IsOnline() || u.Username == "" && u.Helper == "" {
 		return nil
@@ -37,7 +39,7 @@ func (m *Mirror) readable(ctx context.Context, u *upstreamConfig, q question) er
 	every := m.Withdrawn / accessChecks
 	q.Denied = known.denied
 	now := known.err
-	known.next = time.Now().Add(every) // only this request asks
+	known.next = time.Now().Add(every) // keeps concurrent requests from starting a check too
 	m.access.put(q.Repo, known, 2*m.Withdrawn)
 	m.background(ctx, func(ctx context.Context) {
 		f, err := m.askCoordinator(ctx, u, q)
@@ -45,7 +47,7 @@ func (m *Mirror) readable(ctx context.Context, u *upstreamConfig, q question) er
 		case errors.Is(err, oci.ErrDenied):
 			known.err = err
 		case err != nil:
-			return // it says nothing about the account
+			return // other errors say nothing about the account
 		default:
 			known.err, known.denied = nil, f.Denied
 		}
@@ -55,8 +57,8 @@ func (m *Mirror) readable(ctx context.Context, u *upstreamConfig, q question) er
 	return now
 }
 
-// access says whether the account of the mesh may still read a repository, by something in
-// it that the mesh has. Only the headers are asked for, which is no pull.
+// lookupAccess checks, as the coordinator, whether the account may still read a repository. It sends
+// a HEAD for content that the mesh has, which does not count as a pull.
 func (o *upstreamClient) access(ctx context.Context, q question) (found, error) {
 	err, known := o.looked.get(q.Repo)
 	if !known {
@@ -74,7 +76,7 @@ func (o *upstreamClient) access(ctx context.Context, q question) (found, error) 
 		o.looked.put(q.Repo, err, o.m.Withdrawn/accessChecks/2)
 	}
 	if since, heard := o.denied.get(q.Repo); !q.Denied.IsZero() && (!heard || q.Denied.Before(since)) {
-		o.denied.put(q.Repo, q.Denied, 2*o.m.Withdrawn) // another coordinator knew it
+		o.denied.put(q.Repo, q.Denied, 2*o.m.Withdrawn) // an earlier coordinator saw the refusal first
 	}
 	if o.takenBack(q.Repo, err) {
 		return found{}, o.withdrawn()
@@ -83,13 +85,13 @@ func (o *upstreamClient) access(ctx context.Context, q question) (found, error) 
 	return found{Digest: q.Have, Denied: since}, nil
 }
 
-// withdrawn is the error for copies that are not served any more.
+// revokedError returns the error for copies whose grace period has ended.
 func (o *upstreamClient) withdrawn() error {
 	return oci.ErrDenied.Because("%s has not let the account of this mesh read it for %s", o.u.Host, o.m.Withdrawn)
 }
 
-// takenBack reports whether copies of a repository are not to be served any more, err being
-// what the upstream says now: the account of the mesh may not read it, and that for long.
+// trackRevocation records err, the upstream's latest result for repo. It reports whether the
+// upstream has now refused the account for longer than the grace period.
 func (o *upstreamClient) takenBack(repo string, err error) bool {
 	switch {
 	case o.u.Username == "" && o.u.Helper == "":
@@ -101,7 +103,7 @@ func (o *upstreamClient) takenBack(repo string, err error) bool {
 	since, known := o.denied.get(repo)
 	switch {
 	case !errors.Is(err, oci.ErrDenied) && !known:
-		return false // it says nothing about the account
+		return false // other errors say nothing about the account
 	case !known:
 		since = time.Now()
 		fallthrough

@@ -19,49 +19,51 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// question is what a node asks the coordinator of an upstream.
+// lookupRequest is a request to an upstream's coordinator. By default it resolves a tag, or fetches
+// a manifest by digest. Blob, List and Token select other lookups.
 type question struct {
-	Repo      string `json:"repo"`      // here
-	Name      string `json:"name"`      // there
+	Repo      string `json:"repo"`      // repository name in this mesh
+	Name      string `json:"name"`      // repository name at the upstream
 	Reference string `json:"reference"` // a tag or a digest
 	Blob      bool   `json:"blob,omitempty"`
 
-	// Have is what the tag names in the mesh, if anything, and Confirmed when the
-	// node last heard that the upstream says the same. With a digest as Reference, the
-	// question is whether the account of the mesh may still read it.
+	// Have is the digest that the tag has in the mesh, if any. Confirmed is when the sender last
+	// learned that the upstream agreed with it. If Reference is a digest and Have is set, the
+	// request is an access check.
 	Have      digest.Digest `json:"have,omitempty"`
 	Confirmed time.Time     `json:"confirmed,omitzero"`
-	Denied    time.Time     `json:"denied,omitzero"` // since when it may not, as the node heard
+	Denied    time.Time     `json:"denied,omitzero"` // when the upstream began to refuse the account, as far as the sender knows
 
-	List string `json:"list,omitempty"` // asks for that list: of tags, or what refers to Reference
-	// Listed says that the mesh has a list of its own to serve, should the upstream be silent.
+	List string `json:"list,omitempty"` // listTags, or listReferrers for the referrers of Reference
+	// Listed is set if the mesh has its own list to fall back on, so that the coordinator need not
+	// wait long.
 	Listed bool `json:"listed,omitempty"`
 
-	// Token asks for a token for the repository, other than the one that the
-	// registry refused.
+	// Token requests a token for the repository. Refused is the token that the upstream last
+	// rejected, if any.
 	Token   bool   `json:"token,omitempty"`
 	Refused string `json:"refused,omitempty"`
 
-	Cause  string   `json:"cause,omitempty"`  // "" where a client waits
-	Passed []string `json:"passed,omitempty"` // the meshes that it comes from
+	Cause  string   `json:"cause,omitempty"`  // CauseKeep or CauseSync; empty if a client is waiting
+	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
 }
 
 func (q question) cause() string { return cmp.Or(q.Cause, CausePull) }
 
-// found is the answer.
+// lookupResult is the coordinator's response to a lookupRequest.
 type found struct {
 	Digest    digest.Digest `json:"digest"`
-	Size      int64         `json:"size,omitempty"`    // of a blob
-	Fetched   bool          `json:"fetched,omitempty"` // just now, for this question or others like it
+	Size      int64         `json:"size,omitempty"`    // size of a blob, in bytes
+	Fetched   bool          `json:"fetched,omitempty"` // the manifest was downloaded for this lookup, or for one that it joined
 	Warning   string        `json:"warning,omitempty"`
 	Confirmed time.Time     `json:"confirmed,omitzero"`
-	Good      time.Duration `json:"good,omitempty"` // how long the asker need not ask again
+	Good      time.Duration `json:"good,omitempty"` // how long the sender may cache the result
 	Denied    time.Time     `json:"denied,omitzero"`
 
-	// Silent is set where the upstream gives this node no answer, to how long others are to
-	// be asked first.
+	// Silent is set if the upstream does not respond to this coordinator. It is how long the sender
+	// should prefer other nodes.
 	Silent  time.Duration   `json:"silent,omitempty"`
-	Failure json.RawMessage `json:"failure,omitempty"` // an error, between nodes
+	Failure json.RawMessage `json:"failure,omitempty"` // the encoded error, if the result crosses the network
 
 	Tags      []string        `json:"tags,omitempty"`
 	Referrers []v1.Descriptor `json:"referrers,omitempty"`
@@ -71,45 +73,47 @@ type found struct {
 }
 
 const (
-	askTime      = time.Minute         // for a question to a registry, once asked
-	missTime     = time.Minute         // how long it is remembered at most that something is not there
-	confirmTime  = 30 * 24 * time.Hour // and when a tag was last confirmed
-	firstPause   = 5 * time.Second     // before a registry that gave no answer is asked again, doubling up to
+	askTime      = time.Minute         // bounds one lookup at the upstream
+	missTime     = time.Minute         // the longest that a 404 is cached
+	confirmTime  = 30 * 24 * time.Hour // how long the time of a tag's last confirmation is kept
+	firstPause   = 5 * time.Second     // default of Config.Pause; the back-off doubles up to maxBackoff
 	longestPause = 5 * time.Minute
 )
 
-// upstreamClient is what this node knows of one upstream, as its coordinator or as a
-// fetcher of blobs.
+// upstreamClient is this node's connection to one upstream, with its caches and back-off. The node
+// uses it as coordinator and as fetcher.
 type upstreamClient struct {
 	m        *Mirror
 	u        *upstreamConfig
-	registry *upstream.Registry // with the account: the coordinator's
-	storage  *upstream.Registry // for blobs, with the coordinator's tokens
+	registry *upstream.Registry // logs in with the account; used by the coordinator
+	storage  *upstream.Registry // downloads blobs with tokens from the coordinator
 
+	// lookups lets concurrent identical lookups share one request.
 	checks    flights[found]
 	confirmed memory[reference, confirmation]
 	lists     memory[reference, found]
-	missing   memory[reference, error]
-	denied    memory[string, time.Time] // repositories, and since when
-	looked    memory[string, error]     // what access heard of them
-	loose     loose
-	moves     moves
+	// failures caches 404s, and failures that affect a single key.
+	missing memory[reference, error]
+	denied  memory[string, time.Time] // when the upstream began to refuse the account, by repository
+	looked  memory[string, error]     // result of the last access check, by repository
+	loose   loose
+	moves   moves
 
 	mu    sync.Mutex // guards the fields below
 	pause time.Duration
-	until time.Time // no question before
-	last  error     // what the last answer was
-	at    time.Time // when it came
+	until time.Time // end of the current back-off
+	last  error     // result of the last request
+	at    time.Time // time of the last request
 }
 
-// confirmation is what a tag names outside, as of some time.
+// confirmation is the digest that the upstream reported for a tag at a certain time.
 type confirmation struct {
 	digest digest.Digest
 	at     time.Time
-	good   time.Duration // how long the upstream need not be asked again
+	good   time.Duration // how long after that time the tag needs no new check
 }
 
-// answer answers a question as the coordinator.
+// lookup handles q as the coordinator, and dispatches on its kind.
 func (o *upstreamClient) answer(ctx context.Context, q question) (found, error) {
 	switch {
 	case q.Token:
@@ -131,8 +135,8 @@ func (o *upstreamClient) answer(ctx context.Context, q question) (found, error) 
 	return o.tag(ctx, q)
 }
 
-// tag says what a tag names. Where the mesh has a copy, the upstream is waited for
-// briefly, and whatever it says the copy is served.
+// lookupTag resolves a tag at the upstream. If the mesh has a copy, it waits at most staleTimeout.
+// On any failure except a revoked account it then returns that copy with a warning.
 func (o *upstreamClient) tag(ctx context.Context, q question) (found, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := o.confirmed.get(key)
@@ -158,8 +162,8 @@ func (o *upstreamClient) tag(ctx context.Context, q question) (found, error) {
 	return found{Digest: q.Have, Warning: stale(o.u, err, last.at), Confirmed: last.at, Good: o.rest()}, nil
 }
 
-// briefly has ask wait for the upstream as long as it pays: where there is a copy that
-// is not long, and not at all while the upstream is silent.
+// withStaleTimeout calls lookup. If the mesh has a copy to fall back on, it waits at most
+// staleTimeout, and does not call lookup at all during a back-off.
 func (o *upstreamClient) briefly(ctx context.Context, q question, ask func(context.Context) (found, error)) (found, error) {
 	if q.Have == "" {
 		return ask(ctx)
@@ -171,19 +175,19 @@ func (o *upstreamClient) briefly(ctx context.Context, q question, ask func(conte
 	defer cancel()
 	f, err := ask(short)
 	if err != nil && short.Err() != nil && ctx.Err() == nil {
-		o.note(err, true) // should an answer come yet, it counts
+		o.note(err, true) // starts a back-off, which a late response ends again
 	}
 	return f, err
 }
 
-// check asks the upstream what a tag names. What the mesh lacks of that is fetched
-// by its digest, which is one pull, and named.
+// refreshTag asks the upstream for a tag's digest with HEAD. If the tag is new or has moved, it
+// fetches the manifest by digest, which counts as one pull, and stores it.
 func (o *upstreamClient) check(ctx context.Context, q question) (f found, err error) {
 	key := reference{q.Repo, q.Reference}
 	if err := o.mayAsk(ctx, key); err != nil {
 		return f, err
 	}
-	here, _ := o.m.tagged(ctx, key) // after an error, move reads it again
+	here, _ := o.m.tagged(ctx, key) // an error is harmless: the tag is read again before it moves
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
 	if o.heard(err); err != nil {
@@ -196,7 +200,7 @@ func (o *upstreamClient) check(ctx context.Context, q question) (f found, err er
 		}
 	}
 	f.Digest, f.Confirmed, f.Good = head.Digest, now, o.u.CheckAfter
-	if lags { // clients need the old image soon after the upstream fails
+	if lags { // check again soon: if the upstream fails, clients need the old, complete image
 		f.Good = min(f.Good, o.m.Pause)
 	}
 	o.confirm(key, confirmation{f.Digest, now, f.Good})
@@ -213,8 +217,8 @@ func (o *upstreamClient) scopedKey(ctx context.Context, key reference) reference
 	return key
 }
 
-// mayAsk returns an error where the answer to a question is known, or the registry is
-// not to be asked now.
+// cachedFailure returns the cached failure for key, or the back-off error. If it returns nil, the
+// upstream may be asked.
 func (o *upstreamClient) mayAsk(ctx context.Context, key reference) error {
 	if err, known := o.missing.get(o.scopedKey(ctx, key)); known {
 		return err
@@ -222,8 +226,7 @@ func (o *upstreamClient) mayAsk(ctx context.Context, key reference) error {
 	return o.resting()
 }
 
-// miss remembers for a while that the upstream lacks something, or fails to answer for it
-// alone.
+// cacheFailure caches err if it is a 404, or a failure that affects only this key. It returns err.
 func (o *upstreamClient) miss(ctx context.Context, key reference, err error) error {
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
 		o.missing.put(o.scopedKey(ctx, key), err, o.m.Pause)
@@ -234,16 +237,17 @@ func (o *upstreamClient) miss(ctx context.Context, key reference, err error) err
 	return err
 }
 
-// goneFor is how long it is remembered that something is not there. A tag may come as soon as
-// it may move.
+// notFoundTTL returns how long a 404 for key is cached. A missing tag is checked as often as an
+// existing one, since it can appear as quickly as a tag can move.
 func (o *upstreamClient) goneFor(key reference) time.Duration {
-	if strings.Contains(key.name, ":") { // a digest
+	if strings.Contains(key.name, ":") { // only digests contain a colon
 		return missTime
 	}
 	return min(missTime, max(o.u.CheckAfter, o.m.Pause))
 }
 
-// bring stores a manifest in the mesh. fetched says that the mesh did not have it.
+// fetchAndStoreManifest stores the manifest d in the mesh. fetched reports that it had to be
+// downloaded.
 func (o *upstreamClient) bring(ctx context.Context, q question, d digest.Digest) (fetched bool, err error) {
 	parsed, body, fetched, err := o.load(ctx, q, d)
 	if err != nil {
@@ -252,7 +256,7 @@ func (o *upstreamClient) bring(ctx context.Context, q question, d digest.Digest)
 	return fetched, o.m.store(ctx, q.Repo, parsed, body, nil)
 }
 
-// load returns a manifest from the mesh, or else from the upstream.
+// loadManifest returns a manifest from the mesh, or else downloads it from the upstream.
 func (o *upstreamClient) load(ctx context.Context, q question, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
 	parsed, body, err = o.m.read(ctx, q.Repo, d)
 	if fetched = err != nil; fetched {
@@ -265,7 +269,8 @@ func (o *upstreamClient) load(ctx context.Context, q question, d digest.Digest) 
 	return parsed, body, fetched, err
 }
 
-// manifest has the mesh hold a manifest that was asked for by its digest.
+// lookupManifest makes sure that the mesh has the manifest d, which a client has requested by
+// digest.
 func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Digest) (found, error) {
 	known, err := o.m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Digest: d})
 	if err == nil && !known.Stale {
@@ -292,7 +297,7 @@ func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Dige
 	return f, nil
 }
 
-// blob asks the upstream whether a repository has a blob. No byte of it comes.
+// lookupBlob asks the upstream with HEAD whether the repository has a blob, and for its size.
 func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) (found, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
 	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
@@ -312,8 +317,8 @@ func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) 
 	return f, nil
 }
 
-// store names a manifest of an upstream in the mesh. All that it names may be
-// absent.
+// storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
+// that they need not be present and get no links.
 func (m *Mirror) store(ctx context.Context, repo string, of oci.Manifest, body []byte, tags []string) error {
 	of.Optional, of.Blobs = slices.Concat(of.Blobs, of.Optional), nil
 	const tries = 3
@@ -332,14 +337,15 @@ func (m *Mirror) store(ctx context.Context, repo string, of oci.Manifest, body [
 	}
 }
 
-// heard takes down how the registry answered.
+// recordResult records the result of a request to the upstream, and updates the back-off.
 func (o *upstreamClient) heard(err error) { o.note(err, upstream.IsSilent(err)) }
 
-// note is heard where it is known whether the registry is silent. One that fails a single
-// request is not: one image that it cannot serve must not keep clients from all others.
+// updateBackoff records err as the last result. It starts or doubles the back-off if isDown, and
+// ends it otherwise. A single failed request must not count as down, or one broken image would block
+// all others.
 func (o *upstreamClient) note(err error, silent bool) {
 	if errors.Is(err, context.Canceled) {
-		return // the asker went; the registry said nothing
+		return // the caller gave up, which says nothing about the upstream
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -354,8 +360,7 @@ func (o *upstreamClient) note(err error, silent bool) {
 	}
 }
 
-// resting returns an error while the registry is not to be asked, since it gave no
-// answer just now.
+// backoffError returns the upstream's last error during a back-off, and nil otherwise.
 func (o *upstreamClient) resting() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -369,15 +374,15 @@ func (o *upstreamClient) resting() error {
 	return o.last
 }
 
-// rest is how long an answer without the registry's word is good: until it may be
-// asked again.
+// staleResultTTL returns how long a result that the upstream did not confirm may be cached: until
+// the back-off ends, and at least Config.Pause.
 func (o *upstreamClient) rest() time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return max(o.m.Pause, time.Until(o.until))
 }
 
-// stale is the warning that goes with a copy which the upstream does not confirm.
+// staleWarning returns the Warning text for a cached tag that the upstream did not confirm.
 func stale(u *upstreamConfig, err error, confirmed time.Time) string {
 	why := u.Host + " cannot be reached"
 	switch {

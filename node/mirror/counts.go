@@ -17,29 +17,29 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
-// What bytes from outside are for.
+// The reasons for a download from an upstream. They are also metric labels.
 const (
-	CausePull = "pull" // a client waits
-	CauseKeep = "keep" // a zone pins the image
-	CauseSync = "sync" // a sync copies it
+	CausePull = "pull" // a client is waiting for it
+	CauseKeep = "keep" // a zone has pinned the image
+	CauseSync = "sync" // a sync is copying the image
 )
 
-// Count is what this node has counted of one upstream since its start.
+// Count holds this node's statistics for one upstream since the node started.
 type Count struct {
 	Host     string
-	Hits     int64            // manifests and blobs that clients got here, and that the mesh had
-	Misses   int64            // that came from the upstream
-	Stale    int64            // tags among the hits that the upstream did not confirm
-	Fetched  int64            // manifests and blobs that this node fetched from there
-	Received map[string]int64 // their bytes, by cause
+	Hits     int64            // manifests and blobs that this node served from the mesh's copy
+	Misses   int64            // manifests and blobs that it served after a download from the upstream
+	Stale    int64            // hits for tags that the upstream did not confirm
+	Fetched  int64            // manifests and blobs that this node downloaded itself
+	Received map[string]int64 // bytes that this node downloaded, by cause
 }
 
-// tally is a Count that goes on.
+// upstreamStats is a live Count that is safe for concurrent use.
 type tally struct {
 	mu    sync.Mutex
 	count Count
-	day   string // that today is about
-	today int64  // bytes
+	day   string // the UTC date that bytesToday refers to
+	today int64
 }
 
 type tallies struct {
@@ -61,7 +61,7 @@ func (m *Mirror) counts(host string) *tally {
 	return t
 }
 
-// Counts returns what this node has counted, by host.
+// Counts returns this node's statistics for each upstream, sorted by host.
 func (m *Mirror) Counts() []Count {
 	m.tallies.mu.Lock()
 	defer m.tallies.mu.Unlock()
@@ -77,7 +77,7 @@ func (m *Mirror) Counts() []Count {
 	return all
 }
 
-// served counts something that a client got.
+// countServed counts one manifest or blob that was served to a client.
 func (t *tally) served(fetched, stale bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -91,7 +91,7 @@ func (t *tally) served(fetched, stale bool) {
 	}
 }
 
-// received counts bytes from outside; first says that they begin a manifest or blob.
+// countReceived counts n bytes from the upstream. isFirst is set once for each manifest or blob.
 func (t *tally) received(cause string, n int64, first bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -114,7 +114,7 @@ func (t *tally) receivedToday() int64 {
 	return t.today
 }
 
-// counted is the body of a blob from outside.
+// countingBody counts the bytes of a blob download.
 type counted struct {
 	io.ReadCloser
 	tally *tally
@@ -128,16 +128,16 @@ func (c *counted) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// report is what one node knows of an upstream.
+// upstreamReport is one node's view of an upstream, for the status.
 type report struct {
-	Answer    string    `json:"answer,omitempty"` // the last one; "" where there was none
+	Answer    string    `json:"answer,omitempty"` // "ok" or the last error message; empty before the first request
 	Reachable bool      `json:"reachable,omitempty"`
 	At        time.Time `json:"at,omitzero"`
 	PullsLeft *int64    `json:"pullsLeft,omitempty"`
-	Today     int64     `json:"today,omitempty"` // bytes
+	Today     int64     `json:"today,omitempty"` // bytes downloaded today (UTC)
 }
 
-// reports returns what this node knows, by folder.
+// localReports returns this node's report for each upstream, by folder.
 func (m *Mirror) reports() map[string]report {
 	all := map[string]report{}
 	m.clients.mu.Lock()
@@ -170,7 +170,8 @@ func (o *upstreamClient) report() (r report) {
 	return r
 }
 
-// statuses returns what the live members know of all upstreams together.
+// collectStatuses asks all live members for their reports, and merges them into one status for each
+// upstream.
 func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
 	nodes := m.Ring().Nodes()
 	heard := make([]map[string]report, len(nodes))
@@ -190,7 +191,7 @@ func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.Upst
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			if body, err := m.post(ctx, n.ID, reportPath, struct{}{}); err == nil {
-				_ = json.NewDecoder(io.LimitReader(body, maxAnswer)).Decode(&heard[i]) // what is unreadable tells nothing
+				_ = json.NewDecoder(io.LimitReader(body, maxAnswer)).Decode(&heard[i]) // an unreadable report counts as none
 				_ = body.Close()
 			}
 		})
@@ -219,5 +220,5 @@ func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.Upst
 }
 
 func (m *Mirror) serveReports(w http.ResponseWriter, _ *http.Request) {
-	_ = json.NewEncoder(w).Encode(m.reports()) // who does not read it has gone
+	_ = json.NewEncoder(w).Encode(m.reports()) // fails only if the peer has disconnected
 }

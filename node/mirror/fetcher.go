@@ -16,31 +16,32 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// order names a blob that is to be fetched from an upstream.
+// fetchRequest asks a node to download a blob from an upstream.
 type order struct {
-	Repo   string        `json:"repo"` // here
-	Name   string        `json:"name"` // there
+	Repo   string        `json:"repo"` // repository name in this mesh
+	Name   string        `json:"name"` // repository name at the upstream
 	Digest digest.Digest `json:"digest"`
-	Size   int64         `json:"size,omitempty"` // as the image says, or what the asker was told; 0: not known
-	// Resume says that another node began, so that others may have a part.
+	Size   int64         `json:"size,omitempty"` // from the manifest or the upstream's HEAD; 0 if unknown
+	// Resume is set if another node has begun the download, so that members may have a part of the
+	// blob.
 	Resume bool   `json:"resume,omitempty"`
-	Cause  string `json:"cause,omitempty"` // "" where a client waits
-	Loose  bool   `json:"loose,omitempty"` // no manifest of the mesh names it
+	Cause  string `json:"cause,omitempty"` // CauseKeep or CauseSync; empty if a client is waiting
+	Loose  bool   `json:"loose,omitempty"` // no manifest in the mesh names the blob
 
-	Passed []string `json:"passed,omitempty"` // the meshes that it comes from
-	// Hold has the owners of the blob hold it too, see Mirror.hold.
+	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
+	// Hold also asks for durable copies at the blob's owners; see Mirror.fetchAndReplicate.
 	Hold bool `json:"hold,omitempty"`
 
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
 
-// steps is how far something is that goes on without those who asked for it.
+// progress tracks a download that outlives the request that started it.
 type steps struct {
-	grown chan struct{} // closed when the blob can be followed, or all is over
-	done  chan struct{} // closed when all is over
-	err   error         // set before
+	grown chan struct{} // closed when readers can follow the blob, or when the download has ended
+	done  chan struct{} // closed when the download has ended
+	err   error         // valid once done is closed
 	once  sync.Once
-	began atomic.Bool // bytes came from outside
+	began atomic.Bool // at least one byte from the upstream is stored
 }
 
 func newSteps() *steps { return &steps{grown: make(chan struct{}), done: make(chan struct{})} }
@@ -58,7 +59,8 @@ func (s *steps) end(err error) {
 	s.open()
 }
 
-// wait returns nil once the blob can be followed, or why it cannot.
+// waitReadable returns nil once readers can follow the blob. If the download has failed by then, it
+// returns that error.
 func (s *steps) wait(ctx context.Context) error {
 	select {
 	case <-s.grown:
@@ -73,41 +75,45 @@ func (s *steps) wait(ctx context.Context) error {
 	}
 }
 
-// work is what goes on for the blobs of each repository, once for all who want one. Other
-// repositories may have the same blob where this one's upstream lacks it, or fails.
+// jobGroup runs at most one job for each pair of blob and repository, which all callers share.
+// Repositories do not share jobs, because one upstream may lack a blob, or fail, while another has
+// it.
 type work struct {
 	mu  sync.Mutex
-	now map[digest.Digest][]*job // one for each repository
+	now map[digest.Digest][]*job // at most one job for each repository
 }
 
+// fetchJob is one running fetchRequest.
 type job struct {
 	order
 	*steps
-	awaited atomic.Bool // a client waits for the blob
+	awaited atomic.Bool // a client is waiting for the blob, so it is not throttled
 
-	asked   atomic.Int32            // how often the upstream was asked for the blob
-	sent    atomic.Bool             // and it began to send it
-	refusal atomic.Pointer[refusal] // its last answer, unless that was the blob
+	asked   atomic.Int32            // number of requests to the upstream
+	sent    atomic.Bool             // the upstream has answered a request with the blob
+	refusal atomic.Pointer[refusal] // the error of the last request; nil if that succeeded
 
-	reached atomic.Int64 // the offset that it was last asked for
-	repeats atomic.Int32 // how often it sent the bytes before that offset again
+	reached atomic.Int64 // the offset of the last request
+	repeats atomic.Int32 // responses in a row that ignored Range and restarted before that offset
 }
 
+// storedError boxes an error for atomic.Pointer.
 type refusal struct{ error }
 
-// maxRepeats is how often in a row an upstream that ignores Range may send the beginning of a blob
-// again, and nothing new.
+// maxRestarts is how often in a row an upstream that ignores Range may resend the start of a blob
+// without adding new bytes.
 const maxRepeats = 2
 
-// final is an error that ends a download, see mesh.Outside.
+// finalError marks an error after which the mesh does not retry the download; see mesh.Outside.
 type final struct{ error }
 
-// Final marks the error.
+// Final is the marker method that package mesh looks for.
 func (final) Final() {}
 
 func (f final) Unwrap() error { return f.error }
 
-// begin returns the job for the blob that o names, which do does if it is a new one.
+// startOrJoin returns the running job for req's blob and repository. If there is none, it starts one
+// that calls run in the background.
 func (w *work) begin(ctx context.Context, m *Mirror, o order, do func(context.Context, *job) error) *job {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -135,7 +141,7 @@ func (w *work) begin(ctx context.Context, m *Mirror, o order, do func(context.Co
 	return j
 }
 
-// drop forgets a job; the lock is held.
+// removeLocked removes a job from the group. The caller holds the lock.
 func (w *work) drop(j *job) {
 	left := slices.DeleteFunc(slices.Clone(w.now[j.Digest]), func(o *job) bool { return o == j })
 	if w.now[j.Digest] = left; len(left) == 0 {
@@ -143,8 +149,8 @@ func (w *work) drop(j *job) {
 	}
 }
 
-// next returns the job for d that was not tried and whose upstream was asked least often,
-// or nil: one that falls silent is asked again after the others.
+// leastTried returns the job for d with the fewest upstream requests, ignoring those in tried, or
+// nil. An upstream that stalls is thus retried only after the others.
 func (w *work) next(d digest.Digest, tried []*job) (least *job) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -156,8 +162,8 @@ func (w *work) next(d digest.Digest, tried []*job) (least *job) {
 	return least
 }
 
-// lasting returns why a job failed. What came in part is not unknown, whatever the
-// upstream says of the rest.
+// failureForClients returns the error to report for a failed job. Once the upstream has sent a part
+// of the blob, the blob exists, so a later 404 becomes ErrUnavailable.
 func (j *job) lasting(err error) error {
 	if (j.began.Load() || j.sent.Load()) && errors.Is(err, oci.ErrBlobUnknown) {
 		return oci.ErrUnavailable.Because("the download of the blob broke off: try again")
@@ -165,8 +171,8 @@ func (j *job) lasting(err error) error {
 	return err
 }
 
-// bring has a node fetch a blob from the upstream, and returns once it can be opened
-// in the mesh. Where that node goes, another one goes on.
+// requestFetch has a fetcher download a blob from the upstream, and returns once the blob can be
+// opened in the mesh. If that fetcher fails, the next one continues the download.
 func (m *Mirror) bring(ctx context.Context, u *upstreamConfig, o order) (*job, error) {
 	j := m.bringing.begin(ctx, m, o, func(ctx context.Context, j *job) error {
 		m.failed.forget(o.Digest)
@@ -203,7 +209,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, o order,
 	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
 }
 
-// fetch begins to fetch a blob here.
+// startLocalFetch starts or joins the job for req on this node.
 func (m *Mirror) fetch(ctx context.Context, o order) *job {
 	if o.verifyOnly {
 		j := m.verifying.begin(ctx, m, o, m.verifyBlob)
@@ -225,8 +231,9 @@ func (m *Mirror) fetch(ctx context.Context, o order) *job {
 	return j
 }
 
-// importBlob has this node make a copy from outside. On the disk there is one download of
-// a blob, whichever job began it, so that it can end without a question to the upstream of j.
+// importBlob downloads j's blob to this node's disk. The disk runs one download for each blob, which
+// the jobs of all repositories share. That download can fail before j's upstream was asked, in which
+// case importBlob tries again.
 func (m *Mirror) importBlob(ctx context.Context, j *job) error {
 	const tries = 3
 	for try := 1; ; try++ {
@@ -243,22 +250,22 @@ func (m *Mirror) importBlob(ctx context.Context, j *job) error {
 		if j.asked.Load() == 0 && try < tries {
 			continue
 		}
-		if errors.Is(err, oci.ErrBlobUnknown) { // to another upstream, or to the mesh
+		if errors.Is(err, oci.ErrBlobUnknown) { // the 404 came from another upstream or from the mesh, not from j's upstream
 			err = oci.ErrUnavailable.Because("the download of the blob failed: try again")
 		}
 		return err
 	}
 }
 
-// errNotOrdered says that this node is not the one to fetch a blob now.
+// errNotFetcher is returned by Fetch if this node has no job for the blob.
 var errNotOrdered = oci.ErrUnavailable.Because("this node does not fetch the blob from outside")
 
-// Fetch implements mesh.Outside: it opens a blob that this node was told to fetch, at the
-// first upstream that has it of those that it is to come from.
+// Fetch implements mesh.Outside. It opens a blob for which this node has a fetch job. If several
+// repositories want the blob, it uses the first of their upstreams that sends it.
 func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (io.ReadCloser, int64, http.Header, error) {
 	var tried []*job
 	var failed error = errNotOrdered
-	if _, over := m.failed.get(d); over && m.bringing.next(d, nil) == nil { // the rest will not come
+	if _, over := m.failed.get(d); over && m.bringing.next(d, nil) == nil { // no fetcher will supply the rest
 		failed = final{oci.ErrUnavailable.Because("the download of the blob failed: try again")}
 	}
 	for {
@@ -289,7 +296,7 @@ func (m *Mirror) GivesDeltas(ctx context.Context, d digest.Digest) bool {
 	return err == nil && o.storage.IsMesh(ctx)
 }
 
-// originOf returns the upstream of a repository, unless that is left alone now.
+// availableClient returns the client for repo's upstream, or an error during its back-off.
 func (m *Mirror) originOf(repo string) (*upstreamClient, error) {
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {
@@ -302,7 +309,8 @@ func (m *Mirror) originOf(repo string) (*upstreamClient, error) {
 	return o, err
 }
 
-// openAt opens the blob of a job at its upstream, or a delta to it.
+// openUpstreamBlob requests j's blob from its upstream at the given offset. The body may be a delta
+// if deltaHeader offers bases.
 func (m *Mirror) openAt(ctx context.Context, j *job, off int64, ask http.Header) (io.ReadCloser, int64, http.Header, error) {
 	o, err := m.originOf(j.Repo)
 	if err != nil {
@@ -339,11 +347,11 @@ func (m *Mirror) openAt(ctx context.Context, j *job, off int64, ask http.Header)
 	return m.inTurn(ctx, j, &counted{body, c, cause}), size, told, nil
 }
 
-// sizeOf returns the size of the blob of a job, of which the upstream says told, or -1. It
-// must be what the image says: the disk has to have room for all that is announced.
+// checkBlobSize returns the size of j's blob, given the size that the upstream announced, or -1 for
+// none. An announced size must match the manifest's, because the disk reserves room for it.
 func (m *Mirror) sizeOf(ctx context.Context, u *upstreamConfig, j *job, told int64) (int64, error) {
 	size := j.Size
-	if size == 0 { // an empty blob, or the order is of an earlier version
+	if size == 0 { // the blob is empty, or an earlier version sent the request
 		var err error
 		if size, err = m.named(ctx, j.Repo, j.Digest); err != nil {
 			return 0, err

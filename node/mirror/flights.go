@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// flights has those who want the same at the same time wait for one attempt. It
-// goes on when they have left. The zero value is ready.
+// flightGroup lets concurrent lookups with the same key share one attempt. The attempt runs in the
+// background and continues if its callers give up, so that a slow upstream still fills the cache.
+// The zero value is ready to use.
 type flights[T any] struct {
 	mu  sync.Mutex
 	now map[reference]*flight[T]
@@ -22,7 +23,7 @@ type flight[T any] struct {
 
 func (fs *flights[T]) do(ctx context.Context, m *Mirror, key reference, f func(context.Context) (T, error)) (value T, err error) {
 	if len(oci.Passed(ctx)) > 0 {
-		key.name += " passed" // see upstream.Registry: meshes must not wait for each other
+		key.name += " passed" // another mesh's request must not wait for ours, or two meshes could deadlock
 	}
 	fs.mu.Lock()
 	one := fs.now[key]
@@ -58,8 +59,8 @@ func (fs *flights[T]) do(ctx context.Context, m *Mirror, key reference, f func(c
 
 var errStopping = oci.ErrUnavailable.Because("this node is stopping")
 
-// background calls f in a goroutine that Close ends, with the values of ctx. It
-// returns false after Close.
+// goBackground calls f in a goroutine whose context has the values of ctx, and ends only with Close.
+// After Close it starts nothing and returns false.
 func (m *Mirror) background(ctx context.Context, f func(context.Context)) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

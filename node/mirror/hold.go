@@ -9,9 +9,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// holdAnywhere has one node see to it that the owners of a blob hold it, as after a push,
-// and fetch it from the upstream where the mesh lacks it. Where that node goes, another
-// one goes on.
+// replicateBlob has one fetcher download a blob if the mesh lacks it, and copy it to its owners as
+// after a push. If that fetcher fails, the next one continues.
 func (m *Mirror) holdAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
 	// LinkBlob checks this too, but only after the copies are made.
 	if err := m.authorizeBlob(ctx, u, o, true); err != nil {
@@ -21,15 +20,16 @@ func (m *Mirror) holdAnywhere(ctx context.Context, u *upstreamConfig, o order) e
 	return err
 }
 
-// shareOf returns what the syncs from the upstream of a repository share here.
+// copyLimitsFor returns the limits that background copies from repo's upstream share on this node.
 func (m *Mirror) shareOf(repo string) *share {
 	if u := m.upstreamSet().Lookup(repo); u != nil {
 		return m.syncs.shareOf(u.Folder)
 	}
-	return newShare() // it was removed just now
+	return newShare() // the upstream has just been removed
 }
 
-// hold does at one node what holdAnywhere is for.
+// fetchAndReplicate runs a Hold request on this node. It downloads the blob unless the mesh has it,
+// and stores durable copies at its owners.
 func (m *Mirror) hold(ctx context.Context, j *job) error {
 	if !m.Held(j.Digest) {
 		give, err := take(ctx, m.shareOf(j.Repo).downloads)
@@ -53,23 +53,23 @@ func (m *Mirror) hold(ctx context.Context, j *job) error {
 }
 
 const (
-	clearAfter = 2 * time.Second // without bytes for clients, until an upstream counts as free
+	clearAfter = 2 * time.Second // how long after a client's last read background downloads still yield
 	turnPause  = 50 * time.Millisecond
-	turnTime   = time.Second // how long one read waits: less than what counts as silence
-	turnBytes  = 16 << 10    // that come in between
+	turnTime   = time.Second // the longest delay of one read; shorter than the mesh's idle timeout
+	turnBytes  = 16 << 10    // size of each read while yielding
 )
 
-// turns is the body of a blob from outside. While clients wait for other blobs of the
-// same upstream at this node, one that nobody waits for comes slowly.
+// throttledBody is the body of a blob download. A background download is held to Config.Rate, and
+// slows to a trickle while this node downloads for clients from the same upstream.
 type turns struct {
 	io.ReadCloser
-	ctx    context.Context // ends the wait
+	ctx    context.Context // cancels a delayed read
 	job    *job
-	client *atomic.Int64 // when bytes last came for a client, in nanoseconds
-	pace   *rate.Limiter // of what no client waits for; nil: none
+	client *atomic.Int64 // time of the last read for a client, in Unix nanoseconds
+	pace   *rate.Limiter // limits background downloads; nil for no limit
 }
 
-// inTurn wraps the body of the blob that j fetches.
+// throttle wraps the body of j's download in a throttledBody.
 func (m *Mirror) inTurn(ctx context.Context, j *job, body io.ReadCloser) io.ReadCloser {
 	return &turns{body, ctx, j, &m.shareOf(j.Repo).client, m.pace}
 }
@@ -105,8 +105,8 @@ func (t *turns) busy() bool {
 	return !t.job.awaited.Load() && time.Since(time.Unix(0, t.client.Load())) < clearAfter
 }
 
-// newPace is the limit of what comes from outside for no client, in bytes a second. Its
-// burst is so small that nobody takes the wait behind it for silence.
+// newBackgroundLimiter returns the limiter for background downloads, or nil for no limit. Its burst
+// is small, so that no single wait looks like a stalled download.
 func newPace(perSecond int64) *rate.Limiter {
 	if perSecond <= 0 {
 		return nil

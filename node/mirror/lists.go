@@ -15,24 +15,23 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Lists of an upstream are asked for by its coordinator too. They are not kept in the
-// mesh: where the upstream cannot be asked, what is here is listed.
+// Lists of tags and referrers also go through the coordinator. They are not stored in the mesh. If
+// the upstream is unavailable, clients get the list of what the mesh has.
 
 const (
 	listTags      = "tags"
 	listReferrers = "referrers"
 
-	// keptList is the longest list that the coordinator remembers, and keptLists how
-	// many it does.
+	// The coordinator caches up to maxCachedLists lists, each with up to maxCachedListLen entries.
 	keptList  = 10_000
 	keptLists = 100
 
-	// listPatience is how long an upstream may be silent where the mesh has a list of its own.
-	// That one may lack much, so it is longer than for a tag.
+	// listIdleTimeout is how long the upstream may be silent before the mesh's own list is served.
+	// It is longer than staleTimeout, because that list may lack many entries.
 	listPatience = 2 * patience
 )
 
-// list answers a question for a list as the coordinator.
+// lookupList fetches a list of tags or referrers, as the coordinator.
 func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
 	if f, ok := o.lists.get(o.scopedKey(ctx, key)); ok {
@@ -55,7 +54,7 @@ func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 					err = failed
 					break
 				}
-				o.heard(nil) // a long list is no silence
+				o.heard(nil) // each tag counts as a response, which resets listIdleTimeout
 				f.Tags = append(f.Tags, tag)
 			}
 		}
@@ -93,7 +92,8 @@ func listBytes(f found) (n int) {
 	return n
 }
 
-// untilSilent returns a context that ends once the upstream has not answered for listPatience.
+// cancelWhenIdle returns a context that ends once the upstream has not responded for
+// listIdleTimeout.
 func (o *upstreamClient) untilSilent(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -113,7 +113,8 @@ func (o *upstreamClient) untilSilent(ctx context.Context) (_ context.Context, st
 	}
 }
 
-// allPages returns the whole of a list of the mesh, which is in the order of key.
+// readAllPages returns all items of a paged list in the metadata. key returns the sort key of an
+// item.
 func allPages[T any](page func(metadata.Page) (metadata.List[T], error), key func(T) string) (all []T, err error) {
 	for p := (metadata.Page{N: keptList}); ; p.Last = key(all[len(all)-1]) {
 		l, err := page(p)
@@ -126,8 +127,8 @@ func allPages[T any](page func(metadata.Page) (metadata.List[T], error), key fun
 	}
 }
 
-// Tags implements api.Mirror. Tags that the upstream has no more are among them as
-// long as they are here.
+// Tags implements api.Mirror. The list includes tags that the mesh still has but the upstream has
+// deleted.
 func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error) {
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {
@@ -146,12 +147,13 @@ func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error
 	case outer != nil:
 		return nil, "", outer
 	}
-	all := slices.Concat(f.Tags, here) // others have f.Tags too
+	all := slices.Concat(f.Tags, here) // a copy, because f.Tags is shared with the cache
 	slices.Sort(all)
 	return slices.Compact(all), "", nil
 }
 
-// Referrers implements api.Mirror. As with tags, those that are here stay in the list.
+// Referrers implements api.Mirror. The list includes referrers that the mesh still has but the
+// upstream has deleted.
 func (m *Mirror) Referrers(ctx context.Context, repo string, of digest.Digest) ([]v1.Descriptor, string, error) {
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {

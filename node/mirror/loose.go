@@ -10,21 +10,22 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// What clients ask for by its digest alone is loose: no tag and no other manifest here leads
-// to it. Upstreams have more of that than the mesh can hold.
+// Content that a client pulls by digest alone is untagged (in exported names, "loose"): no tag and
+// no other manifest in the mesh leads to it. Upstreams have more such content than the mesh can
+// store.
 //
-// Each manifest becomes an entry of the metadata, which all nodes store. So there is a most
-// of them for each upstream, until retention removes some. Blobs make room like others that
-// are mirrored, though nothing in the metadata says that they are.
+// Every node stores every manifest in its metadata. So untagged manifests are limited for each
+// upstream, until retention deletes some. Untagged blobs are evicted like other cached blobs,
+// although the metadata does not show that they are mirrored.
 
 const (
-	maxLoose      = 50_000 // manifests
+	maxLoose      = 50_000 // default of Config.Loose
 	maxLooseBlobs = 100_000
-	looseTime     = 48 * time.Hour // until a blob that nothing names has gone anyway
+	looseTime     = 48 * time.Hour // by then, garbage collection has deleted a blob that nothing names
 	countTime     = 10 * time.Minute
 )
 
-// loose is how many manifests of an upstream here are loose, as its coordinator counts them.
+// untaggedCount is the coordinator's count of one upstream's untagged manifests.
 type loose struct {
 	mu       sync.Mutex
 	n        int
@@ -38,8 +39,8 @@ func (l *loose) add(n int) {
 	l.n += n
 }
 
-// admit reports whether a manifest that is to come will be loose, and returns an error where
-// there are too many of them.
+// admitManifest reports whether the manifest d would be untagged once stored. It returns an error if
+// so and the limit is reached.
 func (o *upstreamClient) admit(ctx context.Context, repo string, d digest.Digest) (isLoose bool, err error) {
 	if by, err := o.m.Catalog.NamedBy(repo, d); err != nil || len(by) > 0 {
 		return false, err
@@ -56,7 +57,8 @@ func (o *upstreamClient) admit(ctx context.Context, repo string, d digest.Digest
 	return true, nil
 }
 
-// count counts the loose manifests anew: tags move, and retention removes some.
+// recountUntagged counts the untagged manifests from the metadata. The running count drifts, because
+// tags move and retention deletes manifests.
 func (o *upstreamClient) count(ctx context.Context) {
 	all, n := o.m.upstreamSet(), 0
 	err := o.m.Catalog.Images(ctx, func(repo string) bool {
@@ -64,7 +66,7 @@ func (o *upstreamClient) count(ctx context.Context) {
 		return u != nil && u.Folder == o.u.Folder
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		if len(tags) == 0 {
-			if by, err := o.m.Catalog.NamedBy(repo, d); err == nil && len(by) == 1 { // itself
+			if by, err := o.m.Catalog.NamedBy(repo, d); err == nil && len(by) == 1 { // only the manifest itself names d
 				n++
 			}
 		}

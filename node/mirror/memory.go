@@ -6,15 +6,16 @@ import (
 	"time"
 )
 
-// maxRemembered bounds each memory that has no bound of its own.
+// defaultMaxEntries is the capacity of a ttlCache that sets none.
 const maxRemembered = 10_000
 
 // maxCacheBytes bounds the total size of the values that one cache got through putSized.
 const maxCacheBytes = 16 << 20
 
-// memory remembers values until a time of each. The zero value is empty.
+// ttlCache is a bounded cache in which each entry has its own expiry. It is safe for concurrent use,
+// and the zero value is empty.
 type memory[K comparable, V any] struct {
-	most int // of them; 0 is maxRemembered
+	most int // 0 means defaultMaxEntries
 
 	mu    sync.Mutex
 	kept  map[K]remembered[V]

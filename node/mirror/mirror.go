@@ -24,7 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-// Catalog is what names mean; metadata.Catalog is one.
+// Catalog is the metadata that the mirror reads and writes. metadata.Catalog implements it.
 type Catalog interface {
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
@@ -49,7 +49,7 @@ type Catalog interface {
 	Change(ctx context.Context, actor string, changes ...metadata.Change) (everywhere bool, err error)
 }
 
-// Blobs is the bytes of the mesh; mesh.Blobs is one.
+// Blobs is the mesh's blob storage. mesh.Blobs implements it.
 type Blobs interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
@@ -57,53 +57,55 @@ type Blobs interface {
 	Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error
 }
 
-// Config is what a Mirror needs from its node. All fields are required
-// but Public, Linking, ProvenanceDir, Pause, Failover, Withdrawn, Loose and Rate.
+// Config holds what a Mirror needs from its node. A field is required unless its comment gives a
+// default or calls it optional.
 type Config struct {
 	ID      string // this node's UUID
 	Zone    string
-	Outside bool   // this node may ask registries outside
-	Version string // of the program
+	Outside bool   // whether this node may contact upstreams
+	Version string // this program's version, for the User-Agent header
 	Catalog Catalog
-	Ring    func() *ring.Ring        // the members now
-	Held    func(digest.Digest) bool // whether a blob is whole on this disk
-	Client  *http.Client             // sends requests to https://<member UUID>/..., proven both ways
-	// Seal and Unseal are for passwords, see trust.Trust.
+	Ring    func() *ring.Ring        // returns the current members
+	Held    func(digest.Digest) bool // reports whether this node's disk has the complete blob
+	Client  *http.Client             // sends requests to https://<member UUID>/... over mutual TLS
+	// Seal and Unseal encrypt and decrypt upstream passwords; see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, current bool, err error)
 	// CheckUpstreamLevel and AdviseOnUpstream are optional; see upstreams.Config.
 	CheckUpstreamLevel func() error
 	AdviseOnUpstream   func(admin.Upstream) []string
-	// Immutable says which tags never move, so that no upstream need be asked.
+	// Immutable reports whether a tag never moves. A cached immutable tag is not checked at the
+	// upstream.
 	Immutable func(repo, tag string) bool
 	// Pinned reports whether any zone pins an image with these tags.
 	Pinned func(repo string, tags []string) (bool, error)
-	// Public reports whether anonymous clients may pull from a repository. If nil, none is public.
+	// Public reports whether anonymous clients may pull from a repository. By default, none is
+	// public.
 	Public func(repo string) bool
-	// Linking lists up to n repositories that link a blob, as metadata.Catalog.Linking does. If
-	// nil, only blobs that a manifest names are protected from upstreams.
+	// Linking lists up to n repositories that link a blob, as metadata.Catalog.Linking does. It is
+	// optional, but without it only blobs that a manifest names are protected from upstreams.
 	Linking func(d digest.Digest, after string, n int) ([]string, error)
-	// ProvenanceDir stores for which repositories each blob was obtained. If empty, those
-	// records are lost at a restart.
+	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
+	// default, these records are kept in memory only.
 	ProvenanceDir string
-	// Pause is how long a registry that gave no answer is left alone at first; 0 is
-	// 5 s. It doubles up to 5 minutes.
+	// Pause is the first back-off after an upstream fails to respond. It doubles up to 5 minutes.
+	// The default is 5 s.
 	Pause time.Duration
-	// Failover is for how long a client's question goes on to the next node where one gets no
-	// answer from the upstream; 0 is 25 s.
+	// Failover is how long a client's lookup may move on to other nodes while the upstream does not
+	// respond. The default is 25 s.
 	Failover time.Duration
-	// Withdrawn is how long copies are served that an upstream does not let the account of
-	// the mesh read any more; 0 is a day.
+	// Withdrawn is how long cached copies are still served after the upstream has begun to refuse
+	// the mesh's account. The default is one day.
 	Withdrawn time.Duration
-	// Loose is how many manifests of an upstream may be here that only their digests name;
-	// 0 is 50,000.
+	// Loose is the most untagged manifests that the mesh stores for one upstream. The default is
+	// 50,000.
 	Loose int
-	// Rate is how many bytes a second come from outside for no client; 0: no limit.
+	// Rate limits background downloads from upstreams, in bytes per second. The default is no limit.
 	Rate int64
 	Log  *slog.Logger
 }
 
-// Mirror is this node's part in mirroring. It satisfies api.Mirror and mesh.Outside.
+// Mirror is this node's part of the pull-through cache. It implements api.Mirror and mesh.Outside.
 type Mirror struct {
 	Config
 	blobs     Blobs
@@ -111,20 +113,20 @@ type Mirror struct {
 	upstreams *upstreams.Store
 	syncCache settings.Cache[[]*syncPlan]
 	clients   clientPool
-	bringing  work // blobs that some node is to fetch for this one
-	fetching  work // blobs that this node fetches
-	holding   work // blobs that this node has the mesh hold
+	bringing  work // downloads that this node has requested from a fetcher
+	fetching  work // downloads that this node runs as the fetcher
+	holding   work // Hold requests that this node runs
 	syncs     syncer
-	pace      *rate.Limiter // of what comes from outside for no client
+	pace      *rate.Limiter // limits background downloads; nil for no limit
 
-	tags    memory[reference, answered] // what the coordinator said
-	granted memory[reference, int64]    // blobs that a repository has outside, and their sizes
-	inside  memory[string, struct{}]    // nodes that may not go out
-	astray  memory[reference, struct{}] // folders, and nodes that do not reach their upstream now
-	access  memory[string, access]      // repositories that are read by an account
+	tags    memory[reference, answered] // the coordinator's last result for each tag
+	granted memory[reference, int64]    // sizes that the upstream reported for blobs that no stored manifest names
+	inside  memory[string, struct{}]    // IDs of nodes that may not contact upstreams
+	astray  memory[reference, struct{}] // pairs of upstream folder and node ID; these nodes are tried last as coordinator
+	access  memory[string, access]      // by repository, for upstreams with an account
 
-	loose  memory[digest.Digest, struct{}] // blobs that came here though no manifest names them
-	failed memory[digest.Digest, struct{}] // blobs that all fetchers gave up
+	loose  memory[digest.Digest, struct{}] // downloaded blobs that no manifest names
+	failed memory[digest.Digest, struct{}] // blobs on which every fetcher has given up
 
 	provenance     provenanceStore
 	confirmedBlobs memory[reference, struct{}] // blobs whose proofHead or proofDownload is met
@@ -133,17 +135,18 @@ type Mirror struct {
 
 	tallies tallies
 
-	mu      sync.Mutex // held while a goroutine begins, or all are to end
+	mu sync.Mutex // orders the start of background goroutines before Close
+	// lifetime ends when Close is called.
 	life    context.Context
 	end     context.CancelFunc
 	running sync.WaitGroup
 }
 
-// reference is a tag or digest of a repository.
+// reference is a repository with a tag, a digest or another name within it. It serves as a cache
+// key.
 type reference struct{ repo, name string }
 
-// New returns the Mirror of a node, which begins nothing by itself. Use is to be
-// called before anything else.
+// New returns a Mirror, and starts no goroutine. Call Use before any other method.
 func New(cfg Config) *Mirror {
 	m := &Mirror{Config: cfg, pace: newPace(cfg.Rate)}
 	m.Pause, m.Withdrawn = cmp.Or(m.Pause, firstPause), cmp.Or(m.Withdrawn, deniedTime)
@@ -156,10 +159,11 @@ func New(cfg Config) *Mirror {
 	return m
 }
 
-// Use says where the bytes are: the mesh's Blobs need the Mirror to be made.
+// Use sets the blob storage. It is not part of Config because mesh.Blobs needs the Mirror for its
+// own construction.
 func (m *Mirror) Use(b Blobs) { m.blobs = b }
 
-// Close ends what goes on in the background, and waits for it.
+// Close stops all background work and waits for it.
 func (m *Mirror) Close() {
 	m.mu.Lock()
 	m.end()
@@ -168,7 +172,7 @@ func (m *Mirror) Close() {
 	m.clients.close()
 }
 
-// patience is how long an upstream is waited for where there is a copy to serve.
+// staleTimeout is how long a request waits for the upstream before it serves a cached copy.
 const patience = 2 * time.Second
 
 // Manifest implements api.Mirror.
@@ -181,7 +185,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	switch {
 	case ref.Tag != "":
 		f, err = m.tag(ctx, u, question{Repo: repo, Name: name, Reference: ref.Tag})
-	case !u.IsOnline() || m.holds(repo, ref.Digest): // else it is as the catalogue will say
+	case !u.IsOnline() || m.holds(repo, ref.Digest): // the caller reads the manifest from the catalog
 		err = m.readable(ctx, u, question{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest})
 	default:
 		f, err = m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: ref.String()})
@@ -193,14 +197,14 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	return f.Digest, f.Warning, nil
 }
 
-// answered is what the coordinator last said of a tag, and until when that will do.
+// cachedTag is the coordinator's last result for a tag, with its expiry.
 type answered struct {
 	found
 	until time.Time
 }
 
-// tag returns what a tag names, as the coordinator says. Where nobody can be asked
-// the copy of the mesh is served.
+// resolveTag returns the digest of a tag, from this node's cache or from the coordinator. If no
+// coordinator is available, it returns the mesh's copy with a warning.
 func (m *Mirror) tag(ctx context.Context, u *upstreamConfig, q question) (found, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := m.tags.get(key)
@@ -233,19 +237,20 @@ func (m *Mirror) tag(ctx context.Context, u *upstreamConfig, q question) (found,
 	return f, nil
 }
 
-// holds reports whether this replica has a manifest that the policy keeps.
+// hasManifest reports whether this replica has the manifest d, and retention is not about to delete
+// it.
 func (m *Mirror) holds(repo string, d digest.Digest) bool {
 	known, err := m.Catalog.ManifestHere(repo, d)
 	return err == nil && !known.Stale
 }
 
-// grantTime is how long a repository is believed to have a blob that no manifest of
-// it names here.
+// blobSizeTTL is how long the upstream's HEAD response is cached for a blob that no stored manifest
+// names.
 const grantTime = time.Hour
 
-// Blob implements api.Mirror. What a manifest of the repository needs, the repository
-// has. Of another blob the upstream is asked, be its bytes here or not: knowing a
-// digest is no way around the rules.
+// Blob implements api.Mirror. Knowing a digest must not give access to a blob, so the bytes being in
+// the mesh is never enough. A manifest of the repository must name the blob, or the upstream must
+// confirm it. A blob of a restricted repository needs more; see provenance.go.
 func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64, error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil {
@@ -262,7 +267,7 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, name string, d digest.Digest) (int64, error) {
 	size, err := m.named(ctx, repo, d)
 	if size < 0 && err == nil {
-		if err = m.Catalog.Sync(ctx); err == nil { // this replica may lag behind
+		if err = m.Catalog.Sync(ctx); err == nil { // this replica may not have the manifest yet
 			size, err = m.named(ctx, repo, d)
 		}
 	}
@@ -305,8 +310,8 @@ func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool
 	return err == nil && need == proofNone
 }
 
-// named returns the size of a blob that repo links or an image of it needs, as this
-// replica knows it, or -1.
+// localBlobSize returns the size of d if, according to this replica, repo links it or a manifest of
+// repo names it. Otherwise it returns -1.
 func (m *Mirror) named(ctx context.Context, repo string, d digest.Digest) (int64, error) {
 	if link, err := m.Catalog.BlobHere(repo, d); err == nil {
 		return link.Size, nil
@@ -333,7 +338,8 @@ func (m *Mirror) named(ctx context.Context, repo string, d digest.Digest) (int64
 	return -1, nil
 }
 
-// read returns a manifest of repo that this replica has.
+// readManifest reads and parses a manifest that this replica lists in repo. It never contacts the
+// upstream.
 func (m *Mirror) read(ctx context.Context, repo string, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
 	known, err := m.Catalog.ManifestHere(repo, d)
 	if err != nil {
@@ -353,8 +359,16 @@ func (m *Mirror) read(ctx context.Context, repo string, d digest.Digest) (parsed
 	return parsed, body, err
 }
 
-// Open implements api.Mirror. Whatever becomes of the upstream, what the mesh has
-// is served.
+// Open implements api.Mirror. A blob that the mesh has is served even if the upstream fails. The
+// steps are:
+//
+// 1. Unless this disk has the blob, requestFetch asks a fetcher, which may be this node, to download
+// it.
+//
+// 2. The fetcher calls Blobs.Import. If no member has the blob, the mesh calls back Fetch for the
+// upstream's bytes.
+//
+// 3. Once the first bytes are stored, Blobs.Open follows the growing copy like any other.
 func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil {
@@ -378,7 +392,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	}
 	f, size, opened := m.blobs.Open(ctx, d)
 	if opened == nil {
-		// Blob could not know whether another node had a copy.
+		// Check again: Blob could not know whether another node had a copy.
 		if err := m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size}, true); err != nil {
 			_ = f.Close()
 			return nil, 0, err
@@ -392,14 +406,14 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	if err != nil {
 		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, outward(u, err))
 	}
-	if brought && errors.Is(opened, oci.ErrBlobUnknown) { // what came of it went, and another node begins anew
+	if brought && errors.Is(opened, oci.ErrBlobUnknown) { // the partial copy was lost, and another fetcher starts over
 		return nil, 0, oci.ErrUnavailable.Because("the download of the blob from %s broke off: try again", u.Host)
 	}
 	return nil, 0, opened
 }
 
-// expected returns the size of a blob that Blob found, or 0 where that is not known any more,
-// and whether no manifest here names it.
+// expectedBlobSize returns the size that Blob found for d, or 0 if that is no longer cached. It also
+// reports whether d is untagged, meaning that no stored manifest names it.
 func (m *Mirror) expected(ctx context.Context, repo string, d digest.Digest) (size int64, loose bool) {
 	if size, err := m.named(ctx, repo, d); err != nil || size >= 0 {
 		return max(0, size), false
@@ -408,8 +422,9 @@ func (m *Mirror) expected(ctx context.Context, repo string, d digest.Digest) (si
 	return size, true
 }
 
-// outward returns what a client is told where there is no copy: that something is
-// not there only where the upstream said so, and else why it could not be asked.
+// clientError converts an upstream failure into the error for a client, when there is no copy to
+// serve. Only the upstream's own "not found" and invalid manifests pass through. Everything else
+// becomes ErrUnavailable with the reason.
 func outward(u *upstreamConfig, err error) error {
 	var known *oci.Error
 	switch {
@@ -424,7 +439,7 @@ func outward(u *upstreamConfig, err error) error {
 
 // Mirrored implements mesh.Outside.
 func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
-	all, err := m.loadUpstreams() // first: Homes holds what a read of the settings would wait for
+	all, err := m.loadUpstreams() // before Homes, which holds a lock that reading the settings needs
 	if err != nil {
 		return nil, nil, err
 	}

@@ -21,12 +21,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// What members ask each other, by POST.
+// The mirror's paths on the peer port. All take POST with a JSON body.
 const (
-	askPath   = "/node/mirror/ask"   // a question; the answer is what was found
-	fetchPath = "/node/mirror/fetch" // an order; the answer is a line for each step
+	askPath   = "/node/mirror/ask"   // takes a lookupRequest; returns a lookupResult
+	fetchPath = "/node/mirror/fetch" // takes a fetchRequest; streams progress lines
 
-	reportPath = "/node/mirror/report" // the answer is what the node knows of the upstreams
+	reportPath = "/node/mirror/report" // returns an upstreamReport for each upstream
 
 	provenancePath = "/node/mirror/provenance" // takes a digest; returns the repositories recorded for it
 	// verifyPath is fetchPath for a verification. It is a path of its own because an earlier
@@ -35,21 +35,21 @@ const (
 )
 
 var (
-	// errNobody says that no node could be asked to go out.
+	// errNoNodeReachable means that no node that may contact the upstream could be reached.
 	errNobody = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
-	// errInside is the answer of a node that may not go out.
+	// errNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
 	errInside = errors.New("the node may not ask registries outside")
 )
 
-// insideTime is how long a node is passed by that may not go out.
+// noEgressTTL is how long a node that may not contact upstreams is skipped.
 const insideTime = time.Minute
 
-// failoverTime is longer than two nodes take to find that they cannot connect to an upstream,
-// and shorter than one waits for an upstream that has taken the request.
+// defaultFailover is the default of Config.Failover. It is longer than two nodes' connect timeouts
+// together, and shorter than one node's wait for a response.
 const failoverTime = 25 * time.Second
 
-// rendezvous orders nodes by what is made of key and each id: all nodes agree on the
-// order, and one that comes or goes changes nothing about the others.
+// sortByRendezvous sorts nodes by the hash of key and node ID (rendezvous hashing). All nodes
+// compute the same order, and adding or removing one does not reorder the others.
 func rendezvous(key string, nodes []ring.Node) {
 	score := func(n ring.Node) string {
 		sum := sha256.Sum256([]byte(key + "\x00" + n.ID))
@@ -58,8 +58,8 @@ func rendezvous(key string, nodes []ring.Node) {
 	slices.SortFunc(nodes, func(a, b ring.Node) int { return cmp.Compare(score(a), score(b)) })
 }
 
-// mayAsk returns the ids of those of nodes that are up and may ask u, as far as this
-// node knows; those that leave come last.
+// eligibleNodes returns the IDs of those nodes that are up and, as far as this node knows, may
+// contact u. The order is kept, except that draining nodes come last.
 func (m *Mirror) mayAsk(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 	var leaving []string
 	for _, n := range nodes {
@@ -75,15 +75,15 @@ func (m *Mirror) mayAsk(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 	return append(ids, leaving...)
 }
 
-// coordinators returns the nodes that may be the coordinator of u, in order.
+// rankCoordinators returns the nodes that can be u's coordinator, in order of preference.
 func (m *Mirror) coordinators(u *upstreamConfig) []string {
 	nodes := m.Ring().Nodes()
 	rendezvous(u.Folder, nodes)
 	return m.mayAsk(u, nodes)
 }
 
-// fetchers returns the nodes that may fetch d from u, in order: those that own blobs,
-// as the ring ranks them, then the others.
+// rankFetchers returns the nodes that can download d from u, in order of preference: nodes that own
+// blobs in ring order, then the others.
 func (m *Mirror) fetchers(u *upstreamConfig, d digest.Digest) []string {
 	r := m.Ring()
 	nodes := r.Rank(d)
@@ -92,8 +92,8 @@ func (m *Mirror) fetchers(u *upstreamConfig, d digest.Digest) []string {
 	return m.mayAsk(u, append(nodes, others...))
 }
 
-// candidates returns the nodes that may be the coordinator of u, in order. Those come last
-// that gave no answer of late, or got none from the upstream.
+// rankCoordinatorsByHealth is rankCoordinators, with those nodes last that recently did not respond
+// or could not reach the upstream.
 func (m *Mirror) candidates(u *upstreamConfig) []string {
 	ids := m.coordinators(u)
 	var last []string
@@ -107,9 +107,10 @@ func (m *Mirror) candidates(u *upstreamConfig) []string {
 	return append(ids, last...)
 }
 
-// askCoordinator has the first node answer q that may be the coordinator of u, can be
-// reached, and reaches the upstream. Where there is a copy, the next node is asked only by
-// the next question; so too where a client has waited for Config.Failover.
+// askCoordinator sends q to the first coordinator candidate that responds and reaches the upstream.
+// If a node cannot reach the upstream, the next one is tried, with two exceptions: the mesh has a
+// copy to serve, or a client has already waited for Config.Failover. Then only later requests go to
+// the next node.
 func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q question) (found, error) {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return found{}, err
@@ -139,7 +140,8 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q questi
 	return result, err
 }
 
-// askAt asks one node. What its answer says is an error of package oci.
+// lookupOnNode sends q to the node id, which may be this one. A failure that a peer reports is an
+// *oci.Error.
 func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err error) {
 	if id == m.ID {
 		return m.answer(ctx, q)
@@ -167,7 +169,7 @@ func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err
 	return f, err
 }
 
-// heard is an answer whose bytes put off the moment at which its sender counts as silent.
+// idleResetReader restarts an idle timer after each Read.
 type heard struct {
 	io.Reader
 	silent  *time.Timer
@@ -183,10 +185,10 @@ func (h *heard) Read(p []byte) (int, error) {
 
 const (
 	maxAnswer = 64 << 10
-	maxList   = 128 << 20 // of a million tags
+	maxList   = 128 << 20 // enough for a list of a million tags
 )
 
-// answer answers q as the coordinator.
+// lookupLocally handles q on this node as the coordinator.
 func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
 	u, name, err := m.upstreamForPeer(ctx, q.Repo)
 	if err != nil {
@@ -208,8 +210,8 @@ func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
 	return f, err
 }
 
-// post sends request as JSON to the member id, and returns the response body. It returns
-// errInside if that member may not contact upstreams.
+// postToPeer sends request as JSON to the member id, and returns the response body. It returns
+// errNoEgress if that member may not contact upstreams.
 func (m *Mirror) post(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
 	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxList})
 	switch status := peer.StatusCode(err); {
@@ -222,7 +224,7 @@ func (m *Mirror) post(ctx context.Context, id, path string, request any) (io.Rea
 	return body, err
 }
 
-// The steps that a node tells which fetches a blob; an error is told as JSON.
+// The lines of a fetcher's progress stream. Any other line is an error in JSON, and ends the stream.
 const (
 	stepAlive = "."
 	stepGrows = "grows"
@@ -231,11 +233,11 @@ const (
 
 const (
 	beat    = time.Second
-	silence = 5 * beat // of a node that is taken for dead
+	silence = 5 * beat // a peer that sends nothing for this long counts as dead
 )
 
-// fetchAt has a node fetch a blob, and returns nil when the mesh has the whole. It
-// calls grows once the node has begun and can be followed.
+// fetchOnNode sends req to the node id, which may be this one, and returns nil once the mesh has the
+// complete blob. It calls onStarted as soon as readers can follow the download.
 func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) error {
 	if id == m.ID {
 		if !m.Outside {
@@ -290,7 +292,7 @@ func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) 
 	return fmt.Errorf("%w: it ended before the download did", peer.ErrBadResponse)
 }
 
-// Handler serves what members ask. refuse answers with an error of package oci.
+// Handler serves the mirror's paths on the peer port. refuse writes an error response.
 func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+askPath, func(w http.ResponseWriter, r *http.Request) {
@@ -309,7 +311,7 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 		if err != nil {
 			f.Failure = oci.EncodeError(err)
 		}
-		_ = json.NewEncoder(w).Encode(f) // who does not read it has gone
+		_ = json.NewEncoder(w).Encode(f) // fails only if the peer has disconnected
 	})
 	mux.HandleFunc("POST "+reportPath, m.serveReports)
 	mux.HandleFunc("POST "+syncsPath, m.serveSyncs(refuse))
@@ -347,7 +349,8 @@ func readJSON(r *http.Request, v any) error {
 	return nil
 }
 
-// alive writes an empty line now and then, which JSON may begin with, until end is called.
+// startHeartbeat writes a newline every heartbeatInterval until the returned function is called.
+// JSON allows leading whitespace, so the response stays valid.
 func alive(w http.ResponseWriter) (end func()) {
 	done := make(chan struct{})
 	var telling sync.WaitGroup
@@ -360,7 +363,7 @@ func alive(w http.ResponseWriter) (end func()) {
 				return
 			case <-tick.C:
 			}
-			_, _ = io.WriteString(w, "\n") // who does not read it has gone
+			_, _ = io.WriteString(w, "\n") // fails only if the peer has disconnected
 			_ = http.NewResponseController(w).Flush()
 		}
 	})
@@ -370,7 +373,8 @@ func alive(w http.ResponseWriter) (end func()) {
 	}
 }
 
-// tell writes each step of j, and now and then that this node is alive.
+// streamProgress writes a line for each change in j's state, and a heartbeat in between, until j
+// ends.
 func tell(w http.ResponseWriter, r *http.Request, j *job) {
 	control := http.NewResponseController(w)
 	say := func(step string) bool {
@@ -393,7 +397,7 @@ func tell(w http.ResponseWriter, r *http.Request, j *job) {
 			return
 		case <-grown:
 			grown = nil
-			if step = stepAlive; j.began.Load() { // else the end comes next
+			if step = stepAlive; j.began.Load() { // otherwise the job has ended, which the next line reports
 				step = stepGrows
 			}
 		case <-tick.C:
