@@ -21,7 +21,7 @@ import (
 
 // lookupRequest is a request to an upstream's coordinator. By default it resolves a tag, or fetches
 // a manifest by digest. Blob, List and Token select other lookups.
-type question struct {
+type lookupRequest struct {
 	Repo      string `json:"repo"`      // repository name in this mesh
 	Name      string `json:"name"`      // repository name at the upstream
 	Reference string `json:"reference"` // a tag or a digest
@@ -48,10 +48,10 @@ type question struct {
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
 }
 
-func (q question) cause() string { return cmp.Or(q.Cause, CausePull) }
+func (q lookupRequest) cause() string { return cmp.Or(q.Cause, CausePull) }
 
 // lookupResult is the coordinator's response to a lookupRequest.
-type found struct {
+type lookupResult struct {
 	Digest    digest.Digest `json:"digest"`
 	Size      int64         `json:"size,omitempty"`    // size of a blob, in bytes
 	Fetched   bool          `json:"fetched,omitempty"` // the manifest was downloaded for this lookup, or for one that it joined
@@ -73,11 +73,11 @@ type found struct {
 }
 
 const (
-	askTime      = time.Minute         // bounds one lookup at the upstream
-	missTime     = time.Minute         // the longest that a 404 is cached
-	confirmTime  = 30 * 24 * time.Hour // how long the time of a tag's last confirmation is kept
-	firstPause   = 5 * time.Second     // default of Config.Pause; the back-off doubles up to maxBackoff
-	longestPause = 5 * time.Minute
+	lookupTimeout   = time.Minute         // bounds one lookup at the upstream
+	maxNotFoundTTL  = time.Minute         // the longest that a 404 is cached
+	confirmationTTL = 30 * 24 * time.Hour // how long the time of a tag's last confirmation is kept
+	defaultBackoff  = 5 * time.Second     // default of Config.Pause; the back-off doubles up to maxBackoff
+	maxBackoff      = 5 * time.Minute
 )
 
 // upstreamClient is this node's connection to one upstream, with its caches and back-off. The node
@@ -89,122 +89,122 @@ type upstreamClient struct {
 	storage  *upstream.Registry // downloads blobs with tokens from the coordinator
 
 	// lookups lets concurrent identical lookups share one request.
-	checks    flights[found]
-	confirmed memory[reference, confirmation]
-	lists     memory[reference, found]
+	lookups       flightGroup[lookupResult]
+	confirmedTags ttlCache[reference, confirmation]
+	lists         ttlCache[reference, lookupResult]
 	// failures caches 404s, and failures that affect a single key.
-	missing memory[reference, error]
-	denied  memory[string, time.Time] // when the upstream began to refuse the account, by repository
-	looked  memory[string, error]     // result of the last access check, by repository
-	loose   loose
-	moves   moves
+	failures      ttlCache[reference, error]
+	deniedSince   ttlCache[string, time.Time] // when the upstream began to refuse the account, by repository
+	accessResults ttlCache[string, error]     // result of the last access check, by repository
+	untagged      untaggedCount
+	moves         moves
 
-	mu    sync.Mutex // guards the fields below
-	pause time.Duration
-	until time.Time // end of the current back-off
-	last  error     // result of the last request
-	at    time.Time // time of the last request
+	mu           sync.Mutex // guards the fields below
+	backoff      time.Duration
+	backoffUntil time.Time // end of the current back-off
+	lastErr      error     // result of the last request
+	lastResultAt time.Time // time of the last request
 }
 
 // confirmation is the digest that the upstream reported for a tag at a certain time.
 type confirmation struct {
 	digest digest.Digest
 	at     time.Time
-	good   time.Duration // how long after that time the tag needs no new check
+	ttl    time.Duration // how long after that time the tag needs no new check
 }
 
 // lookup handles q as the coordinator, and dispatches on its kind.
-func (o *upstreamClient) answer(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	switch {
 	case q.Token:
 		return o.token(ctx, q)
 	case q.List != "":
-		return o.list(ctx, q)
+		return o.lookupList(ctx, q)
 	}
 	ref, err := oci.ParseReference(q.Reference)
 	switch {
 	case err != nil:
-		return found{}, err
+		return lookupResult{}, err
 	case ref.Digest != "" && q.Have != "":
-		return o.access(ctx, q)
+		return o.lookupAccess(ctx, q)
 	case q.Blob:
-		return o.blob(ctx, q, ref.Digest)
+		return o.lookupBlob(ctx, q, ref.Digest)
 	case ref.Digest != "":
-		return o.manifest(ctx, q, ref.Digest)
+		return o.lookupManifest(ctx, q, ref.Digest)
 	}
-	return o.tag(ctx, q)
+	return o.lookupTag(ctx, q)
 }
 
 // lookupTag resolves a tag at the upstream. If the mesh has a copy, it waits at most staleTimeout.
 // On any failure except a revoked account it then returns that copy with a warning.
-func (o *upstreamClient) tag(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
-	last, _ := o.confirmed.get(key)
-	if left := last.good - time.Since(last.at); left > 0 && o.m.holds(q.Repo, last.digest) {
-		return found{Digest: last.digest, Confirmed: last.at, Good: left}, nil
+	last, _ := o.confirmedTags.get(key)
+	if left := last.ttl - time.Since(last.at); left > 0 && o.m.hasManifest(q.Repo, last.digest) {
+		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
-	f, err := o.briefly(ctx, q, func(ctx context.Context) (found, error) {
-		return o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (found, error) { return o.check(ctx, q) })
+	f, err := o.withStaleTimeout(ctx, q, func(ctx context.Context) (lookupResult, error) {
+		return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	})
 	if err == nil {
-		o.denied.forget(q.Repo)
+		o.deniedSince.remove(q.Repo)
 		return f, nil
 	}
 	if q.Have == "" {
-		return found{}, outward(o.u, err)
+		return lookupResult{}, clientError(o.u, err)
 	}
-	if o.takenBack(q.Repo, err) {
-		return found{}, o.withdrawn()
+	if o.trackRevocation(q.Repo, err) {
+		return lookupResult{}, o.revokedError()
 	}
 	if last.digest != q.Have || last.at.Before(q.Confirmed) {
 		last.at = q.Confirmed
 	}
-	return found{Digest: q.Have, Warning: stale(o.u, err, last.at), Confirmed: last.at, Good: o.rest()}, nil
+	return lookupResult{Digest: q.Have, Warning: staleWarning(o.u, err, last.at), Confirmed: last.at, Good: o.staleResultTTL()}, nil
 }
 
 // withStaleTimeout calls lookup. If the mesh has a copy to fall back on, it waits at most
 // staleTimeout, and does not call lookup at all during a back-off.
-func (o *upstreamClient) briefly(ctx context.Context, q question, ask func(context.Context) (found, error)) (found, error) {
+func (o *upstreamClient) withStaleTimeout(ctx context.Context, q lookupRequest, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
 	if q.Have == "" {
-		return ask(ctx)
+		return lookup(ctx)
 	}
-	if err := o.resting(); err != nil {
-		return found{}, err
+	if err := o.backoffError(); err != nil {
+		return lookupResult{}, err
 	}
-	short, cancel := context.WithTimeout(ctx, patience)
+	short, cancel := context.WithTimeout(ctx, staleTimeout)
 	defer cancel()
-	f, err := ask(short)
+	f, err := lookup(short)
 	if err != nil && short.Err() != nil && ctx.Err() == nil {
-		o.note(err, true) // starts a back-off, which a late response ends again
+		o.updateBackoff(err, true) // starts a back-off, which a late response ends again
 	}
 	return f, err
 }
 
 // refreshTag asks the upstream for a tag's digest with HEAD. If the tag is new or has moved, it
 // fetches the manifest by digest, which counts as one pull, and stores it.
-func (o *upstreamClient) check(ctx context.Context, q question) (f found, err error) {
+func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	key := reference{q.Repo, q.Reference}
-	if err := o.mayAsk(ctx, key); err != nil {
+	if err := o.cachedFailure(ctx, key); err != nil {
 		return f, err
 	}
-	here, _ := o.m.tagged(ctx, key) // an error is harmless: the tag is read again before it moves
+	stored, _ := o.m.tagged(ctx, key) // an error is harmless: the tag is read again before it moves
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
-	if o.heard(err); err != nil {
-		return f, o.miss(ctx, key, err)
+	if o.recordResult(err); err != nil {
+		return f, o.cacheFailure(ctx, key, err)
 	}
-	lags := false
-	if here != head.Digest {
-		if f.Fetched, lags, err = o.advance(ctx, q, here, head.Digest); err != nil {
+	isMoveDeferred := false
+	if stored != head.Digest {
+		if f.Fetched, isMoveDeferred, err = o.advance(ctx, q, stored, head.Digest); err != nil {
 			return f, err
 		}
 	}
 	f.Digest, f.Confirmed, f.Good = head.Digest, now, o.u.CheckAfter
-	if lags { // check again soon: if the upstream fails, clients need the old, complete image
+	if isMoveDeferred { // check again soon: if the upstream fails, clients need the old, complete image
 		f.Good = min(f.Good, o.m.Pause)
 	}
 	o.confirm(key, confirmation{f.Digest, now, f.Good})
-	if lags {
+	if isMoveDeferred {
 		o.catchUp(ctx, q, f.Digest)
 	}
 	return f, nil
@@ -219,113 +219,113 @@ func (o *upstreamClient) scopedKey(ctx context.Context, key reference) reference
 
 // cachedFailure returns the cached failure for key, or the back-off error. If it returns nil, the
 // upstream may be asked.
-func (o *upstreamClient) mayAsk(ctx context.Context, key reference) error {
-	if err, known := o.missing.get(o.scopedKey(ctx, key)); known {
+func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error {
+	if err, known := o.failures.get(o.scopedKey(ctx, key)); known {
 		return err
 	}
-	return o.resting()
+	return o.backoffError()
 }
 
 // cacheFailure caches err if it is a 404, or a failure that affects only this key. It returns err.
-func (o *upstreamClient) miss(ctx context.Context, key reference, err error) error {
+func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err error) error {
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
-		o.missing.put(o.scopedKey(ctx, key), err, o.m.Pause)
+		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
 	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) || errors.Is(err, oci.ErrBlobUnknown) {
-		o.missing.put(o.scopedKey(ctx, key), err, o.goneFor(key))
+		o.failures.put(o.scopedKey(ctx, key), err, o.notFoundTTL(key))
 	}
 	return err
 }
 
 // notFoundTTL returns how long a 404 for key is cached. A missing tag is checked as often as an
 // existing one, since it can appear as quickly as a tag can move.
-func (o *upstreamClient) goneFor(key reference) time.Duration {
+func (o *upstreamClient) notFoundTTL(key reference) time.Duration {
 	if strings.Contains(key.name, ":") { // only digests contain a colon
-		return missTime
+		return maxNotFoundTTL
 	}
-	return min(missTime, max(o.u.CheckAfter, o.m.Pause))
+	return min(maxNotFoundTTL, max(o.u.CheckAfter, o.m.Pause))
 }
 
 // fetchAndStoreManifest stores the manifest d in the mesh. fetched reports that it had to be
 // downloaded.
-func (o *upstreamClient) bring(ctx context.Context, q question, d digest.Digest) (fetched bool, err error) {
-	parsed, body, fetched, err := o.load(ctx, q, d)
+func (o *upstreamClient) fetchAndStoreManifest(ctx context.Context, q lookupRequest, d digest.Digest) (fetched bool, err error) {
+	parsed, body, fetched, err := o.loadManifest(ctx, q, d)
 	if err != nil {
 		return fetched, err
 	}
-	return fetched, o.m.store(ctx, q.Repo, parsed, body, nil)
+	return fetched, o.m.storeManifest(ctx, q.Repo, parsed, body, nil)
 }
 
 // loadManifest returns a manifest from the mesh, or else downloads it from the upstream.
-func (o *upstreamClient) load(ctx context.Context, q question, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
-	parsed, body, err = o.m.read(ctx, q.Repo, d)
+func (o *upstreamClient) loadManifest(ctx context.Context, q lookupRequest, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
+	parsed, body, err = o.m.readManifest(ctx, q.Repo, d)
 	if fetched = err != nil; fetched {
 		parsed, body, err = o.registry.Manifest(ctx, q.Name, d.String())
-		o.heard(err)
+		o.recordResult(err)
 	}
 	if err == nil {
-		o.m.counts(o.u.Host).received(q.cause(), int64(len(body)), fetched)
+		o.m.statsFor(o.u.Host).countReceived(q.cause(), int64(len(body)), fetched)
 	}
 	return parsed, body, fetched, err
 }
 
 // lookupManifest makes sure that the mesh has the manifest d, which a client has requested by
 // digest.
-func (o *upstreamClient) manifest(ctx context.Context, q question, d digest.Digest) (found, error) {
+func (o *upstreamClient) lookupManifest(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
 	known, err := o.m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Digest: d})
 	if err == nil && !known.Stale {
-		return found{Digest: d}, nil
+		return lookupResult{Digest: d}, nil
 	}
-	loose, err := o.admit(ctx, q.Repo, d)
+	isUntagged, err := o.admitManifest(ctx, q.Repo, d)
 	if err != nil {
-		return found{}, err
+		return lookupResult{}, err
 	}
 	key := reference{q.Repo, q.Reference}
-	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(ctx, key); err != nil {
+	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}
 		f.Digest = d
-		if f.Fetched, err = o.bring(ctx, q, d); err == nil && loose {
-			o.loose.add(1)
+		if f.Fetched, err = o.fetchAndStoreManifest(ctx, q, d); err == nil && isUntagged {
+			o.untagged.add(1)
 		}
-		return f, o.miss(ctx, key, err)
+		return f, o.cacheFailure(ctx, key, err)
 	})
 	if err != nil {
-		return found{}, outward(o.u, err)
+		return lookupResult{}, clientError(o.u, err)
 	}
 	return f, nil
 }
 
 // lookupBlob asks the upstream with HEAD whether the repository has a blob, and for its size.
-func (o *upstreamClient) blob(ctx context.Context, q question, d digest.Digest) (found, error) {
+func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
-	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(ctx, key); err != nil {
+	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}
 		f.Digest = d
 		f.Size, err = o.registry.HeadBlob(ctx, q.Name, d)
-		if o.heard(err); err == nil && f.Size < 0 {
+		if o.recordResult(err); err == nil && f.Size < 0 {
 			err = oci.ErrUnavailable.Because("%s does not say how large the blob is", o.u.Host)
 		}
-		return f, o.miss(ctx, key, err)
+		return f, o.cacheFailure(ctx, key, err)
 	})
 	if err != nil {
-		return found{}, outward(o.u, err)
+		return lookupResult{}, clientError(o.u, err)
 	}
 	return f, nil
 }
 
 // storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
 // that they need not be present and get no links.
-func (m *Mirror) store(ctx context.Context, repo string, of oci.Manifest, body []byte, tags []string) error {
-	of.Optional, of.Blobs = slices.Concat(of.Blobs, of.Optional), nil
+func (m *Mirror) storeManifest(ctx context.Context, repo string, manifest oci.Manifest, body []byte, tags []string) error {
+	manifest.Optional, manifest.Blobs = slices.Concat(manifest.Blobs, manifest.Optional), nil
 	const tries = 3
 	for try := 1; ; try++ {
-		p := metadata.Put{Repo: repo, Tags: tags, Manifest: of, Body: body, Placed: m.Catalog.LogTime()}
+		p := metadata.Put{Repo: repo, Tags: tags, Manifest: manifest, Body: body, Placed: m.Catalog.LogTime()}
 		if len(body) > m.Catalog.InlineLimit() {
-			if err := m.blobs.Put(ctx, of.Digest, of.Size, bytes.NewReader(body)); err != nil {
+			if err := m.blobs.Put(ctx, manifest.Digest, manifest.Size, bytes.NewReader(body)); err != nil {
 				return err
 			}
 			p.Body = nil
@@ -338,52 +338,52 @@ func (m *Mirror) store(ctx context.Context, repo string, of oci.Manifest, body [
 }
 
 // recordResult records the result of a request to the upstream, and updates the back-off.
-func (o *upstreamClient) heard(err error) { o.note(err, upstream.IsSilent(err)) }
+func (o *upstreamClient) recordResult(err error) { o.updateBackoff(err, upstream.IsSilent(err)) }
 
 // updateBackoff records err as the last result. It starts or doubles the back-off if isDown, and
 // ends it otherwise. A single failed request must not count as down, or one broken image would block
 // all others.
-func (o *upstreamClient) note(err error, silent bool) {
+func (o *upstreamClient) updateBackoff(err error, isDown bool) {
 	if errors.Is(err, context.Canceled) {
 		return // the caller gave up, which says nothing about the upstream
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	now := time.Now()
-	o.last, o.at = err, now
+	o.lastErr, o.lastResultAt = err, now
 	switch {
-	case !silent:
-		o.pause, o.until = 0, time.Time{}
-	case now.After(o.until):
-		o.pause = min(max(o.m.Pause, 2*o.pause), longestPause)
-		o.until = now.Add(o.pause)
+	case !isDown:
+		o.backoff, o.backoffUntil = 0, time.Time{}
+	case now.After(o.backoffUntil):
+		o.backoff = min(max(o.m.Pause, 2*o.backoff), maxBackoff)
+		o.backoffUntil = now.Add(o.backoff)
 	}
 }
 
 // backoffError returns the upstream's last error during a back-off, and nil otherwise.
-func (o *upstreamClient) resting() error {
+func (o *upstreamClient) backoffError() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	wait := time.Until(o.until)
+	wait := time.Until(o.backoffUntil)
 	if wait <= 0 {
 		return nil
 	}
-	if known := (*oci.Error)(nil); errors.As(o.last, &known) {
+	if known := (*oci.Error)(nil); errors.As(o.lastErr, &known) {
 		return known.After(wait)
 	}
-	return o.last
+	return o.lastErr
 }
 
 // staleResultTTL returns how long a result that the upstream did not confirm may be cached: until
 // the back-off ends, and at least Config.Pause.
-func (o *upstreamClient) rest() time.Duration {
+func (o *upstreamClient) staleResultTTL() time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return max(o.m.Pause, time.Until(o.until))
+	return max(o.m.Pause, time.Until(o.backoffUntil))
 }
 
 // staleWarning returns the Warning text for a cached tag that the upstream did not confirm.
-func stale(u *upstreamConfig, err error, confirmed time.Time) string {
+func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 	why := u.Host + " cannot be reached"
 	switch {
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):

@@ -37,7 +37,9 @@ func (m *Mirror) newLocalCopier(repo string) *copier {
 
 // localLoader returns a loader for the manifests of repo that this replica has.
 func (m *Mirror) localLoader(repo string) oci.ManifestLoader {
-	return func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) { return m.read(ctx, repo, d) }
+	return func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		return m.readManifest(ctx, repo, d)
+	}
 }
 
 // ImageDiff is what the mesh lacks of a mirrored image.

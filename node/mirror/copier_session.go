@@ -135,8 +135,8 @@ func (s *copySession) callMetadata(ctx context.Context, op func() error) error {
 func (s *copySession) waitForBackoff(ctx context.Context) error {
 	for {
 		left, why := time.Until(s.client.registry.Budget().Until), s.u.Host+" asks to wait"
-		if err := s.client.resting(); left <= 0 && err != nil {
-			left, why = s.client.rest(), summarizeError(err)
+		if err := s.client.backoffError(); left <= 0 && err != nil {
+			left, why = s.client.staleResultTTL(), summarizeError(err)
 		}
 		if left <= 0 {
 			return nil

@@ -259,8 +259,8 @@ func isSkippableAttachment(err error) bool {
 // readOrFetchManifest returns a manifest from the mesh, or else downloads it, which counts
 // against the registry's pull limit.
 func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
-	if c.m.holds(c.repo, d) {
-		if parsed, body, err = c.m.read(ctx, c.repo, d); err == nil {
+	if c.m.hasManifest(c.repo, d) {
+		if parsed, body, err = c.m.readManifest(ctx, c.repo, d); err == nil {
 			return parsed, body, nil
 		}
 	}
@@ -281,16 +281,16 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 	if err != nil {
 		return parsed, nil, err
 	}
-	c.m.counts(c.u.Host).received(c.rule.cause(), int64(len(body)), true)
+	c.m.statsFor(c.u.Host).countReceived(c.rule.cause(), int64(len(body)), true)
 	return parsed, body, nil
 }
 
 // storeIfAbsent stores a manifest without a tag, unless the repository has it.
 func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
-	if c.m.holds(c.repo, v.Digest) {
+	if c.m.hasManifest(c.repo, v.Digest) {
 		return nil
 	}
-	return c.callMetadata(ctx, func() error { return c.m.store(ctx, c.repo, v.Manifest, v.Body, nil) })
+	return c.callMetadata(ctx, func() error { return c.m.storeManifest(ctx, c.repo, v.Manifest, v.Body, nil) })
 }
 
 // copyBlobViaFetcher has the blob's fetcher node download and place it, and then links it.
@@ -300,10 +300,10 @@ func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) er
 		return err
 	}
 	defer release()
-	request := order{Repo: c.repo, Name: c.upstreamRepo, Digest: b.Digest, Size: b.Size, Hold: true, Cause: c.rule.cause()}
+	request := fetchRequest{Repo: c.repo, Name: c.upstreamRepo, Digest: b.Digest, Size: b.Size, Hold: true, Cause: c.rule.cause()}
 	mayExist := func(err error) bool { return !errors.Is(err, oci.ErrBlobUnknown) }
 	err = c.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: mayExist}, func() error {
-		return c.linkBlob(ctx, b, func() error { return c.m.holdAnywhere(ctx, c.u, request) })
+		return c.linkBlob(ctx, b, func() error { return c.m.replicateBlob(ctx, c.u, request) })
 	})
 	switch {
 	case err == nil:
@@ -314,5 +314,5 @@ func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) er
 	case !mayExist(err):
 		return oci.ErrBlobUnknown.Because("%s does not have the blob %s, which the image needs", c.u.Host, b.Digest)
 	}
-	return fmt.Errorf("blob %s: %w", b.Digest, outward(c.u, err))
+	return fmt.Errorf("blob %s: %w", b.Digest, clientError(c.u, err))
 }

@@ -6,34 +6,36 @@
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
 // to fetcher.go. For syncs, begin with sync_schedule.go.
 //
-//	upstreams.go    the admin API of upstreams, and lookups in package upstreams
-//	mirror.go       what the public port asks: a manifest, a blob
-//	coordinator.go  the one node that asks an upstream about names
-//	lists.go        lists that an upstream is asked for, such as tags
-//	fetcher.go      the one node that fetches a blob from it
-//	delta_bases.go  which delta bases an upstream may be offered
-//	peers.go        how nodes ask each other for either
-//	failover.go     trying the next node when one fails
-//	access.go       what the account of the mesh may read no more
-//	upstream_clients.go  this node's registry client for each upstream
-//	sync_settings.go     adding and removing syncs
-//	loose.go        what only its digest names, within bounds
-//	counts.go       what came and went, for people and metrics
-//	syncs.go        what is copied by the clock: settings of the mesh too
-//	copier.go           compares an image with what is linked, and copies the rest
-//	copier_tag.go       copies a tag from the upstream, with its signatures
-//	copier_session.go   limits, retries and the pull budget of background copies
-//	pinned.go           manifests and blobs of pinned images
-//	release.go          unlinks the images that no pin requires any more
-//	release_pending.go  stored releases, which outlast restarts and outages
-//	tag_move.go         a synced or pinned tag moves only when its new image is complete
-//	tag_platforms.go    which platforms of an index are complete
-//	sync_schedule.go    which node runs a sync, when, and its status
-//	sync_run.go         one run of a sync: repositories, tags and pruning
-//	retry.go            retries with exponential back-off
-//	hold.go         a blob fetched for no client, and held like a pushed one
-//	flights.go      one attempt for all who want the same
-//	memory.go       what is remembered for a while, within bounds
+//	upstreams.go          the admin API of upstreams, and lookups in package upstreams
+//	mirror.go             Config, Mirror, and pulls of manifests and blobs
+//	coordinator.go        tag and manifest lookups at the upstream, with caches and back-off
+//	coordinator_lists.go  lists of tags and referrers
+//	fetcher.go            blob downloads from the upstream
+//	fetcher_replicate.go  a background download with durable copies
+//	throttle.go           background downloads yield to clients
+//	provenance*.go        which repositories may use a blob that the mesh has
+//	delta_bases.go        which delta bases an upstream may be offered
+//	peers.go              choosing the coordinator and fetcher, and requests to them
+//	failover.go           trying the next node when one fails
+//	revocation.go         refusing copies after the upstream has refused the account
+//	upstream_clients.go   this node's registry client for each upstream
+//	sync_settings.go      adding and removing syncs
+//	untagged.go           limits on content that is pulled by digest alone
+//	stats.go              statistics and the status of upstreams
+//	syncs.go              what is copied by the clock: settings of the mesh too
+//	copier.go             compares an image with what is linked, and copies the rest
+//	copier_tag.go         copies a tag from the upstream, with its signatures
+//	copier_session.go     limits, retries and the pull budget of background copies
+//	pinned.go             manifests and blobs of pinned images
+//	release.go            unlinks the images that no pin requires any more
+//	release_pending.go    stored releases, which outlast restarts and outages
+//	tag_move.go           a synced or pinned tag moves only when its new image is complete
+//	tag_platforms.go      which platforms of an index are complete
+//	sync_schedule.go      which node runs a sync, when, and its status
+//	sync_run.go           one run of a sync: repositories, tags and pruning
+//	retry.go              retries with exponential back-off
+//	singleflight.go       sharing one lookup among concurrent callers; background goroutines
+//	ttlcache.go           a bounded cache with expiry
 //
 // # Who asks outside
 //

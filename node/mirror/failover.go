@@ -18,10 +18,10 @@ const maxNodeFailures = 3
 // during a long download.
 //
 // If all attempts fail, the result is the last error that a node reported, since that names the
-// cause. It is errNobody only if no node could be reached.
+// cause. It is errNoNodeReachable only if no node could be reached.
 func (m *Mirror) tryNodes(ctx context.Context, u *upstreamConfig, candidates func() []string, try func(id string) (isFinal bool, err error)) error {
 	var tried []string
-	var lastErr error = errNobody
+	var lastErr error = errNoNodeReachable
 	for failures := 0; failures < maxNodeFailures && ctx.Err() == nil; {
 		ids := candidates()
 		i := slices.IndexFunc(ids, func(id string) bool { return !slices.Contains(tried, id) })
@@ -33,7 +33,7 @@ func (m *Mirror) tryNodes(ctx context.Context, u *upstreamConfig, candidates fun
 		if err == nil || isFinal {
 			return err
 		}
-		if errors.Is(err, errInside) {
+		if errors.Is(err, errNoEgress) {
 			continue
 		}
 		failures++

@@ -108,38 +108,38 @@ type Config struct {
 // Mirror is this node's part of the pull-through cache. It implements api.Mirror and mesh.Outside.
 type Mirror struct {
 	Config
-	blobs     Blobs
-	settings  settings.Store
-	upstreams *upstreams.Store
-	syncCache settings.Cache[[]*syncPlan]
-	clients   clientPool
-	bringing  work // downloads that this node has requested from a fetcher
-	fetching  work // downloads that this node runs as the fetcher
-	holding   work // Hold requests that this node runs
-	syncs     syncer
-	pace      *rate.Limiter // limits background downloads; nil for no limit
+	blobs             Blobs
+	settings          settings.Store
+	upstreams         *upstreams.Store
+	syncCache         settings.Cache[[]*syncPlan]
+	clients           clientPool
+	requestedFetches  jobGroup // downloads that this node has requested from a fetcher
+	localFetches      jobGroup // downloads that this node runs as the fetcher
+	replications      jobGroup // Hold requests that this node runs
+	syncs             syncer
+	backgroundLimiter *rate.Limiter // limits background downloads; nil for no limit
 
-	tags    memory[reference, answered] // the coordinator's last result for each tag
-	granted memory[reference, int64]    // sizes that the upstream reported for blobs that no stored manifest names
-	inside  memory[string, struct{}]    // IDs of nodes that may not contact upstreams
-	astray  memory[reference, struct{}] // pairs of upstream folder and node ID; these nodes are tried last as coordinator
-	access  memory[string, access]      // by repository, for upstreams with an account
+	tagCache       ttlCache[reference, cachedTag] // the coordinator's last result for each tag
+	blobSizes      ttlCache[reference, int64]     // sizes that the upstream reported for blobs that no stored manifest names
+	noEgressNodes  ttlCache[string, struct{}]     // IDs of nodes that may not contact upstreams
+	unhealthyNodes ttlCache[reference, struct{}]  // pairs of upstream folder and node ID; these nodes are tried last as coordinator
+	accessStates   ttlCache[string, accessState]  // by repository, for upstreams with an account
 
-	loose  memory[digest.Digest, struct{}] // downloaded blobs that no manifest names
-	failed memory[digest.Digest, struct{}] // blobs on which every fetcher has given up
+	untaggedBlobs  ttlCache[digest.Digest, struct{}] // downloaded blobs that no manifest names
+	abandonedBlobs ttlCache[digest.Digest, struct{}] // blobs on which every fetcher has given up
 
 	provenance     provenanceStore
-	confirmedBlobs memory[reference, struct{}] // blobs whose proofHead or proofDownload is met
-	awaitedProofs  work                        // verifications that this node waits for
-	verifying      work                        // verifications that this node runs
+	confirmedBlobs ttlCache[reference, struct{}] // blobs whose proofHead or proofDownload is met
+	awaitedProofs  jobGroup                      // verifications that this node waits for
+	verifications  jobGroup                      // verifications that this node runs
 
-	tallies tallies
+	stats statsByHost
 
 	mu sync.Mutex // orders the start of background goroutines before Close
 	// lifetime ends when Close is called.
-	life    context.Context
-	end     context.CancelFunc
-	running sync.WaitGroup
+	lifetime context.Context
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
 }
 
 // reference is a repository with a tag, a digest or another name within it. It serves as a cache
@@ -148,14 +148,14 @@ type reference struct{ repo, name string }
 
 // New returns a Mirror, and starts no goroutine. Call Use before any other method.
 func New(cfg Config) *Mirror {
-	m := &Mirror{Config: cfg, pace: newPace(cfg.Rate)}
-	m.Pause, m.Withdrawn = cmp.Or(m.Pause, firstPause), cmp.Or(m.Withdrawn, deniedTime)
-	m.Loose, m.loose.most = cmp.Or(m.Loose, maxLoose), maxLooseBlobs
-	m.Failover = cmp.Or(m.Failover, failoverTime)
+	m := &Mirror{Config: cfg, backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
+	m.Pause, m.Withdrawn = cmp.Or(m.Pause, defaultBackoff), cmp.Or(m.Withdrawn, defaultGracePeriod)
+	m.Loose, m.untaggedBlobs.maxEntries = cmp.Or(m.Loose, defaultMaxUntagged), maxUntaggedBlobs
+	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
 	m.Catalog = guardedCatalog{cfg.Catalog, m}
 	m.provenance.dir = cfg.ProvenanceDir
-	m.life, m.end = context.WithCancel(context.Background())
+	m.lifetime, m.cancel = context.WithCancel(context.Background())
 	return m
 }
 
@@ -166,14 +166,14 @@ func (m *Mirror) Use(b Blobs) { m.blobs = b }
 // Close stops all background work and waits for it.
 func (m *Mirror) Close() {
 	m.mu.Lock()
-	m.end()
+	m.cancel()
 	m.mu.Unlock()
 	m.running.Wait()
 	m.clients.close()
 }
 
 // staleTimeout is how long a request waits for the upstream before it serves a cached copy.
-const patience = 2 * time.Second
+const staleTimeout = 2 * time.Second
 
 // Manifest implements api.Mirror.
 func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
@@ -181,72 +181,72 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	if err != nil {
 		return "", "", err
 	}
-	f := found{Digest: ref.Digest}
+	f := lookupResult{Digest: ref.Digest}
 	switch {
 	case ref.Tag != "":
-		f, err = m.tag(ctx, u, question{Repo: repo, Name: name, Reference: ref.Tag})
-	case !u.IsOnline() || m.holds(repo, ref.Digest): // the caller reads the manifest from the catalog
-		err = m.readable(ctx, u, question{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest})
+		f, err = m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.Tag})
+	case !u.IsOnline() || m.hasManifest(repo, ref.Digest): // the caller reads the manifest from the catalog
+		err = m.checkNotRevoked(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest})
 	default:
-		f, err = m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: ref.String()})
+		f, err = m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String()})
 	}
 	if err != nil {
 		return "", "", err
 	}
-	m.counts(u.Host).served(f.Fetched, f.Warning != "")
+	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
 	return f.Digest, f.Warning, nil
 }
 
 // cachedTag is the coordinator's last result for a tag, with its expiry.
-type answered struct {
-	found
-	until time.Time
+type cachedTag struct {
+	lookupResult
+	expires time.Time
 }
 
 // resolveTag returns the digest of a tag, from this node's cache or from the coordinator. If no
 // coordinator is available, it returns the mesh's copy with a warning.
-func (m *Mirror) tag(ctx context.Context, u *upstreamConfig, q question) (found, error) {
+func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
-	last, _ := m.tags.get(key)
-	if time.Now().Before(last.until) && m.holds(q.Repo, last.Digest) {
-		return last.found, nil
+	last, _ := m.tagCache.get(key)
+	if time.Now().Before(last.expires) && m.hasManifest(q.Repo, last.Digest) {
+		return last.lookupResult, nil
 	}
-	here, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
+	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
 	if !u.IsOnline() || err == nil && m.Immutable(q.Repo, q.Reference) {
-		return found{Digest: here.Digest}, err
+		return lookupResult{Digest: stored.Digest}, err
 	}
 	if err == nil {
-		q.Have = here.Digest
+		q.Have = stored.Digest
 	}
 	if last.Digest == q.Have {
 		q.Confirmed = last.Confirmed
 	}
 	f, err := m.askCoordinator(ctx, u, q)
 	if q.Have != "" && errors.Is(err, oci.ErrUnavailable) {
-		f, err = found{Digest: q.Have, Warning: stale(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}, nil
+		f, err = lookupResult{Digest: q.Have, Warning: staleWarning(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}, nil
 	}
 	if err != nil {
-		return found{}, err
+		return lookupResult{}, err
 	}
 	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
 		return f, nil // the request's own header may have caused the warning; see scopedKey
 	}
-	kept := f
-	kept.Fetched = false
-	m.tags.put(key, answered{kept, time.Now().Add(f.Good)}, confirmTime)
+	cached := f
+	cached.Fetched = false
+	m.tagCache.put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
 	return f, nil
 }
 
 // hasManifest reports whether this replica has the manifest d, and retention is not about to delete
 // it.
-func (m *Mirror) holds(repo string, d digest.Digest) bool {
+func (m *Mirror) hasManifest(repo string, d digest.Digest) bool {
 	known, err := m.Catalog.ManifestHere(repo, d)
 	return err == nil && !known.Stale
 }
 
 // blobSizeTTL is how long the upstream's HEAD response is cached for a blob that no stored manifest
 // names.
-const grantTime = time.Hour
+const blobSizeTTL = time.Hour
 
 // Blob implements api.Mirror. Knowing a digest must not give access to a blob, so the bytes being in
 // the mesh is never enough. A manifest of the repository must name the blob, or the upstream must
@@ -260,24 +260,24 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 	if err != nil {
 		return 0, err
 	}
-	return size, m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size}, m.Held(d))
+	return size, m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, m.Held(d))
 }
 
 // claimedBlobSize returns the size of d according to repo's manifests, or else its upstream.
 func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, name string, d digest.Digest) (int64, error) {
-	size, err := m.named(ctx, repo, d)
+	size, err := m.localBlobSize(ctx, repo, d)
 	if size < 0 && err == nil {
 		if err = m.Catalog.Sync(ctx); err == nil { // this replica may not have the manifest yet
-			size, err = m.named(ctx, repo, d)
+			size, err = m.localBlobSize(ctx, repo, d)
 		}
 	}
 	if size < 0 || err != nil {
-		if granted, ok := m.granted.get(reference{repo, d.String()}); ok {
-			size, err = granted, nil
+		if cachedSize, ok := m.blobSizes.get(reference{repo, d.String()}); ok {
+			size, err = cachedSize, nil
 		}
 	}
 	if size >= 0 && err == nil {
-		return size, m.readable(ctx, u, question{Repo: repo, Name: name, Reference: d.String(), Have: d, Blob: true})
+		return size, m.checkNotRevoked(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: d.String(), Have: d, Blob: true})
 	}
 	if !u.IsOnline() {
 		if err == nil {
@@ -285,17 +285,17 @@ func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, n
 		}
 		return 0, err
 	}
-	f, err := m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: d.String(), Blob: true})
+	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: d.String(), Blob: true})
 	if err != nil {
 		return 0, err
 	}
-	m.granted.put(reference{repo, d.String()}, f.Size, grantTime)
+	m.blobSizes.put(reference{repo, d.String()}, f.Size, blobSizeTTL)
 	return f.Size, nil
 }
 
 // HasHere implements api.Mirror.
 func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool {
-	if size, err := m.named(ctx, repo, d); err != nil || size < 0 {
+	if size, err := m.localBlobSize(ctx, repo, d); err != nil || size < 0 {
 		return false
 	}
 	u, _, err := m.upstreamFor(repo)
@@ -312,19 +312,19 @@ func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool
 
 // localBlobSize returns the size of d if, according to this replica, repo links it or a manifest of
 // repo names it. Otherwise it returns -1.
-func (m *Mirror) named(ctx context.Context, repo string, d digest.Digest) (int64, error) {
+func (m *Mirror) localBlobSize(ctx context.Context, repo string, d digest.Digest) (int64, error) {
 	if link, err := m.Catalog.BlobHere(repo, d); err == nil {
 		return link.Size, nil
 	}
-	by, err := m.Catalog.NamedBy(repo, d)
+	manifests, err := m.Catalog.NamedBy(repo, d)
 	if err != nil {
 		return -1, err
 	}
-	for _, name := range by {
+	for _, name := range manifests {
 		if name == d {
 			continue
 		}
-		parsed, _, err := m.read(ctx, repo, name)
+		parsed, _, err := m.readManifest(ctx, repo, name)
 		if err != nil {
 			m.Log.Debug("a mirrored manifest cannot be read", "repository", repo, "digest", name, "error", err, "request", oci.RequestID(ctx))
 			continue
@@ -340,12 +340,12 @@ func (m *Mirror) named(ctx context.Context, repo string, d digest.Digest) (int64
 
 // readManifest reads and parses a manifest that this replica lists in repo. It never contacts the
 // upstream.
-func (m *Mirror) read(ctx context.Context, repo string, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
-	known, err := m.Catalog.ManifestHere(repo, d)
+func (m *Mirror) readManifest(ctx context.Context, repo string, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
+	stored, err := m.Catalog.ManifestHere(repo, d)
 	if err != nil {
 		return parsed, nil, err
 	}
-	if body = known.Body; body == nil {
+	if body = stored.Body; body == nil {
 		f, size, err := m.blobs.Open(ctx, d)
 		if err != nil {
 			return parsed, nil, err
@@ -355,7 +355,7 @@ func (m *Mirror) read(ctx context.Context, repo string, d digest.Digest) (parsed
 			return parsed, nil, err
 		}
 	}
-	parsed, err = oci.ParseManifest(known.MediaType, d, body)
+	parsed, err = oci.ParseManifest(stored.MediaType, d, body)
 	return parsed, body, err
 }
 
@@ -374,65 +374,65 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	if err != nil {
 		return nil, 0, err
 	}
-	brought, fetched := false, false
+	wasReadable, fetched := false, false
 	if u.IsOnline() && !m.Held(d) {
 		if err = oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err == nil {
-			var j *job
-			o := order{Repo: repo, Name: name, Digest: d}
-			o.Size, o.Loose = m.expected(ctx, repo, d)
-			if o.Loose {
-				m.loose.put(d, struct{}{}, looseTime)
+			var j *fetchJob
+			req := fetchRequest{Repo: repo, Name: name, Digest: d}
+			req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
+			if req.Loose {
+				m.untaggedBlobs.put(d, struct{}{}, untaggedBlobTTL)
 			}
-			j, err = m.bring(ctx, u, o)
-			brought, fetched = err == nil, j.began.Load()
-			if fetched && o.Loose {
+			j, err = m.requestFetch(ctx, u, req)
+			wasReadable, fetched = err == nil, j.hasStarted.Load()
+			if fetched && req.Loose {
 				m.confirmBlob(repo, d)
 			}
 		}
 	}
-	f, size, opened := m.blobs.Open(ctx, d)
-	if opened == nil {
+	f, size, openErr := m.blobs.Open(ctx, d)
+	if openErr == nil {
 		// Check again: Blob could not know whether another node had a copy.
-		if err := m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size}, true); err != nil {
+		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, true); err != nil {
 			_ = f.Close()
 			return nil, 0, err
 		}
 		if m.Held(d) {
 			m.recordIfAuthorized(ctx, repo, d)
 		}
-		m.counts(u.Host).served(fetched, false)
+		m.statsFor(u.Host).countServed(fetched, false)
 		return f, size, nil
 	}
 	if err != nil {
-		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, outward(u, err))
+		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, clientError(u, err))
 	}
-	if brought && errors.Is(opened, oci.ErrBlobUnknown) { // the partial copy was lost, and another fetcher starts over
+	if wasReadable && errors.Is(openErr, oci.ErrBlobUnknown) { // the partial copy was lost, and another fetcher starts over
 		return nil, 0, oci.ErrUnavailable.Because("the download of the blob from %s broke off: try again", u.Host)
 	}
-	return nil, 0, opened
+	return nil, 0, openErr
 }
 
 // expectedBlobSize returns the size that Blob found for d, or 0 if that is no longer cached. It also
 // reports whether d is untagged, meaning that no stored manifest names it.
-func (m *Mirror) expected(ctx context.Context, repo string, d digest.Digest) (size int64, loose bool) {
-	if size, err := m.named(ctx, repo, d); err != nil || size >= 0 {
+func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Digest) (size int64, isUntagged bool) {
+	if size, err := m.localBlobSize(ctx, repo, d); err != nil || size >= 0 {
 		return max(0, size), false
 	}
-	size, _ = m.granted.get(reference{repo, d.String()})
+	size, _ = m.blobSizes.get(reference{repo, d.String()})
 	return size, true
 }
 
 // clientError converts an upstream failure into the error for a client, when there is no copy to
 // serve. Only the upstream's own "not found" and invalid manifests pass through. Everything else
 // becomes ErrUnavailable with the reason.
-func outward(u *upstreamConfig, err error) error {
-	var known *oci.Error
+func clientError(u *upstreamConfig, err error) error {
+	var ociErr *oci.Error
 	switch {
 	case errors.Is(err, oci.ErrBlobUnknown), errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown),
 		errors.Is(err, oci.ErrManifestInvalid), errors.Is(err, oci.ErrUnavailable):
 		return err
-	case errors.As(err, &known):
-		return oci.ErrUnavailable.Because("%s", known.Message).After(known.Wait).Wrap(err)
+	case errors.As(err, &ociErr):
+		return oci.ErrUnavailable.Because("%s", ociErr.Message).After(ociErr.Wait).Wrap(err)
 	}
 	return oci.ErrUnavailable.Because("%s cannot be asked", u.Host).Wrap(err)
 }

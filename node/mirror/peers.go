@@ -23,8 +23,8 @@ import (
 
 // The mirror's paths on the peer port. All take POST with a JSON body.
 const (
-	askPath   = "/node/mirror/ask"   // takes a lookupRequest; returns a lookupResult
-	fetchPath = "/node/mirror/fetch" // takes a fetchRequest; streams progress lines
+	lookupPath = "/node/mirror/ask"   // takes a lookupRequest; returns a lookupResult
+	fetchPath  = "/node/mirror/fetch" // takes a fetchRequest; streams progress lines
 
 	reportPath = "/node/mirror/report" // returns an upstreamReport for each upstream
 
@@ -36,21 +36,21 @@ const (
 
 var (
 	// errNoNodeReachable means that no node that may contact the upstream could be reached.
-	errNobody = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
+	errNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
 	// errNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
-	errInside = errors.New("the node may not ask registries outside")
+	errNoEgress = errors.New("the node may not ask registries outside")
 )
 
 // noEgressTTL is how long a node that may not contact upstreams is skipped.
-const insideTime = time.Minute
+const noEgressTTL = time.Minute
 
 // defaultFailover is the default of Config.Failover. It is longer than two nodes' connect timeouts
 // together, and shorter than one node's wait for a response.
-const failoverTime = 25 * time.Second
+const defaultFailover = 25 * time.Second
 
 // sortByRendezvous sorts nodes by the hash of key and node ID (rendezvous hashing). All nodes
 // compute the same order, and adding or removing one does not reorder the others.
-func rendezvous(key string, nodes []ring.Node) {
+func sortByRendezvous(key string, nodes []ring.Node) {
 	score := func(n ring.Node) string {
 		sum := sha256.Sum256([]byte(key + "\x00" + n.ID))
 		return string(sum[:])
@@ -60,12 +60,12 @@ func rendezvous(key string, nodes []ring.Node) {
 
 // eligibleNodes returns the IDs of those nodes that are up and, as far as this node knows, may
 // contact u. The order is kept, except that draining nodes come last.
-func (m *Mirror) mayAsk(u *upstreamConfig, nodes []ring.Node) (ids []string) {
+func (m *Mirror) eligibleNodes(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 	var leaving []string
 	for _, n := range nodes {
-		_, inside := m.inside.get(n.ID)
+		_, hasNoEgress := m.noEgressNodes.get(n.ID)
 		switch {
-		case n.Down && n.ID != m.ID, inside, len(u.Zones) > 0 && !slices.Contains(u.Zones, n.Zone):
+		case n.Down && n.ID != m.ID, hasNoEgress, len(u.Zones) > 0 && !slices.Contains(u.Zones, n.Zone):
 		case n.Leaves:
 			leaving = append(leaving, n.ID)
 		default:
@@ -76,33 +76,33 @@ func (m *Mirror) mayAsk(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 }
 
 // rankCoordinators returns the nodes that can be u's coordinator, in order of preference.
-func (m *Mirror) coordinators(u *upstreamConfig) []string {
+func (m *Mirror) rankCoordinators(u *upstreamConfig) []string {
 	nodes := m.Ring().Nodes()
-	rendezvous(u.Folder, nodes)
-	return m.mayAsk(u, nodes)
+	sortByRendezvous(u.Folder, nodes)
+	return m.eligibleNodes(u, nodes)
 }
 
 // rankFetchers returns the nodes that can download d from u, in order of preference: nodes that own
 // blobs in ring order, then the others.
-func (m *Mirror) fetchers(u *upstreamConfig, d digest.Digest) []string {
+func (m *Mirror) rankFetchers(u *upstreamConfig, d digest.Digest) []string {
 	r := m.Ring()
 	nodes := r.Rank(d)
 	others := slices.DeleteFunc(r.Nodes(), func(n ring.Node) bool { return slices.Contains(nodes, n) })
-	rendezvous(d.String(), others)
-	return m.mayAsk(u, append(nodes, others...))
+	sortByRendezvous(d.String(), others)
+	return m.eligibleNodes(u, append(nodes, others...))
 }
 
 // rankCoordinatorsByHealth is rankCoordinators, with those nodes last that recently did not respond
 // or could not reach the upstream.
-func (m *Mirror) candidates(u *upstreamConfig) []string {
-	ids := m.coordinators(u)
+func (m *Mirror) rankCoordinatorsByHealth(u *upstreamConfig) []string {
+	ids := m.rankCoordinators(u)
 	var last []string
 	ids = slices.DeleteFunc(ids, func(id string) bool {
-		_, astray := m.astray.get(reference{u.Folder, id})
-		if astray {
+		_, isUnhealthy := m.unhealthyNodes.get(reference{u.Folder, id})
+		if isUnhealthy {
 			last = append(last, id)
 		}
-		return astray
+		return isUnhealthy
 	})
 	return append(ids, last...)
 }
@@ -111,23 +111,23 @@ func (m *Mirror) candidates(u *upstreamConfig) []string {
 // If a node cannot reach the upstream, the next one is tried, with two exceptions: the mesh has a
 // copy to serve, or a client has already waited for Config.Failover. Then only later requests go to
 // the next node.
-func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q question) (found, error) {
+func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
-		return found{}, err
+		return lookupResult{}, err
 	}
-	var result found
+	var result lookupResult
 	began := time.Now()
-	err := m.tryNodes(ctx, u, func() []string { return m.candidates(u) }, func(id string) (isFinal bool, err error) {
-		f, err := m.askAt(ctx, id, q)
+	err := m.tryNodes(ctx, u, func() []string { return m.rankCoordinatorsByHealth(u) }, func(id string) (isFinal bool, err error) {
+		f, err := m.lookupOnNode(ctx, id, q)
 		switch {
-		case errors.Is(err, errInside):
+		case errors.Is(err, errNoEgress):
 		case f.Silent > 0:
-			m.astray.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, insideTime))
+			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
 			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover
 		case err == nil || isNodeVerdict(err):
 			isFinal = true
 		case ctx.Err() == nil:
-			m.astray.put(reference{u.Folder, id}, struct{}{}, 2*silence)
+			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, 2*peerIdleTimeout)
 		}
 		if isFinal {
 			result = f
@@ -135,32 +135,32 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q questi
 		return isFinal, err
 	})
 	if err != nil && !isNodeVerdict(err) {
-		err = errNobody // callers fall back to their copy on oci.ErrUnavailable
+		err = errNoNodeReachable // callers fall back to their copy on oci.ErrUnavailable
 	}
 	return result, err
 }
 
 // lookupOnNode sends q to the node id, which may be this one. A failure that a peer reports is an
 // *oci.Error.
-func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err error) {
+func (m *Mirror) lookupOnNode(ctx context.Context, id string, q lookupRequest) (f lookupResult, err error) {
 	if id == m.ID {
-		return m.answer(ctx, q)
+		return m.lookupLocally(ctx, q)
 	}
-	wait := askTime
+	wait := lookupTimeout
 	if q.Have != "" {
-		wait = 2 * patience
+		wait = 2 * staleTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	silent := time.AfterFunc(silence, cancel)
-	defer silent.Stop()
+	idle := time.AfterFunc(peerIdleTimeout, cancel)
+	defer idle.Stop()
 	q.Passed = oci.Passed(ctx)
-	body, err := m.post(ctx, id, askPath, q)
+	body, err := m.postToPeer(ctx, id, lookupPath, q)
 	if err != nil {
 		return f, err
 	}
 	defer body.Close()
-	if err := json.NewDecoder(&heard{body, silent, silence}).Decode(&f); err != nil {
+	if err := json.NewDecoder(&idleResetReader{body, idle, peerIdleTimeout}).Decode(&f); err != nil {
 		return f, fmt.Errorf("%w: %w", peer.ErrBadResponse, err)
 	}
 	if len(f.Failure) > 0 {
@@ -170,91 +170,91 @@ func (m *Mirror) askAt(ctx context.Context, id string, q question) (f found, err
 }
 
 // idleResetReader restarts an idle timer after each Read.
-type heard struct {
+type idleResetReader struct {
 	io.Reader
-	silent  *time.Timer
+	idle    *time.Timer
 	timeout time.Duration
 }
 
 // Read implements io.Reader.
-func (h *heard) Read(p []byte) (int, error) {
+func (h *idleResetReader) Read(p []byte) (int, error) {
 	n, err := h.Reader.Read(p)
-	h.silent.Reset(h.timeout)
+	h.idle.Reset(h.timeout)
 	return n, err
 }
 
 const (
-	maxAnswer = 64 << 10
-	maxList   = 128 << 20 // enough for a list of a million tags
+	maxSmallMessage = 64 << 10
+	maxPeerResponse = 128 << 20 // enough for a list of a million tags
 )
 
 // lookupLocally handles q on this node as the coordinator.
-func (m *Mirror) answer(ctx context.Context, q question) (found, error) {
+func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	u, name, err := m.upstreamForPeer(ctx, q.Repo)
 	if err != nil {
-		return found{}, err
+		return lookupResult{}, err
 	}
 	if !m.Outside {
-		m.inside.put(m.ID, struct{}{}, insideTime)
-		return found{}, errInside
+		m.noEgressNodes.put(m.ID, struct{}{}, noEgressTTL)
+		return lookupResult{}, errNoEgress
 	}
 	q.Name = name
 	o, err := m.clientFor(u)
 	if err != nil {
-		return found{}, err
+		return lookupResult{}, err
 	}
-	f, err := o.answer(ctx, q)
-	if o.resting() != nil && (f.Warning != "" || errors.Is(err, oci.ErrUnavailable)) {
-		f.Silent = o.rest()
+	f, err := o.lookup(ctx, q)
+	if o.backoffError() != nil && (f.Warning != "" || errors.Is(err, oci.ErrUnavailable)) {
+		f.Silent = o.staleResultTTL()
 	}
 	return f, err
 }
 
 // postToPeer sends request as JSON to the member id, and returns the response body. It returns
 // errNoEgress if that member may not contact upstreams.
-func (m *Mirror) post(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
-	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxList})
+func (m *Mirror) postToPeer(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
+	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxPeerResponse})
 	switch status := peer.StatusCode(err); {
 	case status == http.StatusNotFound && path == verifyPath: // an earlier version, which can still fetch
-		return nil, errInside
+		return nil, errNoEgress
 	case status == http.StatusMisdirectedRequest, status == http.StatusNotFound: // 404: a version that does not mirror
-		m.inside.put(id, struct{}{}, insideTime)
-		return nil, errInside
+		m.noEgressNodes.put(id, struct{}{}, noEgressTTL)
+		return nil, errNoEgress
 	}
 	return body, err
 }
 
 // The lines of a fetcher's progress stream. Any other line is an error in JSON, and ends the stream.
 const (
-	stepAlive = "."
-	stepGrows = "grows"
-	stepWhole = "whole"
+	lineHeartbeat = "."
+	lineStarted   = "grows"
+	lineComplete  = "whole"
 )
 
 const (
-	beat    = time.Second
-	silence = 5 * beat // a peer that sends nothing for this long counts as dead
+	heartbeatInterval = time.Second
+	peerIdleTimeout   = 5 * heartbeatInterval // a peer that sends nothing for this long counts as dead
 )
 
 // fetchOnNode sends req to the node id, which may be this one, and returns nil once the mesh has the
 // complete blob. It calls onStarted as soon as readers can follow the download.
-func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) error {
+func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, onStarted func()) error {
 	if id == m.ID {
 		if !m.Outside {
-			m.inside.put(m.ID, struct{}{}, insideTime)
-			return errInside
+			m.noEgressNodes.put(m.ID, struct{}{}, noEgressTTL)
+			return errNoEgress
 		}
-		j := m.fetch(ctx, o)
+		j := m.startLocalFetch(ctx, req)
 		select {
-		case <-j.grown:
+		case <-j.readable:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if err := j.wait(ctx); err != nil {
+		if err := j.waitReadable(ctx); err != nil {
 			return err
 		}
-		if j.began.Load() {
-			grows()
+		if j.hasStarted.Load() {
+			onStarted()
 		}
 		select {
 		case <-j.done:
@@ -265,25 +265,25 @@ func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) 
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silent := time.AfterFunc(silence, cancel)
-	defer silent.Stop()
-	o.Passed = oci.Passed(ctx)
+	idle := time.AfterFunc(peerIdleTimeout, cancel)
+	defer idle.Stop()
+	req.Passed = oci.Passed(ctx)
 	path := fetchPath
-	if o.verifyOnly {
+	if req.verifyOnly {
 		path = verifyPath
 	}
-	body, err := m.post(ctx, id, path, o)
+	body, err := m.postToPeer(ctx, id, path, req)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
 	for lines := bufio.NewScanner(body); lines.Scan(); {
-		silent.Reset(silence)
-		switch step := lines.Text(); step {
-		case stepAlive:
-		case stepGrows:
-			grows()
-		case stepWhole:
+		idle.Reset(peerIdleTimeout)
+		switch line := lines.Text(); line {
+		case lineHeartbeat:
+		case lineStarted:
+			onStarted()
+		case lineComplete:
 			return nil
 		default:
 			return oci.DecodeError(lines.Bytes())
@@ -295,9 +295,9 @@ func (m *Mirror) fetchAt(ctx context.Context, id string, o order, grows func()) 
 // Handler serves the mirror's paths on the peer port. refuse writes an error response.
 func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST "+askPath, func(w http.ResponseWriter, r *http.Request) {
-		var q question
-		if err := readJSON(r, &q); err != nil {
+	mux.HandleFunc("POST "+lookupPath, func(w http.ResponseWriter, r *http.Request) {
+		var q lookupRequest
+		if err := decodeRequest(r, &q); err != nil {
 			refuse(w, err)
 			return
 		}
@@ -305,9 +305,9 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 			w.WriteHeader(http.StatusMisdirectedRequest)
 			return
 		}
-		end := alive(w)
-		f, err := m.answer(oci.WithPassed(r.Context(), q.Passed), q)
-		end()
+		stopHeartbeat := startHeartbeat(w)
+		f, err := m.lookupLocally(oci.WithPassed(r.Context(), q.Passed), q)
+		stopHeartbeat()
 		if err != nil {
 			f.Failure = oci.EncodeError(err)
 		}
@@ -324,26 +324,26 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 // serveFetch handles fetchPath and verifyPath.
 func (m *Mirror) serveFetch(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		o := order{verifyOnly: r.URL.Path == verifyPath}
-		if err := readJSON(r, &o); err != nil {
+		req := fetchRequest{verifyOnly: r.URL.Path == verifyPath}
+		if err := decodeRequest(r, &req); err != nil {
 			refuse(w, err)
 			return
 		}
-		u, name, err := m.upstreamForPeer(r.Context(), o.Repo)
+		u, name, err := m.upstreamForPeer(r.Context(), req.Repo)
 		switch {
 		case err != nil:
 			refuse(w, err)
 		case !m.Outside || !u.IsOnline():
 			w.WriteHeader(http.StatusMisdirectedRequest)
 		default:
-			o.Name = name
-			tell(w, r, m.fetch(oci.WithPassed(r.Context(), o.Passed), o))
+			req.Name = name
+			streamProgress(w, r, m.startLocalFetch(oci.WithPassed(r.Context(), req.Passed), req))
 		}
 	}
 }
 
-func readJSON(r *http.Request, v any) error {
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxAnswer)).Decode(v); err != nil {
+func decodeRequest(r *http.Request, v any) error {
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxSmallMessage)).Decode(v); err != nil {
 		return oci.ErrUnsupported.Because("a question that cannot be read")
 	}
 	return nil
@@ -351,11 +351,11 @@ func readJSON(r *http.Request, v any) error {
 
 // startHeartbeat writes a newline every heartbeatInterval until the returned function is called.
 // JSON allows leading whitespace, so the response stays valid.
-func alive(w http.ResponseWriter) (end func()) {
+func startHeartbeat(w http.ResponseWriter) (stop func()) {
 	done := make(chan struct{})
-	var telling sync.WaitGroup
-	telling.Go(func() {
-		tick := time.NewTicker(beat)
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		tick := time.NewTicker(heartbeatInterval)
 		defer tick.Stop()
 		for {
 			select {
@@ -369,39 +369,39 @@ func alive(w http.ResponseWriter) (end func()) {
 	})
 	return func() {
 		close(done)
-		telling.Wait()
+		writer.Wait()
 	}
 }
 
 // streamProgress writes a line for each change in j's state, and a heartbeat in between, until j
 // ends.
-func tell(w http.ResponseWriter, r *http.Request, j *job) {
+func streamProgress(w http.ResponseWriter, r *http.Request, j *fetchJob) {
 	control := http.NewResponseController(w)
-	say := func(step string) bool {
-		_, err := io.WriteString(w, step+"\n")
+	writeLine := func(line string) bool {
+		_, err := io.WriteString(w, line+"\n")
 		return err == nil && control.Flush() == nil
 	}
-	tick := time.NewTicker(beat)
+	tick := time.NewTicker(heartbeatInterval)
 	defer tick.Stop()
-	grown := j.grown
-	for step := stepAlive; say(step); {
+	readable := j.readable
+	for line := lineHeartbeat; writeLine(line); {
 		select {
 		case <-r.Context().Done():
 			return
 		case <-j.done:
-			step = stepWhole
+			line = lineComplete
 			if j.err != nil {
-				step = string(oci.EncodeError(j.err))
+				line = string(oci.EncodeError(j.err))
 			}
-			say(step)
+			writeLine(line)
 			return
-		case <-grown:
-			grown = nil
-			if step = stepAlive; j.began.Load() { // otherwise the job has ended, which the next line reports
-				step = stepGrows
+		case <-readable:
+			readable = nil
+			if line = lineHeartbeat; j.hasStarted.Load() { // otherwise the job has ended, which the next line reports
+				line = lineStarted
 			}
 		case <-tick.C:
-			step = stepAlive
+			line = lineHeartbeat
 		}
 	}
 }

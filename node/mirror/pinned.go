@@ -35,7 +35,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 		return err
 	}
 	fetchManifest := func(reference string) (digest.Digest, error) {
-		f, err := m.askCoordinator(ctx, u, question{Repo: repo, Name: name, Reference: reference, Cause: CauseKeep})
+		f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: reference, Cause: CauseKeep})
 		if err != nil {
 			return "", err
 		}
@@ -55,12 +55,12 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 	c := m.newLocalCopier(repo)
 	c.filter = oci.WalkFilter{Platforms: []v1.Platform{*platform}, SkipAttestations: true}
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		if d != root && !m.holds(repo, d) {
+		if d != root && !m.hasManifest(repo, d) {
 			if _, err := fetchManifest(d.String()); err != nil {
 				return oci.Manifest{}, nil, err
 			}
 		}
-		return m.read(ctx, repo, d)
+		return m.readManifest(ctx, repo, d)
 	}
 	if _, err := c.diff(ctx, root); !errors.Is(err, errOtherPlatforms) {
 		return err
@@ -98,7 +98,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 		if keeper, ok := m.Ring().Keeper(b.Digest, m.Zone); !ok || keeper.ID != m.ID {
 			return nil
 		}
-		request := order{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
+		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
 		if err := c.linkBlob(ctx, b, func() error { return m.placeAsKeeper(ctx, u, request) }); err != nil {
 			return fmt.Errorf("%s: %w", b.Digest, err)
 		}
@@ -112,9 +112,9 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 
 // placeAsKeeper gets a blob onto this node and gives its owners their copies. If the upstream is
 // offline, only a copy in the mesh can be used.
-func (m *Mirror) placeAsKeeper(ctx context.Context, u *upstreamConfig, request order) error {
+func (m *Mirror) placeAsKeeper(ctx context.Context, u *upstreamConfig, request fetchRequest) error {
 	if u.IsOnline() && !m.Held(request.Digest) {
-		j, err := m.bring(ctx, u, request)
+		j, err := m.requestFetch(ctx, u, request)
 		if err != nil {
 			return err
 		}

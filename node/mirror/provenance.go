@@ -46,49 +46,49 @@ const confirmedBlobTTL = time.Hour
 
 // authorizeBlob returns nil if o.Repo may serve and link the blob o.Digest, and obtains the proof
 // for that if necessary. isStored says that the mesh is known to have the blob.
-func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, o order, isStored bool) error {
-	need, err := m.missingProof(u, o.Repo, o.Digest)
+func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetchRequest, isStored bool) error {
+	need, err := m.missingProof(u, req.Repo, req.Digest)
 	if err != nil || need == proofNone || need == proofDownload && !isStored {
 		return err
 	}
-	m.copyProvenance(ctx, o.Digest, m.likelyRecorders(u, o.Digest))
-	if need, err = m.missingProof(u, o.Repo, o.Digest); err != nil || need == proofNone {
+	m.copyProvenance(ctx, req.Digest, m.likelyRecorders(u, req.Digest))
+	if need, err = m.missingProof(u, req.Repo, req.Digest); err != nil || need == proofNone {
 		return err
 	}
-	failure := m.obtainProof(ctx, u, o, need)
+	failure := m.obtainProof(ctx, u, req, need)
 	if failure == nil {
 		return nil
 	}
 	// The node that fetched the blob earlier may have another rank by now.
-	m.copyProvenance(ctx, o.Digest, m.liveNodes())
-	if need, err = m.missingProof(u, o.Repo, o.Digest); err != nil || need == proofNone {
+	m.copyProvenance(ctx, req.Digest, m.liveNodes())
+	if need, err = m.missingProof(u, req.Repo, req.Digest); err != nil || need == proofNone {
 		return err
 	}
-	return outward(u, failure)
+	return clientError(u, failure)
 }
 
 // likelyRecorders returns the nodes that most likely fetched d, and so have a record of it.
 func (m *Mirror) likelyRecorders(u *upstreamConfig, d digest.Digest) []string {
-	fetchers := m.fetchers(u, d)
+	fetchers := m.rankFetchers(u, d)
 	return fetchers[:min(len(fetchers), maxNodeFailures)]
 }
 
 // obtainProof asks the upstream for the evidence that need stands for.
-func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, o order, need proof) error {
+func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, req fetchRequest, need proof) error {
 	if !u.IsOnline() {
 		return oci.ErrBlobUnknown
 	}
 	if need == proofHead {
-		_, err := m.askCoordinator(ctx, u, question{Repo: o.Repo, Name: o.Name, Reference: o.Digest.String(), Blob: true, Cause: o.Cause})
+		_, err := m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: req.Digest.String(), Blob: true, Cause: req.Cause})
 		if err == nil {
-			m.confirmBlob(o.Repo, o.Digest)
+			m.confirmBlob(req.Repo, req.Digest)
 		}
 		if err == nil || errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
 		// Some registries refuse HEAD and still send the blob.
 	}
-	return m.verifyAnywhere(ctx, u, o)
+	return m.verifyAnywhere(ctx, u, req)
 }
 
 // confirmBlob notes that proofHead or proofDownload is met. It never stands in for proofBytes.
@@ -166,8 +166,8 @@ func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.D
 }
 
 // recordDownload is recordIfAuthorized for a fetch job that has succeeded.
-func (m *Mirror) recordDownload(ctx context.Context, j *job) {
-	if j.Loose && j.began.Load() {
+func (m *Mirror) recordDownload(ctx context.Context, j *fetchJob) {
+	if j.Loose && j.hasStarted.Load() {
 		m.confirmBlob(j.Repo, j.Digest)
 	}
 	m.recordIfAuthorized(ctx, j.Repo, j.Digest)
@@ -186,7 +186,7 @@ func (c guardedCatalog) LinkBlob(ctx context.Context, repo string, d digest.Dige
 	if err != nil {
 		return err
 	}
-	if err := c.m.authorizeBlob(ctx, u, order{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
+	if err := c.m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
 		return err
 	}
 	c.m.recordIfAuthorized(ctx, repo, d) // the record outlasts the link

@@ -33,7 +33,7 @@ const (
 // most one download.
 type provenanceStore struct {
 	dir   string // "" keeps records in the cache only
-	cache memory[digest.Digest, []string]
+	cache ttlCache[digest.Digest, []string]
 
 	mu       sync.Mutex // serialises changes to the cache, and guards prunedAt
 	prunedAt time.Time
@@ -137,7 +137,7 @@ func (s *provenanceStore) prune(ctx context.Context, minAge time.Duration, isInU
 		if err := os.Remove(filepath.Join(s.dir, file.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		s.cache.forget(d)
+		s.cache.remove(d)
 	}
 	return nil
 }
@@ -152,8 +152,8 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 	if !m.provenance.claimPrune() {
 		return
 	}
-	m.background(ctx, func(ctx context.Context) {
-		err := m.provenance.prune(ctx, looseTime, func(d digest.Digest) bool {
+	m.goBackground(ctx, func(ctx context.Context) {
+		err := m.provenance.prune(ctx, untaggedBlobTTL, func(d digest.Digest) bool {
 			naming, linking, err := m.blobUsers(d)
 			return err != nil || len(naming)+len(linking) > 0
 		})
@@ -166,7 +166,7 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 // copyProvenance adds the given nodes' records of d to this node's. Nodes that do not respond in
 // time, and those of earlier versions, add nothing.
 func (m *Mirror) copyProvenance(ctx context.Context, d digest.Digest, nodes []string) {
-	ctx, cancel := context.WithTimeout(ctx, 2*patience)
+	ctx, cancel := context.WithTimeout(ctx, 2*staleTimeout)
 	defer cancel()
 	var requests errgroup.Group
 	requests.SetLimit(16)
@@ -200,7 +200,7 @@ func (m *Mirror) liveNodes() (ids []string) {
 func (m *Mirror) serveProvenance(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var d digest.Digest
-		if readJSON(r, &d) != nil || d.Validate() != nil {
+		if decodeRequest(r, &d) != nil || d.Validate() != nil {
 			refuse(w, oci.ErrDigestInvalid)
 			return
 		}

@@ -14,24 +14,24 @@ const verifyIdleTimeout = 30 * time.Second
 // verifyAnywhere has a fetcher download a blob from o.Repo's upstream and check its digest, and
 // then records the blob for that repository. Concurrent callers share one verification, which
 // continues if they give up.
-func (m *Mirror) verifyAnywhere(ctx context.Context, u *upstreamConfig, o order) error {
+func (m *Mirror) verifyAnywhere(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return err
 	}
-	o.Hold, o.verifyOnly = false, true
-	return m.awaitedProofs.begin(ctx, m, o, func(ctx context.Context, _ *job) error {
-		_, err := m.fetchOnAnyNode(ctx, u, o, newSteps())
+	req.Hold, req.verifyOnly = false, true
+	return m.awaitedProofs.startOrJoin(ctx, m, req, func(ctx context.Context, _ *fetchJob) error {
+		_, err := m.fetchOnAnyNode(ctx, u, req, newProgress())
 		if err == nil {
-			m.recordProvenance(ctx, o.Digest, o.Repo)
+			m.recordProvenance(ctx, req.Digest, req.Repo)
 		}
 		return err
-	}).wait(ctx)
+	}).waitReadable(ctx)
 }
 
 // verifyBlob hashes the upstream's bytes for j's blob, and records the blob if they match. It
 // bypasses the mesh's download, which would take bytes from other nodes, other upstreams or a
 // delta base, and so prove nothing. It resumes for as long as each response adds bytes.
-func (m *Mirror) verifyBlob(ctx context.Context, j *job) error {
+func (m *Mirror) verifyBlob(ctx context.Context, j *fetchJob) error {
 	if err := j.Digest.Validate(); err != nil {
 		return oci.ErrDigestInvalid.Wrap(err)
 	}
@@ -54,17 +54,17 @@ func (m *Mirror) verifyBlob(ctx context.Context, j *job) error {
 
 // copyFromUpstream copies one response for j's blob to w, starting at offset. It returns the
 // bytes copied and the size of the whole blob.
-func (m *Mirror) copyFromUpstream(ctx context.Context, w io.Writer, j *job, offset int64) (n, size int64, err error) {
+func (m *Mirror) copyFromUpstream(ctx context.Context, w io.Writer, j *fetchJob, offset int64) (n, size int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	body, size, _, err := m.openAt(ctx, j, offset, nil)
+	body, size, _, err := m.openUpstreamBlob(ctx, j, offset, nil)
 	if err != nil {
 		return 0, 0, err
 	}
 	defer body.Close()
 	idle := time.AfterFunc(verifyIdleTimeout, cancel)
 	defer idle.Stop()
-	if n, err = io.Copy(w, io.LimitReader(&heard{body, idle, verifyIdleTimeout}, size-offset)); err != nil {
+	if n, err = io.Copy(w, io.LimitReader(&idleResetReader{body, idle, verifyIdleTimeout}, size-offset)); err != nil {
 		err = oci.ErrUnavailable.Because("the download of the blob broke off: try again").Wrap(err)
 	}
 	return n, size, err

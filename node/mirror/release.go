@@ -23,7 +23,7 @@ type digestSet = map[digest.Digest]bool
 //
 // Deprecated: a restart ends the release. Use RecordRelease and FinishRelease.
 func (m *Mirror) Release(ctx context.Context, was oci.Pattern, held func(repo string, tags []string) (bool, error)) {
-	m.background(ctx, func(ctx context.Context) {
+	m.goBackground(ctx, func(ctx context.Context) {
 		m.retryAndLog(ctx, "could not release the images of a removed pin", func() error {
 			if err := m.Catalog.Sync(ctx); err != nil {
 				return err
@@ -124,7 +124,7 @@ func (m *Mirror) unlinkUnrequired(ctx context.Context, repo string, candidates d
 // upstreamHasBlobs reports whether the upstream's repository has all of the blobs.
 func (m *Mirror) upstreamHasBlobs(ctx context.Context, u *upstreamConfig, repo, upstreamRepo string, blobs []oci.Descriptor) (bool, error) {
 	for _, b := range blobs {
-		_, err := m.askCoordinator(ctx, u, question{Repo: repo, Name: upstreamRepo, Reference: b.Digest.String(), Blob: true, Cause: CauseKeep})
+		_, err := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: upstreamRepo, Reference: b.Digest.String(), Blob: true, Cause: CauseKeep})
 		if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
 			return false, nil
 		}

@@ -166,7 +166,7 @@ func (m *Mirror) checkTagSettled(ctx context.Context, p PendingRelease) error {
 	if current, err := m.tagged(ctx, tag); err != nil || current == "" {
 		return err // a lookup would bring back a deleted tag
 	}
-	f, err := m.askCoordinator(ctx, u, question{Repo: p.Repo, Name: name, Reference: p.Tag, Cause: CauseKeep})
+	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: p.Repo, Name: name, Reference: p.Tag, Cause: CauseKeep})
 	if isManifestUnknown(err) {
 		return nil
 	}

@@ -24,7 +24,7 @@ type retryPolicy struct {
 // do calls op until it succeeds, fails for good, or ctx ends. It returns the last error of op,
 // or the cause of ctx.
 func (p retryPolicy) do(ctx context.Context, op func() error) error {
-	for attempt, delay := 1, p.firstDelay; ; delay = min(2*delay, longestPause) {
+	for attempt, delay := 1, p.firstDelay; ; delay = min(2*delay, maxBackoff) {
 		err := op()
 		switch {
 		case err == nil:

@@ -119,11 +119,11 @@ func (m *Mirror) coordinates(ctx context.Context, u *upstreamConfig) (mine, sure
 	if !m.Outside {
 		return false, true
 	}
-	for _, id := range m.coordinators(u) {
+	for _, id := range m.rankCoordinators(u) {
 		if id == m.ID {
 			return true, true
 		}
-		if _, err := m.syncsAt(ctx, id, syncsQuestion{}); !errors.Is(err, errInside) {
+		if _, err := m.syncsAt(ctx, id, syncsQuestion{}); !errors.Is(err, errNoEgress) {
 			return false, err == nil
 		}
 	}
@@ -147,7 +147,7 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 	if s.runs == nil {
 		s.runs = map[string]*syncRun{}
 	}
-	begun := m.background(ctx, func(ctx context.Context) {
+	begun := m.goBackground(ctx, func(ctx context.Context) {
 		m.Log.Info("a sync begins", "repositories", p.Repo)
 		if err := r.execute(ctx); ctx.Err() == nil {
 			m.storeOutcome(ctx, r, err)
@@ -242,30 +242,30 @@ func (m *Mirror) RunSync(ctx context.Context, repo string) error {
 	if u == nil || !u.IsOnline() {
 		return oci.ErrUnavailable.Because("%s is not asked now: it is offline or removed", p.folder)
 	}
-	for _, id := range m.coordinators(u) {
+	for _, id := range m.rankCoordinators(u) {
 		if id == m.ID && m.Outside {
 			return m.begin(ctx, p, u)
 		}
 		if id == m.ID {
 			continue
 		}
-		if _, err := m.syncsAt(ctx, id, syncsQuestion{Run: p.key}); !errors.Is(err, errInside) {
+		if _, err := m.syncsAt(ctx, id, syncsQuestion{Run: p.key}); !errors.Is(err, errNoEgress) {
 			return err
 		}
 	}
-	return errNobody
+	return errNoNodeReachable
 }
 
 // syncsAt asks another node about the syncs that it runs.
 func (m *Mirror) syncsAt(ctx context.Context, id string, q syncsQuestion) (running map[string]api.SyncStatus, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*patience)
+	ctx, cancel := context.WithTimeout(ctx, 2*staleTimeout)
 	defer cancel()
-	body, err := m.post(ctx, id, syncsPath, q)
+	body, err := m.postToPeer(ctx, id, syncsPath, q)
 	if err != nil {
 		return nil, err
 	}
 	defer body.Close()
-	if err := json.NewDecoder(io.LimitReader(body, maxList)).Decode(&running); err != nil {
+	if err := json.NewDecoder(io.LimitReader(body, maxPeerResponse)).Decode(&running); err != nil {
 		return nil, fmt.Errorf("unreadable answer: %w", err)
 	}
 	return running, nil
@@ -275,7 +275,7 @@ func (m *Mirror) syncsAt(ctx context.Context, id string, q syncsQuestion) (runni
 func (m *Mirror) serveSyncs(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var q syncsQuestion
-		err := readJSON(r, &q)
+		err := decodeRequest(r, &q)
 		if err == nil && !m.Outside {
 			w.WriteHeader(http.StatusMisdirectedRequest)
 			return
@@ -365,14 +365,14 @@ func (m *Mirror) waits(p *syncPlan) string {
 		return p.folder + " is no upstream any more"
 	case u.Offline:
 		return u.Host + " is offline by its settings"
-	case len(m.coordinators(u)) == 0:
-		return errNobody.Message
+	case len(m.rankCoordinators(u)) == 0:
+		return errNoNodeReachable.Message
 	}
 	return ""
 }
 
 func (m *Mirror) runningAnywhere(ctx context.Context) map[string]api.SyncStatus {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
 	defer cancel()
 	all := m.runsHere()
 	var mu sync.Mutex

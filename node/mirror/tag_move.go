@@ -58,7 +58,7 @@ func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Di
 			return err
 		}
 	}
-	return o.m.store(ctx, tag.repo, to, body, []string{tag.name})
+	return o.m.storeManifest(ctx, tag.repo, to, body, []string{tag.name})
 }
 
 // confirm caches the upstream's answer for a tag, unless a later answer is cached. It returns
@@ -66,22 +66,22 @@ func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Di
 func (o *upstreamClient) confirm(tag reference, answer confirmation) digest.Digest {
 	o.moves.confirmMu.Lock()
 	defer o.moves.confirmMu.Unlock()
-	if last, _ := o.confirmed.get(tag); last.at.After(answer.at) {
+	if last, _ := o.confirmedTags.get(tag); last.at.After(answer.at) {
 		return last.digest
 	}
-	o.confirmed.put(tag, answer, confirmTime)
+	o.confirmedTags.put(tag, answer, confirmationTTL)
 	return answer.digest
 }
 
 // advance stores the manifest that a pulled tag now names at the upstream. It moves the tag
 // there, unless the tag must lag until the image is copied.
-func (o *upstreamClient) advance(ctx context.Context, q question, from, to digest.Digest) (fetched, lags bool, err error) {
+func (o *upstreamClient) advance(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched, lags bool, err error) {
 	tag := reference{q.Repo, q.Reference}
 	rule, err := o.m.copyRuleForMove(ctx, tag, from)
 	if err != nil {
 		return false, false, err
 	}
-	parsed, body, fetched, err := o.load(ctx, q, to)
+	parsed, body, fetched, err := o.loadManifest(ctx, q, to)
 	if err != nil {
 		return fetched, false, err
 	}
@@ -90,8 +90,8 @@ func (o *upstreamClient) advance(ctx context.Context, q question, from, to diges
 			return fetched, false, err
 		}
 	}
-	if !o.m.holds(q.Repo, to) {
-		err = o.m.store(ctx, q.Repo, parsed, body, nil)
+	if !o.m.hasManifest(q.Repo, to) {
+		err = o.m.storeManifest(ctx, q.Repo, parsed, body, nil)
 	}
 	return fetched, true, err
 }
@@ -145,12 +145,12 @@ func (p *syncPlan) copiesTag(tag string) bool { return p.matchesTag(tag) || isAt
 
 // catchUp copies the new image of a lagging tag in the background, and then moves the tag. It
 // gives up after about an hour; the next pull or sync starts it again.
-func (o *upstreamClient) catchUp(ctx context.Context, q question, to digest.Digest) {
+func (o *upstreamClient) catchUp(ctx context.Context, q lookupRequest, to digest.Digest) {
 	pending := pendingMove{reference{q.Repo, q.Reference}, to}
 	if _, isRunning := o.moves.copying.LoadOrStore(pending, nil); isRunning {
 		return
 	}
-	o.m.background(ctx, func(ctx context.Context) {
+	o.m.goBackground(ctx, func(ctx context.Context) {
 		defer o.moves.copying.Delete(pending)
 		o.m.retryAndLog(ctx, "a tag keeps its old image until the new one is complete",
 			func() error { return o.copyPendingMove(ctx, pending, q.Name) }, "repository", q.Repo, "tag", q.Reference)
@@ -166,7 +166,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 		return err
 	}
 	defer release()
-	last, isConfirmed := o.confirmed.get(pending.tag)
+	last, isConfirmed := o.confirmedTags.get(pending.tag)
 	if u := o.m.upstreamSet().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
 		return nil
 	}

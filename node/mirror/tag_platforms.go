@@ -55,7 +55,7 @@ func (m *Mirror) readConfigPlatform(ctx context.Context, config v1.Descriptor) *
 // The upstream may lack some of its images, but not all, and none for a platform that the tag
 // serves now.
 func (c *tagCopier) checkPlatformsKept(ctx context.Context, from, to digest.Digest) error {
-	if parsed, _, err := c.m.read(ctx, c.repo, to); err != nil || len(parsed.Children) == 0 {
+	if parsed, _, err := c.m.readManifest(ctx, c.repo, to); err != nil || len(parsed.Children) == 0 {
 		return err
 	}
 	complete, incomplete, err := c.m.splitByCompleteness(ctx, c.repo, to)

@@ -41,7 +41,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 
 func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
-	o.lists.most = keptLists
+	o.lists.maxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, CA: []byte(u.CA), Version: m.Version}
 	if u.URL != "" { // which may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
@@ -82,7 +82,7 @@ type tokens struct{ o *upstreamClient }
 
 // Token implements upstream.Tokens.
 func (t tokens) Token(ctx context.Context, repository, refused string) (upstream.Token, error) {
-	f, err := t.o.m.askCoordinator(ctx, t.o.u, question{Repo: t.o.u.LocalName(repository), Token: true, Refused: refused})
+	f, err := t.o.m.askCoordinator(ctx, t.o.u, lookupRequest{Repo: t.o.u.LocalName(repository), Token: true, Refused: refused})
 	if errors.Is(err, oci.ErrDenied) {
 		err = fmt.Errorf("%w: %w", errNoToken, err)
 	}
@@ -94,9 +94,9 @@ func (t tokens) Token(ctx context.Context, repository, refused string) (upstream
 }
 
 // token answers a fetcher.
-func (o *upstreamClient) token(ctx context.Context, q question) (f found, err error) {
+func (o *upstreamClient) token(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if f.Granted, err = o.registry.Token(ctx, q.Name, q.Refused); err != nil {
-		o.heard(err)
+		o.recordResult(err)
 	}
 	f.Budget = o.registry.Budget()
 	return f, err

@@ -101,7 +101,7 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 	if err != nil {
 		return nil, err
 	}
-	statuses := m.statuses(ctx, set.All())
+	statuses := m.collectStatuses(ctx, set.All())
 	for i := range statuses {
 		s := &statuses[i]
 		_, err := m.upstreams.Password(set.ByFolder(upstreams.FolderOf(s.Host)))

@@ -35,39 +35,39 @@ type Count struct {
 }
 
 // upstreamStats is a live Count that is safe for concurrent use.
-type tally struct {
-	mu    sync.Mutex
-	count Count
-	day   string // the UTC date that bytesToday refers to
-	today int64
+type upstreamStats struct {
+	mu         sync.Mutex
+	count      Count
+	day        string // the UTC date that bytesToday refers to
+	bytesToday int64
 }
 
-type tallies struct {
+type statsByHost struct {
 	mu     sync.Mutex
-	byHost map[string]*tally
+	byHost map[string]*upstreamStats
 }
 
-func (m *Mirror) counts(host string) *tally {
-	m.tallies.mu.Lock()
-	defer m.tallies.mu.Unlock()
-	t := m.tallies.byHost[host]
+func (m *Mirror) statsFor(host string) *upstreamStats {
+	m.stats.mu.Lock()
+	defer m.stats.mu.Unlock()
+	t := m.stats.byHost[host]
 	if t == nil {
-		t = &tally{count: Count{Host: host, Received: map[string]int64{}}}
-		if m.tallies.byHost == nil {
-			m.tallies.byHost = map[string]*tally{}
+		t = &upstreamStats{count: Count{Host: host, Received: map[string]int64{}}}
+		if m.stats.byHost == nil {
+			m.stats.byHost = map[string]*upstreamStats{}
 		}
-		m.tallies.byHost[host] = t
+		m.stats.byHost[host] = t
 	}
 	return t
 }
 
 // Counts returns this node's statistics for each upstream, sorted by host.
 func (m *Mirror) Counts() []Count {
-	m.tallies.mu.Lock()
-	defer m.tallies.mu.Unlock()
+	m.stats.mu.Lock()
+	defer m.stats.mu.Unlock()
 	var all []Count
-	for _, host := range slices.Sorted(maps.Keys(m.tallies.byHost)) {
-		t := m.tallies.byHost[host]
+	for _, host := range slices.Sorted(maps.Keys(m.stats.byHost)) {
+		t := m.stats.byHost[host]
 		t.mu.Lock()
 		c := t.count
 		c.Received = maps.Clone(c.Received)
@@ -78,7 +78,7 @@ func (m *Mirror) Counts() []Count {
 }
 
 // countServed counts one manifest or blob that was served to a client.
-func (t *tally) served(fetched, stale bool) {
+func (t *upstreamStats) countServed(fetched, stale bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if fetched {
@@ -92,44 +92,44 @@ func (t *tally) served(fetched, stale bool) {
 }
 
 // countReceived counts n bytes from the upstream. isFirst is set once for each manifest or blob.
-func (t *tally) received(cause string, n int64, first bool) {
+func (t *upstreamStats) countReceived(cause string, n int64, isFirst bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if first {
+	if isFirst {
 		t.count.Fetched++
 	}
 	t.count.Received[cause] += n
 	if day := time.Now().UTC().Format(time.DateOnly); day != t.day {
-		t.day, t.today = day, 0
+		t.day, t.bytesToday = day, 0
 	}
-	t.today += n
+	t.bytesToday += n
 }
 
-func (t *tally) receivedToday() int64 {
+func (t *upstreamStats) receivedToday() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.day != time.Now().UTC().Format(time.DateOnly) {
 		return 0
 	}
-	return t.today
+	return t.bytesToday
 }
 
 // countingBody counts the bytes of a blob download.
-type counted struct {
+type countingBody struct {
 	io.ReadCloser
-	tally *tally
+	stats *upstreamStats
 	cause string
 }
 
 // Read implements io.Reader.
-func (c *counted) Read(p []byte) (int, error) {
+func (c *countingBody) Read(p []byte) (int, error) {
 	n, err := c.ReadCloser.Read(p)
-	c.tally.received(c.cause, int64(n), false)
+	c.stats.countReceived(c.cause, int64(n), false)
 	return n, err
 }
 
 // upstreamReport is one node's view of an upstream, for the status.
-type report struct {
+type upstreamReport struct {
 	Answer    string    `json:"answer,omitempty"` // "ok" or the last error message; empty before the first request
 	Reachable bool      `json:"reachable,omitempty"`
 	At        time.Time `json:"at,omitzero"`
@@ -138,29 +138,29 @@ type report struct {
 }
 
 // localReports returns this node's report for each upstream, by folder.
-func (m *Mirror) reports() map[string]report {
-	all := map[string]report{}
+func (m *Mirror) localReports() map[string]upstreamReport {
+	all := map[string]upstreamReport{}
 	m.clients.mu.Lock()
 	defer m.clients.mu.Unlock()
 	for folder, o := range m.clients.byFolder {
-		r := o.report()
-		r.Today = m.counts(o.u.Host).receivedToday()
+		r := o.statusReport()
+		r.Today = m.statsFor(o.u.Host).receivedToday()
 		all[folder] = r
 	}
 	return all
 }
 
-func (o *upstreamClient) report() (r report) {
+func (o *upstreamClient) statusReport() (r upstreamReport) {
 	budget := o.registry.Budget()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	r.At, r.Reachable = o.at, !errors.Is(o.last, oci.ErrUnavailable) && !upstream.IsRefusedLogin(o.last)
+	r.At, r.Reachable = o.lastResultAt, !errors.Is(o.lastErr, oci.ErrUnavailable) && !upstream.IsRefusedLogin(o.lastErr)
 	var known *oci.Error
 	switch {
-	case o.at.IsZero():
-	case o.last == nil:
+	case o.lastResultAt.IsZero():
+	case o.lastErr == nil:
 		r.Answer = "ok"
-	case errors.As(o.last, &known):
+	case errors.As(o.lastErr, &known):
 		r.Answer = known.Message
 	}
 	if !budget.Told.IsZero() {
@@ -172,38 +172,38 @@ func (o *upstreamClient) report() (r report) {
 
 // collectStatuses asks all live members for their reports, and merges them into one status for each
 // upstream.
-func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
+func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
 	nodes := m.Ring().Nodes()
-	heard := make([]map[string]report, len(nodes))
-	var asking sync.WaitGroup
+	nodeReports := make([]map[string]upstreamReport, len(nodes))
+	var requests sync.WaitGroup
 	slots := make(chan struct{}, 8)
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
 	defer cancel()
 	for i, n := range nodes {
 		if n.ID == m.ID {
-			heard[i] = m.reports()
+			nodeReports[i] = m.localReports()
 			continue
 		}
 		if n.Down {
 			continue
 		}
-		asking.Go(func() {
+		requests.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if body, err := m.post(ctx, n.ID, reportPath, struct{}{}); err == nil {
-				_ = json.NewDecoder(io.LimitReader(body, maxAnswer)).Decode(&heard[i]) // an unreadable report counts as none
+			if body, err := m.postToPeer(ctx, n.ID, reportPath, struct{}{}); err == nil {
+				_ = json.NewDecoder(io.LimitReader(body, maxSmallMessage)).Decode(&nodeReports[i]) // an unreadable report counts as none
 				_ = body.Close()
 			}
 		})
 	}
-	asking.Wait()
+	requests.Wait()
 	var list []api.UpstreamStatus
 	for _, u := range all {
 		s := api.UpstreamStatus{Upstream: u.Spec(), Reachable: true, Removed: u.Removed}
-		if who := m.coordinators(u); len(who) > 0 && u.IsOnline() {
-			s.Coordinator = who[0]
+		if coordinators := m.rankCoordinators(u); len(coordinators) > 0 && u.IsOnline() {
+			s.Coordinator = coordinators[0]
 		}
-		for _, reports := range heard {
+		for _, reports := range nodeReports {
 			r := reports[u.Folder]
 			s.BytesToday += r.Today
 			if r.At.After(s.At) {
@@ -220,5 +220,5 @@ func (m *Mirror) statuses(ctx context.Context, all []*upstreamConfig) []api.Upst
 }
 
 func (m *Mirror) serveReports(w http.ResponseWriter, _ *http.Request) {
-	_ = json.NewEncoder(w).Encode(m.reports()) // fails only if the peer has disconnected
+	_ = json.NewEncoder(w).Encode(m.localReports()) // fails only if the peer has disconnected
 }

@@ -19,21 +19,21 @@ import (
 // although the metadata does not show that they are mirrored.
 
 const (
-	maxLoose      = 50_000 // default of Config.Loose
-	maxLooseBlobs = 100_000
-	looseTime     = 48 * time.Hour // by then, garbage collection has deleted a blob that nothing names
-	countTime     = 10 * time.Minute
+	defaultMaxUntagged = 50_000 // default of Config.Loose
+	maxUntaggedBlobs   = 100_000
+	untaggedBlobTTL    = 48 * time.Hour // by then, garbage collection has deleted a blob that nothing names
+	recountInterval    = 10 * time.Minute
 )
 
 // untaggedCount is the coordinator's count of one upstream's untagged manifests.
-type loose struct {
-	mu       sync.Mutex
-	n        int
-	counted  time.Time
-	counting bool
+type untaggedCount struct {
+	mu         sync.Mutex
+	n          int
+	countedAt  time.Time
+	isCounting bool
 }
 
-func (l *loose) add(n int) {
+func (l *untaggedCount) add(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.n += n
@@ -41,15 +41,15 @@ func (l *loose) add(n int) {
 
 // admitManifest reports whether the manifest d would be untagged once stored. It returns an error if
 // so and the limit is reached.
-func (o *upstreamClient) admit(ctx context.Context, repo string, d digest.Digest) (isLoose bool, err error) {
+func (o *upstreamClient) admitManifest(ctx context.Context, repo string, d digest.Digest) (isUntagged bool, err error) {
 	if by, err := o.m.Catalog.NamedBy(repo, d); err != nil || len(by) > 0 {
 		return false, err
 	}
-	l := &o.loose
+	l := &o.untagged
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.counting && time.Since(l.counted) > countTime {
-		l.counting = o.m.background(ctx, o.count)
+	if !l.isCounting && time.Since(l.countedAt) > recountInterval {
+		l.isCounting = o.m.goBackground(ctx, o.recountUntagged)
 	}
 	if l.n >= o.m.Loose {
 		return true, oci.ErrDenied.Because("the mesh has %d manifests of %s that no tag names, which is the most: pull by tag, or have those without a tag expire (flotilla gc --keep-untagged)", l.n, o.u.Host)
@@ -59,7 +59,7 @@ func (o *upstreamClient) admit(ctx context.Context, repo string, d digest.Digest
 
 // recountUntagged counts the untagged manifests from the metadata. The running count drifts, because
 // tags move and retention deletes manifests.
-func (o *upstreamClient) count(ctx context.Context) {
+func (o *upstreamClient) recountUntagged(ctx context.Context) {
 	all, n := o.m.upstreamSet(), 0
 	err := o.m.Catalog.Images(ctx, func(repo string) bool {
 		u := all.Lookup(repo)
@@ -72,15 +72,15 @@ func (o *upstreamClient) count(ctx context.Context) {
 		}
 		return n < o.m.Loose && ctx.Err() == nil
 	})
-	o.loose.mu.Lock()
-	defer o.loose.mu.Unlock()
-	if o.loose.counting = false; err == nil && ctx.Err() == nil {
-		o.loose.n, o.loose.counted = n, time.Now()
+	o.untagged.mu.Lock()
+	defer o.untagged.mu.Unlock()
+	if o.untagged.isCounting = false; err == nil && ctx.Err() == nil {
+		o.untagged.n, o.untagged.countedAt = n, time.Now()
 	}
 }
 
 // IsLoose implements mesh.Outside.
 func (m *Mirror) IsLoose(d digest.Digest) bool {
-	_, loose := m.loose.get(d)
+	_, loose := m.untaggedBlobs.get(d)
 	return loose
 }

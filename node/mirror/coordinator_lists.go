@@ -23,27 +23,27 @@ const (
 	listReferrers = "referrers"
 
 	// The coordinator caches up to maxCachedLists lists, each with up to maxCachedListLen entries.
-	keptList  = 10_000
-	keptLists = 100
+	maxCachedListLen = 10_000
+	maxCachedLists   = 100
 
 	// listIdleTimeout is how long the upstream may be silent before the mesh's own list is served.
 	// It is longer than staleTimeout, because that list may lack many entries.
-	listPatience = 2 * patience
+	listIdleTimeout = 2 * staleTimeout
 )
 
 // lookupList fetches a list of tags or referrers, as the coordinator.
-func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
+func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
 	if f, ok := o.lists.get(o.scopedKey(ctx, key)); ok {
 		return f, nil
 	}
 	if q.Listed {
 		var stop func()
-		ctx, stop = o.untilSilent(ctx)
+		ctx, stop = o.cancelWhenIdle(ctx)
 		defer stop()
 	}
-	f, err := o.checks.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f found, err error) {
-		if err := o.mayAsk(ctx, key); err != nil {
+	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}
 		if q.List == listReferrers {
@@ -54,23 +54,23 @@ func (o *upstreamClient) list(ctx context.Context, q question) (found, error) {
 					err = failed
 					break
 				}
-				o.heard(nil) // each tag counts as a response, which resets listIdleTimeout
+				o.recordResult(nil) // each tag counts as a response, which resets listIdleTimeout
 				f.Tags = append(f.Tags, tag)
 			}
 		}
-		if o.heard(err); err == nil && len(f.Tags)+len(f.Referrers) <= keptList {
-			o.lists.putSized(o.scopedKey(ctx, key), f, listBytes(f), o.u.CheckAfter)
+		if o.recordResult(err); err == nil && len(f.Tags)+len(f.Referrers) <= maxCachedListLen {
+			o.lists.putSized(o.scopedKey(ctx, key), f, estimateListBytes(f), o.u.CheckAfter)
 		}
-		return f, o.miss(ctx, key, err)
+		return f, o.cacheFailure(ctx, key, err)
 	})
 	if err != nil {
-		return found{}, outward(o.u, err)
+		return lookupResult{}, clientError(o.u, err)
 	}
 	return f, nil
 }
 
-// listBytes estimates the memory that the lists in f take.
-func listBytes(f found) (n int) {
+// estimateListBytes estimates the memory that the lists in f take.
+func estimateListBytes(f lookupResult) (n int) {
 	const stringHeader, mapEntry, descriptor = 16, 64, 256 // bytes of overhead
 	addAll := func(texts []string) {
 		for _, text := range texts {
@@ -94,12 +94,12 @@ func listBytes(f found) (n int) {
 
 // cancelWhenIdle returns a context that ends once the upstream has not responded for
 // listIdleTimeout.
-func (o *upstreamClient) untilSilent(ctx context.Context) (_ context.Context, stop func()) {
+func (o *upstreamClient) cancelWhenIdle(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		defer cancel()
-		for left := listPatience; left > 0; left = listPatience - time.Since(o.report().At) {
+		for left := listIdleTimeout; left > 0; left = listIdleTimeout - time.Since(o.statusReport().At) {
 			select {
 			case <-ctx.Done():
 				return
@@ -115,8 +115,8 @@ func (o *upstreamClient) untilSilent(ctx context.Context) (_ context.Context, st
 
 // readAllPages returns all items of a paged list in the metadata. key returns the sort key of an
 // item.
-func allPages[T any](page func(metadata.Page) (metadata.List[T], error), key func(T) string) (all []T, err error) {
-	for p := (metadata.Page{N: keptList}); ; p.Last = key(all[len(all)-1]) {
+func readAllPages[T any](page func(metadata.Page) (metadata.List[T], error), key func(T) string) (all []T, err error) {
+	for p := (metadata.Page{N: maxCachedListLen}); ; p.Last = key(all[len(all)-1]) {
 		l, err := page(p)
 		if err != nil {
 			return nil, err
@@ -134,49 +134,49 @@ func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error
 	if err != nil {
 		return nil, "", err
 	}
-	here, err := allPages(func(p metadata.Page) (metadata.List[string], error) {
+	local, err := readAllPages(func(p metadata.Page) (metadata.List[string], error) {
 		return m.Catalog.Tags(ctx, repo, p)
 	}, func(tag string) string { return tag })
 	if !u.IsOnline() {
-		return here, "", err
+		return local, "", err
 	}
-	f, outer := m.askCoordinator(ctx, u, question{Repo: repo, List: listTags, Listed: len(here) > 0})
+	f, upstreamErr := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, List: listTags, Listed: len(local) > 0})
 	switch {
-	case outer != nil && err == nil:
-		return here, u.Host + " does not list its tags now: these are the ones here", nil
-	case outer != nil:
-		return nil, "", outer
+	case upstreamErr != nil && err == nil:
+		return local, u.Host + " does not list its tags now: these are the ones here", nil
+	case upstreamErr != nil:
+		return nil, "", upstreamErr
 	}
-	all := slices.Concat(f.Tags, here) // a copy, because f.Tags is shared with the cache
+	all := slices.Concat(f.Tags, local) // a copy, because f.Tags is shared with the cache
 	slices.Sort(all)
 	return slices.Compact(all), "", nil
 }
 
 // Referrers implements api.Mirror. The list includes referrers that the mesh still has but the
 // upstream has deleted.
-func (m *Mirror) Referrers(ctx context.Context, repo string, of digest.Digest) ([]v1.Descriptor, string, error) {
+func (m *Mirror) Referrers(ctx context.Context, repo string, subject digest.Digest) ([]v1.Descriptor, string, error) {
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, "", err
 	}
-	here, err := allPages(func(p metadata.Page) (metadata.List[v1.Descriptor], error) {
-		return m.Catalog.Referrers(ctx, repo, of, "", p)
+	local, err := readAllPages(func(p metadata.Page) (metadata.List[v1.Descriptor], error) {
+		return m.Catalog.Referrers(ctx, repo, subject, "", p)
 	}, func(d v1.Descriptor) string { return d.Digest.String() })
 	if errors.Is(err, oci.ErrNameUnknown) {
 		err = nil
 	}
 	if !u.IsOnline() {
-		return here, "", err
+		return local, "", err
 	}
-	q := question{Repo: repo, Reference: of.String(), List: listReferrers, Listed: len(here) > 0 || m.holds(repo, of)}
-	f, outer := m.askCoordinator(ctx, u, q)
+	q := lookupRequest{Repo: repo, Reference: subject.String(), List: listReferrers, Listed: len(local) > 0 || m.hasManifest(repo, subject)}
+	f, upstreamErr := m.askCoordinator(ctx, u, q)
 	switch {
-	case errors.Is(outer, oci.ErrNameUnknown), errors.Is(outer, oci.ErrManifestUnknown):
-		return here, "", err
-	case outer != nil:
-		return here, u.Host + " does not list what refers to this now: these are the ones here", err
+	case errors.Is(upstreamErr, oci.ErrNameUnknown), errors.Is(upstreamErr, oci.ErrManifestUnknown):
+		return local, "", err
+	case upstreamErr != nil:
+		return local, u.Host + " does not list what refers to this now: these are the ones here", err
 	}
-	all := slices.Concat(f.Referrers, here)
+	all := slices.Concat(f.Referrers, local)
 	slices.SortStableFunc(all, func(a, b v1.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })
 	return slices.CompactFunc(all, func(a, b v1.Descriptor) bool { return a.Digest == b.Digest }), "", nil
 }

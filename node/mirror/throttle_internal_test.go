@@ -13,8 +13,8 @@ import (
 // until a client wants it too.
 func TestTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j, client := &job{}, new(atomic.Int64)
-		body := turns{io.NopCloser(bytes.NewReader(make([]byte, 1<<20))), t.Context(), j, client, nil}
+		j, client := &fetchJob{}, new(atomic.Int64)
+		body := throttledBody{io.NopCloser(bytes.NewReader(make([]byte, 1<<20))), t.Context(), j, client, nil}
 		for _, row := range []struct {
 			what   string
 			before func()
@@ -22,11 +22,11 @@ func TestTurns(t *testing.T) {
 			after  time.Duration
 		}{
 			{"nobody else", func() {}, 64 << 10, 0},
-			{"a client", func() { client.Store(time.Now().UnixNano()) }, turnBytes, turnTime},
-			{"a client just now", func() {}, 64 << 10, clearAfter - turnTime},
+			{"a client", func() { client.Store(time.Now().UnixNano()) }, yieldReadBytes, maxYieldDelay},
+			{"a client just now", func() {}, 64 << 10, clientPriorityTTL - maxYieldDelay},
 			{"a client for the same", func() {
 				client.Store(time.Now().UnixNano())
-				j.awaited.Store(true)
+				j.hasClient.Store(true)
 			}, 64 << 10, 0},
 		} {
 			row.before()

@@ -1,0 +1,46 @@
+package mirror
+
+import "context"
+
+// replicateBlob has one fetcher download a blob if the mesh lacks it, and copy it to its owners as
+// after a push. If that fetcher fails, the next one continues.
+func (m *Mirror) replicateBlob(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
+	// LinkBlob checks this too, but only after the copies are made.
+	if err := m.authorizeBlob(ctx, u, req, true); err != nil {
+		return err
+	}
+	_, err := m.fetchOnAnyNode(ctx, u, req, newProgress())
+	return err
+}
+
+// copyLimitsFor returns the limits that background copies from repo's upstream share on this node.
+func (m *Mirror) copyLimitsFor(repo string) *share {
+	if u := m.upstreamSet().Lookup(repo); u != nil {
+		return m.syncs.shareOf(u.Folder)
+	}
+	return newShare() // the upstream has just been removed
+}
+
+// fetchAndReplicate runs a Hold request on this node. It downloads the blob unless the mesh has it,
+// and stores durable copies at its owners.
+func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
+	if !m.Held(j.Digest) {
+		release, err := take(ctx, m.copyLimitsFor(j.Repo).downloads)
+		if err != nil {
+			return err
+		}
+		defer release()
+		req := j.fetchRequest
+		req.Hold = false
+		f := m.startLocalFetch(ctx, req)
+		select {
+		case <-f.done:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if f.err != nil {
+			return f.err
+		}
+	}
+	return m.blobs.Adopt(ctx, j.Digest)
+}
