@@ -14,7 +14,7 @@ func TestHomeTellsHowToPush(t *testing.T) {
 	r := newRegistry(t, nil)
 	host := strings.TrimPrefix(r.url, "http://")
 	page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker push "+host+"/alpine", "n1", "oslo", "leader").
-		lacks("insecure-registries") // docker needs no setting for this machine
+		lacks("insecure-registries", "docker login") // docker needs no setting for this machine, and there are no accounts
 
 	if policy := page.header.Get("Content-Security-Policy"); !strings.Contains(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") {
 		t.Errorf("content security policy %q", policy)
@@ -48,7 +48,7 @@ func TestOthersGetWhatTheyGotBefore(t *testing.T) {
 func TestHomeHidesTheMeshFromStrangers(t *testing.T) {
 	r := newRegistry(t, nil)
 	r.addUser("ann")
-	page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker push").lacks("oslo", "leader")
+	page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker login", "docker push").lacks("oslo", "leader")
 	if got := page.header.Get("WWW-Authenticate"); got != "" {
 		t.Errorf("a browser would ask for a password: %s", got)
 	}
