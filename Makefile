@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln fuzz mirror web monitoring packages installs stories kill faults-mutants lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln conformance clients logins mirror proxies web helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -72,6 +72,9 @@ proxies: ## upload and log in through nginx and haproxy, which end TLS (as root 
 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
+
+screenshots: ## take the screenshots in docs/images again (as root on Debian)
+	@deploy/test/screenshots.sh
 
 helm: ## render the Helm chart and hold it against Kubernetes' types
 	@deploy/test/helm.sh
