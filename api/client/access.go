@@ -34,6 +34,16 @@ func (c *Client) RotateSecret(ctx context.Context, name string, secret admin.New
 	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountPath(name) + "/secret", json: secret})
 }
 
+// SetAdmin makes an account an administrator or an ordinary account. A change invalidates the
+// account's tokens. Demoting the last administrator fails with status 409.
+func (c *Client) SetAdmin(ctx context.Context, name string, isAdmin bool) (admin.MadeAccount, error) {
+	method := http.MethodDelete
+	if isAdmin {
+		method = http.MethodPut
+	}
+	return callJSON[admin.MadeAccount](ctx, c, request{method: method, path: accountPath(name) + "/admin"})
+}
+
 // RemoveAccount removes a user or a robot. A mesh without accounts is open to everyone, so
 // removing the last account fails with status 409 unless allowLast is set.
 func (c *Client) RemoveAccount(ctx context.Context, name string, allowLast bool) (admin.Done, error) {

@@ -40,7 +40,7 @@ add a robot that should be limited by the access policy.`, robotAddCommand())
 func accountCommands(kind admin.AccountKind, short, long string, add *cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(add, accountListCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
+	c.AddCommand(add, accountListCommand(kind), accountUpdateCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
 	return c
 }
 
@@ -219,6 +219,40 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	} else {
 		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
 	}
+	return c
+}
+
+func accountUpdateCommand(kind admin.AccountKind) *cobra.Command {
+	var r remote
+	var isAdmin, asJSON bool
+	c := &cobra.Command{
+		Use:   "update NAME --admin[=false]",
+		Short: "Make a " + string(kind) + " an administrator or an ordinary account",
+		Long: "Make a " + string(kind) + ` an administrator, or with --admin=false an ordinary account.
+
+The account's tokens and web sessions end; its ` + credentialNoun(kind) + ` stays valid.
+The last administrator cannot be made an ordinary account.`,
+		Args: oneArgument("name"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if !c.Flags().Changed("admin") {
+				return usageError{errors.New("--admin or --admin=false is required")}
+			}
+			updated, err := r.client().SetAdmin(c.Context(), args[0], isAdmin)
+			if err != nil {
+				return err
+			}
+			return reportAccount(c, asJSON, updated, func(updated admin.MadeAccount) {
+				role := "an ordinary account"
+				if updated.Account.Admin {
+					role = "an administrator"
+				}
+				fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", args[0], role)
+			})
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
 	return c
 }
 

@@ -47,3 +47,20 @@ func TestFirstAccountWarns(t *testing.T) {
 		t.Errorf("the second account: %s", stderr)
 	}
 }
+
+func TestAccountUpdate(t *testing.T) {
+	r := newRegistry(t)
+	r.streams("robot add first")
+	r.streams("user add ann --password-stdin")
+	for _, row := range [][2]string{
+		{"user update ann --admin", "ann is an administrator\n"},
+		{"robot update first --admin=false", "first is an ordinary account\n"},
+	} {
+		if stdout, _ := r.streams(row[0]); stdout != row[1] {
+			t.Errorf("%s: %q", row[0], stdout)
+		}
+	}
+	if stdout, _ := r.streams("robot list --json"); strings.Contains(stdout, "true") {
+		t.Errorf("the robot is still an administrator: %s", stdout)
+	}
+}
