@@ -3,18 +3,19 @@ package auth
 import (
 	"context"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Add creates a user or a robot, depending on in.Kind; see AddUser and AddRobot.
-func (a *Authority) Add(ctx context.Context, actor string, in NewAccount) (made MadeAccount, err error) {
+func (a *Authority) Add(ctx context.Context, actor string, in admin.NewAccount) (made admin.MadeAccount, err error) {
 	switch in.Kind {
-	case User:
+	case admin.UserAccount:
 		if !in.Expires.IsZero() {
 			return made, oci.ErrUnsupported.Because("only robot accounts can expire")
 		}
 		made.Account, made.Everywhere, err = a.AddUser(ctx, actor, in.Name, in.Password, in.Admin)
-	case Robot:
+	case admin.RobotAccount:
 		if in.Password != "" {
 			return made, oci.ErrUnsupported.Because("the registry makes the secret of a robot account; send no password")
 		}
@@ -27,7 +28,7 @@ func (a *Authority) Add(ctx context.Context, actor string, in NewAccount) (made 
 
 // Rotate sets a user's password to in.Password. If in.Password is empty, it generates a new secret
 // for a robot.
-func (a *Authority) Rotate(ctx context.Context, actor, name string, in NewSecret) (made MadeAccount, err error) {
+func (a *Authority) Rotate(ctx context.Context, actor, name string, in admin.NewSecret) (made admin.MadeAccount, err error) {
 	if in.Password == "" {
 		return a.rotateRobot(ctx, actor, name, in)
 	}

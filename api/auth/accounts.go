@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
@@ -61,16 +62,16 @@ func isNameRune(r rune) bool {
 
 // accountRecord is the stored JSON form of an account.
 type accountRecord struct {
-	Kind    Kind      `json:"kind"`
-	Admin   bool      `json:"admin,omitempty"`
-	Hash    string    `json:"hash"`
-	Made    time.Time `json:"made"`
-	Expires time.Time `json:"expires,omitzero"`
+	Kind    admin.AccountKind `json:"kind"`
+	Admin   bool              `json:"admin,omitempty"`
+	Hash    string            `json:"hash"`
+	Made    time.Time         `json:"made"`
+	Expires time.Time         `json:"expires,omitzero"`
 }
 
 // account is a parsed account, ready for password checks.
 type account struct {
-	kind                 Kind
+	kind                 admin.AccountKind
 	isAdmin              bool
 	hash                 []byte
 	bcryptCost           int
@@ -88,7 +89,7 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 	if err == nil {
 		err = CheckAccountName(name)
 	}
-	if err == nil && rec.Kind != User && rec.Kind != Robot {
+	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount {
 		err = fmt.Errorf("unknown kind of account %.20q", rec.Kind)
 	}
 	var cost int
@@ -105,14 +106,14 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 }
 
 // Accounts returns the accounts of the mesh and of this node's htpasswd file, sorted by name.
-func (a *Authority) Accounts() ([]Account, error) {
+func (a *Authority) Accounts() ([]admin.Account, error) {
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil, err
 	}
-	var all []Account
+	var all []admin.Account
 	add := func(name string, acc *account) {
-		all = append(all, Account{Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken})
+		all = append(all, admin.Account{Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken})
 	}
 	for name, acc := range s.accounts {
 		add(name, acc)
@@ -124,27 +125,27 @@ func (a *Authority) Accounts() ([]Account, error) {
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b admin.Account) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil
 }
 
 // AddUser creates an account for a person. The first account of a mesh always becomes an
 // administrator. It returns ErrConflict if the name is taken, and ErrUnsupported for an invalid name
 // or password. everywhere reports whether every live node has applied the change.
-func (a *Authority) AddUser(ctx context.Context, actor, name, password string, admin bool) (acc Account, everywhere bool, err error) {
+func (a *Authority) AddUser(ctx context.Context, actor, name, password string, isAdmin bool) (acc admin.Account, everywhere bool, err error) {
 	if err := checkNewPassword(password); err != nil {
-		return Account{}, false, err
+		return admin.Account{}, false, err
 	}
-	return a.addAccount(ctx, actor, name, password, accountRecord{Kind: User, Admin: admin})
+	return a.addAccount(ctx, actor, name, password, accountRecord{Kind: admin.UserAccount, Admin: isAdmin})
 }
 
 // AddRobot creates an account for a program, and returns its generated secret. Only a hash of the
 // secret is stored. A zero expires means never. Otherwise AddRobot behaves like AddUser.
-func (a *Authority) AddRobot(ctx context.Context, actor, name string, expires time.Time, admin bool) (acc Account, secret string, everywhere bool, err error) {
+func (a *Authority) AddRobot(ctx context.Context, actor, name string, expires time.Time, isAdmin bool) (acc admin.Account, secret string, everywhere bool, err error) {
 	secret = generateRobotSecret()
-	acc, everywhere, err = a.addAccount(ctx, actor, name, secret, accountRecord{Kind: Robot, Admin: admin, Expires: expires})
+	acc, everywhere, err = a.addAccount(ctx, actor, name, secret, accountRecord{Kind: admin.RobotAccount, Admin: isAdmin, Expires: expires})
 	if err != nil {
-		return Account{}, "", false, err
+		return admin.Account{}, "", false, err
 	}
 	return acc, secret, everywhere, nil
 }
@@ -155,26 +156,26 @@ func generateRobotSecret() string {
 	return robotSecretPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
-func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (Account, bool, error) {
+func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
 	if err := CheckAccountName(name); err != nil {
-		return Account{}, false, err
+		return admin.Account{}, false, err
 	}
 	if name == OperatorName {
-		return Account{}, false, oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", name)
+		return admin.Account{}, false, oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", name)
 	}
 	if !rec.Expires.IsZero() {
 		if err := validateExpiry(rec.Expires, a.now()); err != nil {
-			return Account{}, false, err
+			return admin.Account{}, false, err
 		}
 	}
 	var err error
 	if rec.Hash, err = a.passwords.hashPassword(password); err != nil {
-		return Account{}, false, err
+		return admin.Account{}, false, err
 	}
 	rec.Made = a.now().UTC().Truncate(time.Second)
 	rec.Expires = rec.Expires.UTC()
 	wantAdmin := rec.Admin
-	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
+	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		if s.accounts[name] != nil {
 			return nil, oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
@@ -185,8 +186,8 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 }
 
 // toPublicAccount returns the account's description without its password hash.
-func (rec accountRecord) toPublicAccount(name string) Account {
-	return Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires}
+func (rec accountRecord) toPublicAccount(name string) admin.Account {
+	return admin.Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires}
 }
 
 func validateExpiry(expires, now time.Time) error {
@@ -202,7 +203,7 @@ func (a *Authority) SetPassword(ctx context.Context, actor, name, password strin
 	if err := checkNewPassword(password); err != nil {
 		return false, err
 	}
-	_, everywhere, err = a.replacePassword(ctx, actor, name, User, password, NewSecret{})
+	_, everywhere, err = a.replacePassword(ctx, actor, name, admin.UserAccount, password, admin.NewSecret{})
 	return everywhere, err
 }
 
@@ -210,15 +211,15 @@ func (a *Authority) SetPassword(ctx context.Context, actor, name, password strin
 // old one. The old secret and all tokens become invalid. It returns ErrNotFound if there is no such
 // robot.
 func (a *Authority) RotateRobot(ctx context.Context, actor, name string) (secret string, everywhere bool, err error) {
-	made, err := a.rotateRobot(ctx, actor, name, NewSecret{})
+	made, err := a.rotateRobot(ctx, actor, name, admin.NewSecret{})
 	return made.Secret, made.Everywhere, err
 }
 
-func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in NewSecret) (made MadeAccount, err error) {
+func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in admin.NewSecret) (made admin.MadeAccount, err error) {
 	secret := generateRobotSecret()
-	made.Account, made.Everywhere, err = a.replacePassword(ctx, actor, name, Robot, secret, in)
+	made.Account, made.Everywhere, err = a.replacePassword(ctx, actor, name, admin.RobotAccount, secret, in)
 	if err != nil {
-		return MadeAccount{}, err
+		return admin.MadeAccount{}, err
 	}
 	made.Secret = secret
 	return made, nil
@@ -226,13 +227,13 @@ func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in NewS
 
 // replacePassword stores a new password hash for an account of the given kind, with the expiry that
 // in requests.
-func (a *Authority) replacePassword(ctx context.Context, actor, name string, kind Kind, password string, in NewSecret) (Account, bool, error) {
+func (a *Authority) replacePassword(ctx context.Context, actor, name string, kind admin.AccountKind, password string, in admin.NewSecret) (admin.Account, bool, error) {
 	hash, err := a.passwords.hashPassword(password)
 	if err != nil {
-		return Account{}, false, err
+		return admin.Account{}, false, err
 	}
 	var rec accountRecord
-	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
+	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
 		if acc == nil || acc.isBroken || acc.kind != kind {
 			return nil, oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
@@ -244,7 +245,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		}
 		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC()}
 		b, err := json.Marshal(rec)
-		return []Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
+		return []settings.Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
@@ -252,7 +253,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 // expiryAfterRotation returns the expiry of an account whose secret is replaced now. Unless in sets
 // one, the new secret gets the lifetime of the old one. That lifetime is expiresAt minus createdAt,
 // so callers must update both together.
-func expiryAfterRotation(in NewSecret, acc *account, now time.Time) (time.Time, error) {
+func expiryAfterRotation(in admin.NewSecret, acc *account, now time.Time) (time.Time, error) {
 	switch {
 	case in.Forever && !in.Expires.IsZero():
 		return time.Time{}, oci.ErrUnsupported.Because("an account that is to last forever cannot have an expiry date")
@@ -267,9 +268,9 @@ func expiryAfterRotation(in NewSecret, acc *account, now time.Time) (time.Time, 
 // SetAdmin makes an account of the mesh an administrator, or an ordinary account. A change ends
 // the account's tokens and sessions; its password stays valid. SetAdmin returns ErrNotFound for
 // an unknown account, and ErrConflict if no other usable administrator would remain.
-func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bool) (changed Account, everywhere bool, err error) {
+func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bool) (changed admin.Account, everywhere bool, err error) {
 	var rec accountRecord
-	everywhere, err = a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
+	everywhere, err = a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
 		if acc == nil || acc.isBroken {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
@@ -285,7 +286,7 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 		return accountAndRosterChanges(s, name, acc.revision, &rec)
 	})
 	if err != nil {
-		return Account{}, false, err
+		return admin.Account{}, false, err
 	}
 	return rec.toPublicAccount(name), everywhere, nil
 }
@@ -304,7 +305,7 @@ func (s *snapshot) hasOtherAdmin(name string, now time.Time) bool {
 // returns ErrNotFound if there is no such account. Removing the last account may open the mesh to
 // every client, so it returns ErrConflict unless last is set.
 func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last bool) (everywhere bool, err error) {
-	return a.updateSettings(ctx, actor, func(s *snapshot) ([]Change, error) {
+	return a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
 		if acc == nil {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
@@ -319,20 +320,20 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 // accountAndRosterChanges returns the changes that store rec as the account, or delete the account
 // if rec is nil. They also rewrite the roster key, so that concurrent changes to different accounts
 // conflict. As a result, exactly one account is the first and one is the last.
-func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *accountRecord) ([]Change, error) {
-	account := Change{Key: accountPrefix + name, If: &revision}
+func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *accountRecord) ([]settings.Change, error) {
+	account := settings.Change{Key: accountPrefix + name, If: &revision}
 	if rec != nil {
 		var err error
 		if account.Value, err = json.Marshal(rec); err != nil {
 			return nil, fmt.Errorf("encode account: %w", err)
 		}
 	}
-	return []Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.rosterRevision}}, nil
+	return []settings.Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.rosterRevision}}, nil
 }
 
 // updateSettings commits the changes that planChanges returns. After a conflicting change, it calls
 // planChanges again with a new snapshot.
-func (a *Authority) updateSettings(ctx context.Context, actor string, planChanges func(*snapshot) ([]Change, error)) (everywhere bool, err error) {
+func (a *Authority) updateSettings(ctx context.Context, actor string, planChanges func(*snapshot) ([]settings.Change, error)) (everywhere bool, err error) {
 	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
 		s, err := a.currentSnapshot()
 		if err != nil {

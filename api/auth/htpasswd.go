@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
@@ -174,7 +175,7 @@ func parseHtpasswdLine(line string) (name string, acc *account, err error) {
 	}
 	sum := sha256.Sum256([]byte(name + ":" + hash))
 	return name, &account{
-		kind: File, hash: []byte(hash), bcryptCost: cost,
+		kind: admin.FileAccount, hash: []byte(hash), bcryptCost: cost,
 		generation: "f" + hex.EncodeToString(sum[:8]), // equal on all nodes that have this line, so they accept each other's tokens
 	}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // revocationsKey is the setting that lists logged-out sessions. It is outside the "auth/"
@@ -125,12 +126,12 @@ func (a *Authority) RevokeSession(r *http.Request) (Principal, error) {
 	if _, err := a.logoutRates.takeToken(p.name, logoutsPerSecond, logoutBurst, a.now()); err != nil {
 		return p, err
 	}
-	_, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]Change, error) {
+	_, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
 		if s.revocations.isRevoked(session) {
 			return nil, nil
 		}
 		value, err := json.Marshal(s.revocations.withEntry(session, a.now()))
-		return []Change{{Key: revocationsKey, Value: value, If: &s.revocations.revision}}, err
+		return []settings.Change{{Key: revocationsKey, Value: value, If: &s.revocations.revision}}, err
 	})
 	return p, err
 }

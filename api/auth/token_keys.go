@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // These constants govern the keys that sign tokens. When a token is to be signed and the newest key
@@ -46,7 +47,7 @@ type keyring struct {
 
 // parseKeyring parses the stored key list. If that fails, the keyring is marked broken and has no
 // keys. Only an explicit ReplaceKeys may overwrite a broken list.
-func parseKeyring(record Setting) (keyring, error) {
+func parseKeyring(record settings.Record) (keyring, error) {
 	ring := keyring{revision: record.Revision}
 	err := decodeStrictJSON(record.Value, &ring.keys)
 	seen := map[string]bool{}
@@ -194,7 +195,7 @@ func (a *Authority) writeKeys(ctx context.Context, actor string, keys []tokenKey
 	if err != nil {
 		return fmt.Errorf("encode keys: %w", err)
 	}
-	_, err = a.settings.Change(ctx, actor, Change{Key: signingKeysKey, Value: b, If: &revision})
+	_, err = a.settings.Change(ctx, actor, settings.Change{Key: signingKeysKey, Value: b, If: &revision})
 	return err
 }
 
@@ -206,5 +207,5 @@ func (a *Authority) ReplaceKeys(ctx context.Context, actor string) (everywhere b
 	if err != nil {
 		return false, fmt.Errorf("encode keys: %w", err)
 	}
-	return a.settings.Change(ctx, actor, Change{Key: signingKeysKey, Value: b}, Change{Key: revocationsKey})
+	return a.settings.Change(ctx, actor, settings.Change{Key: signingKeysKey, Value: b}, settings.Change{Key: revocationsKey})
 }

@@ -1,9 +1,9 @@
-// What pages do with a script that they also do without, only less conveniently.
+// Optional conveniences. Every page also works without this script.
 'use strict'
 document.documentElement.classList.add('script')
 
-// select marks the text that stands beside a button, as a user would before Ctrl-C.
-// It is all that a page may do which came by plain HTTP.
+// select highlights the text next to a copy button, so that the user can press Ctrl-C.
+// A page served over plain HTTP may not write to the clipboard itself.
 function select(button) {
   const text = button.parentElement.querySelector('code')
   getSelection().selectAllChildren(text)
@@ -24,8 +24,8 @@ document.addEventListener('click', async event => {
   setTimeout(() => { button.textContent = 'Copy' }, 1500)
 })
 
-// An open page fetches itself again and takes over what has changed, but not where the user is at work. A page that
-// asks other nodes does so less often, for the sake of thin links; a hidden one does not.
+// An open page refetches itself and replaces the parts that changed, except those that the user is interacting with.
+// Pages that query other nodes refresh less often, to spare slow links. Hidden pages do not refresh.
 const main = document.querySelector('main[data-every]')
 const late = document.getElementById('late')
 
@@ -35,7 +35,7 @@ async function refresh() {
   if (answer.status >= 500) throw new Error(answer.statusText)
   const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
   late.hidden = true
-  // The login is over, or another account logged in, or what the page shows is gone: only a new page says so.
+  // Reload if the session ended, the account changed or the content is gone; a partial update cannot show that.
   const account = page => page.getElementById('account')?.textContent
   if (answer.redirected || !answer.ok || account(page) !== account(document)) {
     if (document.activeElement.tagName !== 'INPUT') location.reload()
