@@ -1,22 +1,20 @@
-// Package oci holds the vocabulary of the OCI distribution specification: names,
-// tags, digests, manifests and errors. It uses neither network nor disk, and nearly
-// every other package imports it.
+// Package oci defines the types of the OCI distribution specification: names, tags, digests,
+// manifests and errors. It does no I/O, and nearly every other package imports it.
 //
-//	name.go      names of repositories, and tags
-//	pattern.go   patterns of names
+//	name.go      repository names, tags and references
+//	pattern.go   repository and tag patterns
 //	digest.go    digests
-//	manifest.go  manifests and indexes
-//	platform.go  names of platforms
+//	manifest.go  parsing and validating manifests and indexes
 //	walk.go      traversal of an image: its manifests, platforms and blobs
-//	error.go     errors with the codes of the specification
-//	request.go   the id of a request, and the meshes that it has passed
+//	platform.go  platform names and matching
+//	error.go     errors with the specification's codes
+//	request.go   request IDs, loop detection between meshes, and upload sessions
 //
-// Client input passes one of its parsers once, on arrival, and is trusted from
-// then on. CheckName, CheckTag, ParseDigest, ParseReference and ParseManifest
-// accept exactly what the specification allows, so a repository name or a digest
-// can be used as a database key or a file name without further checks.
+// Client input is validated once, on arrival, and is trusted afterwards. CheckName, CheckTag,
+// ParseDigest, ParseReference and ParseManifest accept exactly what the specification allows, so
+// a repository name or digest is safe to use as a database key or file name.
 //
-// Errors are values with the error codes of the specification, see Error. The same
-// values travel between packages, between nodes (EncodeError, DecodeError) and to
-// clients. Only package api maps them to HTTP statuses.
+// An Error carries one of the specification's error codes. The same values pass between
+// packages, between nodes (EncodeError, DecodeError) and to clients. Only package api maps them
+// to HTTP statuses.
 package oci
