@@ -11,55 +11,55 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// aboutPath is where a member asks another about itself. Nodes of earlier versions do
-// not answer.
+// selfReportPath is the peer route that returns a member's selfReport. Older versions do not serve
+// it.
 const aboutPath = "/node/about"
 
-// aboutWait is how long the members are given to answer.
+// selfReportTimeout limits the wait for the reports of all members.
 const aboutWait = 2 * time.Second
 
-// selfReport is what a member says of itself, for the status at any node.
+// selfReport is a member's description of itself, which other nodes show in their status.
 type selfReport struct {
 	Version string     `json:"version"`
 	Level   uint32     `json:"level"`
 	Disk    DiskStatus `json:"disk"`
-	// CertificateExpires is the end of the public port's certificate; zero without one.
+	// CertificateExpires is the expiry of the public port's certificate, or zero without TLS.
 	CertificateExpires time.Time `json:"certificateExpires,omitzero"`
-	// Troubles are the node's troubles, in words.
+	// Troubles are the messages of the node's failing health checks.
 	Troubles []string `json:"troubles,omitempty"`
-	// Failures are copies that the node could not make, the latest first.
+	// Failures lists the blobs that the node could not copy, latest first.
 	Failures []mesh.Failure `json:"failures,omitempty"`
 }
 
-// maxTroubles bounds what is shown of one member.
-const maxTroubles = 8
+// maxProblemsPerMember limits how many of a member's Troubles the status shows.
+const maxProblemsPerMember = 8
 
-func (n *Node) aboutSelf() selfReport {
-	a := selfReport{Version: n.cfg.Version, Level: metadata.FeatureLevel, Failures: n.blobs.Failures()}
-	a.Disk.Free, a.Disk.Total, _ = n.disk.Free()
+func (n *Node) buildSelfReport() selfReport {
+	report := selfReport{Version: n.cfg.Version, Level: metadata.FeatureLevel, Failures: n.blobs.Failures()}
+	report.Disk.Free, report.Disk.Total, _ = n.disk.Free()
 	if c := n.certificate(); c != nil {
-		a.CertificateExpires = c.NotAfter
+		report.CertificateExpires = c.NotAfter
 	}
 	for _, t := range n.troubles() {
-		if line := t.look(); line != "" {
-			a.Troubles = append(a.Troubles, line)
+		if line := t.problem(); line != "" {
+			report.Troubles = append(report.Troubles, line)
 		}
 	}
-	return a
+	return report
 }
 
 func (n *Node) serveAbout(w http.ResponseWriter, _ *http.Request) {
-	_ = json.NewEncoder(w).Encode(n.aboutSelf())
+	_ = json.NewEncoder(w).Encode(n.buildSelfReport())
 }
 
-// aboutMembers asks members about themselves. Those that do not answer are
-// missing.
+// fetchSelfReports fetches the reports of the members ids in parallel and returns them by ID,
+// together with this node's. Members that do not answer are omitted.
 func (n *Node) aboutMembers(ctx context.Context, ids []string) map[string]selfReport {
 	ctx, cancel := context.WithTimeout(ctx, aboutWait)
 	defer cancel()
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	said := map[string]selfReport{n.id(): n.aboutSelf()}
+	said := map[string]selfReport{n.id(): n.buildSelfReport()}
 	for _, id := range ids {
 		if id == n.id() {
 			continue
@@ -79,15 +79,17 @@ func (n *Node) aboutMembers(ctx context.Context, ids []string) map[string]selfRe
 	return said
 }
 
+// fetchSelfReport returns the report of one member. Texts from a peer are reduced to single lines,
+// because they are shown to operators.
 func (n *Node) aboutMember(ctx context.Context, id string) (a selfReport, err error) {
 	if id == n.id() {
-		return n.aboutSelf(), nil
+		return n.buildSelfReport(), nil
 	}
 	if err := ask(ctx, n.memberClient, http.MethodGet, id, aboutPath, nil, &a); err != nil {
 		return selfReport{}, err
 	}
 	a.Version = mesh.OneLine(a.Version)
-	a.Troubles = a.Troubles[:min(len(a.Troubles), maxTroubles)]
+	a.Troubles = a.Troubles[:min(len(a.Troubles), maxProblemsPerMember)]
 	for i, line := range a.Troubles {
 		a.Troubles[i] = mesh.OneLine(line)
 	}
@@ -97,7 +99,7 @@ func (n *Node) aboutMember(ctx context.Context, id string) (a selfReport, err er
 	return a, nil
 }
 
-// othersTroubles is the notes of the status about the troubles of the other members.
+// peerProblemWarnings returns a warning for each problem that another member reports about itself.
 func (n *Node) othersTroubles(s Status, seen seen) (notes []note) {
 	for _, m := range s.Members {
 		if m.ID == n.id() {

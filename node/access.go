@@ -27,7 +27,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 	return a, nil
 }
 
-// Authorities reads a file of certificate authorities.
+// Authorities reads a PEM file of CA certificates into a pool.
 func Authorities(file string) (*x509.CertPool, error) {
 	pem, err := textfile.ReadCertificates(file)
 	if err != nil {
@@ -38,18 +38,18 @@ func Authorities(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// publicTLS is the TLS configuration of the public port. A client may show a
-// certificate where an authority for these is named, and need not.
+// publicTLSConfig returns the TLS configuration of the public port. With --tls-client-ca, client
+// certificates are verified but optional.
 func (n *Node) publicTLS() *tls.Config {
-	c := n.pair.config()
+	c := n.pair.tlsConfig()
 	if n.clientCAs != nil {
 		c.ClientCAs, c.ClientAuth = n.clientCAs, tls.VerifyClientCertIfGiven
 	}
 	return c
 }
 
-// warnOfAccess logs a warning where clients can do more on the public port than an
-// operator may expect. It first waits until this node has the accounts of the mesh.
+// warnOfInsecureAccess logs a warning if other machines can reach the public port and it has no
+// accounts, or takes passwords without TLS. It first waits until this node has the mesh's accounts.
 func (n *Node) warnOfAccess(ctx context.Context) {
 	for n.auth.Prove(ctx, true) != nil {
 		select {
@@ -58,11 +58,11 @@ func (n *Node) warnOfAccess(ctx context.Context) {
 		case <-time.After(retryJoin):
 		}
 	}
-	if n.auth.Open() && exposed(n.publicLn.Addr()) {
+	if n.auth.Open() && isReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port is reachable from other machines and there are no accounts: every client that reaches it can pull, push and delete; create an account with flotilla user add",
 			"listen", n.publicLn.Addr().String())
 	}
-	if !n.auth.Open() && n.pair == nil && exposed(n.publicLn.Addr()) {
+	if !n.auth.Open() && n.pair == nil && isReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port accepts passwords over plain HTTP: set --tls-cert and --tls-key, or let only a TLS proxy reach it",
 			"listen", n.publicLn.Addr().String())
 	}

@@ -9,21 +9,21 @@ import (
 	"time"
 )
 
-// addressEvery is how often a node checks that it still has its address.
-const addressEvery = 2 * time.Second
+// addressCheckInterval is how often a node checks that the machine still has its advertised address.
+const addressCheckInterval = 2 * time.Second
 
-// machine finds the addresses of the machine.
+// hostNetwork looks up the machine's addresses and routes. Tests replace its functions.
 type machine struct {
-	// route returns the local address of packets to target; nil without a route,
-	// and for a target on loopback.
+	// localAddrFor returns the source address of packets to target. It returns nil if there is no
+	// route or target is on loopback.
 	route func(ctx context.Context, target string) net.IP
-	// own returns all addresses.
+	// localAddrs returns the addresses of all interfaces.
 	own func() []net.IP
 }
 
-// fixedHost returns the host that the operator named for other members: with
-// --advertise, or as the one that the peer port is bound to; else "".
-func (c Config) fixedHost() string {
+// configuredAdvertiseHost returns the host that the operator set with --advertise or bound the peer
+// port to, or "" if there is none.
+func (c Config) configuredAdvertiseHost() string {
 	if c.Advertise != "" {
 		return c.Advertise
 	}
@@ -34,25 +34,25 @@ func (c Config) fixedHost() string {
 	return host
 }
 
-// advertised returns the host that other members reach this node at. Where the
-// operator named none it is the local address of a route. On a network without a
-// route it is the first address of this machine that others could use, which is a
-// guess.
+// chooseAdvertiseHost returns the host at which other members reach this node. It prefers the
+// configured host, then the address that caused a restart, then the source address of a route.
+// Without any route it guesses the machine's first global unicast address.
 func (c Config) advertised(ctx context.Context) (host string, guess bool) {
-	if host := c.fixedHost(); host != "" {
+	if host := c.configuredAdvertiseHost(); host != "" {
 		return host, false
 	}
 	if ip := net.ParseIP(c.moved.to); ip != nil && slices.ContainsFunc(c.machine.own(), ip.Equal) {
-		return c.moved.to, c.moved.guess
+		return c.moved.to, c.moved.isGuess
 	}
-	if host := c.routed(ctx, nil); host != "" {
+	if host := c.localHostFromRoutes(ctx, nil); host != "" {
 		return host, false
 	}
-	return cmp.Or(firstUsable(c.machine.own(), nil), "127.0.0.1"), true
+	return cmp.Or(firstGlobalUnicast(c.machine.own(), nil), "127.0.0.1"), true
 }
 
-// firstUsable returns the first address that other machines could use, or "".
-func firstUsable(own, except []net.IP) string {
+// firstGlobalUnicast returns the first address in own that other machines could use and that is not
+// in except, or "".
+func firstGlobalUnicast(own, except []net.IP) string {
 	for _, ip := range own {
 		if ip.IsGlobalUnicast() && !slices.ContainsFunc(except, ip.Equal) {
 			return ip.String()
@@ -61,19 +61,19 @@ func firstUsable(own, except []net.IP) string {
 	return ""
 }
 
-// routed returns the local address of the route to a join target, an expected
-// node or a member, else that of the route to the world; "" where there is no
-// route. A target on loopback is another node of this machine, which chose its
-// own address by the same rule. No packet is sent.
-func (c Config) routed(ctx context.Context, members []string) string {
+// localHostFromRoutes returns the source address of the first route that exists: to a join target,
+// an expected node, the internet, or a member. It returns "" if there is none, and sends no packet.
+// Loopback targets are skipped: they are nodes on this machine, which chose their address by the
+// same rule.
+func (c Config) localHostFromRoutes(ctx context.Context, memberAddrs []string) string {
 	targets := slices.Clone(c.Join)
 	for _, name := range c.Expect {
 		if name != c.Name {
 			targets = append(targets, net.JoinHostPort(name, "9"))
 		}
 	}
-	targets = append(targets, "192.0.2.1:9", "[2001:db8::1]:9") // RFC 5737, RFC 3849: routed nowhere, but enough for a look-up
-	targets = append(targets, members...)
+	targets = append(targets, "192.0.2.1:9", "[2001:db8::1]:9") // documentation addresses (RFC 5737, RFC 3849), used only to look up the default route
+	targets = append(targets, memberAddrs...)
 	for _, target := range targets {
 		if ip := c.machine.route(ctx, target); ip != nil {
 			return ip.String()
@@ -82,8 +82,8 @@ func (c Config) routed(ctx context.Context, members []string) string {
 	return ""
 }
 
-// ownAddresses is machine.own.
-func ownAddresses() (ips []net.IP) {
+// interfaceAddrs is the default hostNetwork.localAddrs.
+func interfaceAddrs() (ips []net.IP) {
 	addrs, _ := net.InterfaceAddrs()
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok {
@@ -93,8 +93,8 @@ func ownAddresses() (ips []net.IP) {
 	return ips
 }
 
-// routeTo is machine.route.
-func routeTo(ctx context.Context, target string) net.IP {
+// localAddrForTarget is the default hostNetwork.localAddrFor.
+func localAddrForTarget(ctx context.Context, target string) net.IP {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", target)
@@ -108,25 +108,27 @@ func routeTo(ctx context.Context, target string) net.IP {
 	return nil
 }
 
-// movedError ends a node whose machine has another address now. Gossip and the
-// peers' record of it start with the address, so Run starts the node again.
+// addressChangedError stops a node whose machine has a new address. Gossip and the member record
+// take the address only at startup, so Run restarts the node.
 type movedError struct {
 	from, to string
-	guess    bool // no route gave the new one
+	isGuess  bool // the new address did not come from a route
 }
 
 func (e movedError) Error() string {
 	return fmt.Sprintf("the address of this machine was %s and is %s now: restart the node, or set --advertise to an address that does not change", e.from, e.to)
 }
 
-// watchAddress ends the node when the address that it chose by itself is gone
-// from the machine, or was a guess, and a route gives another one. Without a route, an
-// address that the machine gets after the loss replaces it, until it returns. An older one,
-// such as that of Docker's bridge, is all that is left while a cable is pulled.
+// watchAddress fails the node with an addressChangedError when its automatically chosen address has
+// disappeared, or was a guess, and a route gives a different one.
+//
+// Without a route, only an address that appeared after the loss replaces the old one, and only until
+// the old one returns. Older addresses, such as that of Docker's bridge, are ignored because they
+// are all that remains while a cable is unplugged.
 func (n *Node) watchAddress(ctx context.Context) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
 	chosen := net.ParseIP(host)
-	if n.cfg.fixedHost() != "" {
+	if n.cfg.configuredAdvertiseHost() != "" {
 		return
 	}
 	before := n.cfg.machine.own()
@@ -134,7 +136,7 @@ func (n *Node) watchAddress(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(addressEvery, n.pause())):
+		case <-time.After(min(addressCheckInterval, n.pause())):
 		}
 		own := n.cfg.machine.own()
 		has := slices.ContainsFunc(own, chosen.Equal)
@@ -150,13 +152,13 @@ func (n *Node) watchAddress(ctx context.Context) {
 				members = append(members, m.Address)
 			}
 		}
-		moved := movedError{from: host, to: n.cfg.routed(ctx, members)}
+		moved := movedError{from: host, to: n.cfg.localHostFromRoutes(ctx, members)}
 		switch last := n.cfg.moved; {
 		case moved.to != "":
-		case last.guess && slices.ContainsFunc(own, net.ParseIP(last.from).Equal):
+		case last.isGuess && slices.ContainsFunc(own, net.ParseIP(last.from).Equal):
 			moved.to = last.from
 		case !has:
-			moved.to, moved.guess = firstUsable(own, before), true
+			moved.to, moved.isGuess = firstGlobalUnicast(own, before), true
 		}
 		if moved.to != "" && moved.to != host {
 			n.fail(moved)

@@ -58,7 +58,7 @@ func TestAddressChanges(t *testing.T) {
 			if !slices.Contains(c.nodes[0].members.Alive(), members[i].ID) {
 				return errors.New("it seems down")
 			}
-			_, err := c.nodes[0].hello(t.Context(), members[i].ID)
+			_, err := c.nodes[0].fetchHello(t.Context(), members[i].ID)
 			return err
 		})
 	}
@@ -116,12 +116,12 @@ func TestCheckLoopback(t *testing.T) {
 		{[]metadata.Member{{ID: "2", Address: "[::1]:5001"}, {ID: "3", Address: "localhost:5001"}}, false},
 		{[]metadata.Member{{ID: "2", Address: "10.0.0.2:5001"}}, true},
 	} {
-		if err := checkLoopback(here, row.members); (err != nil) != row.refused {
+		if err := rejectUnreachableLoopback(here, row.members); (err != nil) != row.refused {
 			t.Errorf("beside %v: %v", row.members, err)
 		}
 	}
 	here.Address = "10.0.0.1:5001"
-	if err := checkLoopback(here, []metadata.Member{{ID: "2", Address: "10.0.0.2:5001"}}); err != nil {
+	if err := rejectUnreachableLoopback(here, []metadata.Member{{ID: "2", Address: "10.0.0.2:5001"}}); err != nil {
 		t.Error(err)
 	}
 }

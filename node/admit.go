@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// The requests by which nodes join: they need the secret but no membership.
+// Paths of the join protocol. Callers need the mesh secret, but not membership.
 const (
 	helloPath   = "/node/hello"
 	joinPath    = "/node/join"
@@ -24,25 +24,25 @@ func isJoinPath(path string) bool {
 	return path == helloPath || path == joinPath || path == promisePath
 }
 
-// joinHandler serves nodes that have the secret and may become members.
+// joinHandler serves the join protocol to nodes that have the mesh secret.
 func (n *Node) joinHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+helloPath, func(w http.ResponseWriter, r *http.Request) {
-		writeJSON(w, greeting{Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.folder.known().Epoch, Gone: n.isGone(r.Context(), callerOf(r.Context()))})
+		writeJSON(w, helloResponse{Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.folder.known().Epoch, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context()))})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
-		given, err := n.folder.promise(callerOf(r.Context()).ID)
+		given, err := n.folder.promiseFounder(callerFromContext(r.Context()).ID)
 		switch {
 		case err != nil:
 			refuse(w, err)
 		case !given:
 			refuse(w, oci.ErrUnavailable.Because("%s has already agreed that another node creates the mesh", n.cfg.Name))
 		default:
-			writeJSON(w, greeting{Name: n.cfg.Name})
+			writeJSON(w, helloResponse{Name: n.cfg.Name})
 		}
 	})
 	mux.HandleFunc("POST "+joinPath, func(w http.ResponseWriter, r *http.Request) {
-		in, err := n.admit(r)
+		in, err := n.admitMember(r)
 		if err != nil {
 			n.log.Warn("join request rejected", "id", oci.RequestID(r.Context()), "from", r.RemoteAddr, "reason", err)
 			refuse(w, err)
@@ -53,13 +53,13 @@ func (n *Node) joinHandler() http.Handler {
 	return mux
 }
 
-// isGone reports whether who still has the certificate of a member, but is not one any
-// more.
-func (n *Node) isGone(ctx context.Context, who trust.Identity) bool {
-	if who.Member || who.Cluster == "" || who.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
+// isFormerMember reports whether caller has a certificate of this mesh but has been removed from it.
+// It returns false when in doubt.
+func (n *Node) isFormerMember(ctx context.Context, caller trust.Identity) bool {
+	if caller.Member || caller.Cluster == "" || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
 		return false
 	}
-	return !slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == who.ID })
+	return !slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == caller.ID })
 }
 
 func writeJSON(w http.ResponseWriter, v any) {
@@ -67,44 +67,44 @@ func writeJSON(w http.ResponseWriter, v any) {
 	_ = json.NewEncoder(w).Encode(v)
 }
 
-// admit makes the caller a member. Its key is the one that the handshake proved, and
-// its address is proved by dialling back, so that the mesh gets no member that it
-// cannot reach.
-func (n *Node) admit(r *http.Request) (admission, error) {
-	if n.catalog.Cluster().ID == "" { // also while it creates one, whose first entry is not applied yet
-		return admission{}, oci.ErrUnavailable.Because("%s is not part of a mesh yet", n.cfg.Name)
+// admitMember validates a join request and adds the caller to the mesh. The ID and key come from the
+// TLS handshake. The address is verified by dialing back, so that the mesh never gains an
+// unreachable member.
+func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
+	if n.catalog.Cluster().ID == "" { // also true while this node creates a mesh whose first entry is not applied yet
+		return joinResponse{}, oci.ErrUnavailable.Because("%s is not part of a mesh yet", n.cfg.Name)
 	}
-	var asked request
+	var req joinRequest
 	body := http.MaxBytesReader(nil, r.Body, maxJoinBody)
-	if b, err := io.ReadAll(body); err != nil || json.Unmarshal(b, &asked) != nil {
-		return admission{}, oci.ErrDenied.Because("invalid join request")
+	if b, err := io.ReadAll(body); err != nil || json.Unmarshal(b, &req) != nil {
+		return joinResponse{}, oci.ErrDenied.Because("invalid join request")
 	}
-	m, who := asked.Member, callerOf(r.Context())
-	m.ID, m.Key = who.ID, who.Key
+	m, caller := req.Member, callerFromContext(r.Context())
+	m.ID, m.Key = caller.ID, caller.Key
 	if !nameRule.MatchString(m.Name) || !nameRule.MatchString(m.Zone) || m.Level == 0 {
-		return admission{}, oci.ErrDenied.Because("invalid name, zone or feature level")
+		return joinResponse{}, oci.ErrDenied.Because("invalid name, zone or feature level")
 	}
-	if asked.Blank {
-		if err := n.checkBlank(r.Context(), m.ID); err != nil {
-			return admission{}, err
+	if req.Blank {
+		if err := n.rejectVoterWithoutLog(r.Context(), m.ID); err != nil {
+			return joinResponse{}, err
 		}
 	}
-	if err := n.checkName(m); err != nil {
-		return admission{}, err
+	if err := n.checkNameUnused(m); err != nil {
+		return joinResponse{}, err
 	}
-	if err := n.checkAddress(r.Context(), m); err != nil {
-		return admission{}, err
+	if err := n.checkMemberAddress(r.Context(), m); err != nil {
+		return joinResponse{}, err
 	}
 	if err := n.catalog.Join(r.Context(), m); err != nil {
-		return admission{}, err
+		return joinResponse{}, err
 	}
-	return admission{Cluster: n.catalog.Cluster(), Members: n.catalog.Members()}, nil
+	return joinResponse{Cluster: n.catalog.Cluster(), Members: n.catalog.Members()}, nil
 }
 
-// checkBlank refuses a voter whose log was lost: it may have acknowledged entries that
-// it no longer has, and with its vote a node that never had them could be elected.
-// Only the leader, once it has proved that it leads, is certain which nodes vote.
-func (n *Node) checkBlank(ctx context.Context, id string) error {
+// rejectVoterWithoutLog returns an error if id, which has no Raft log, is a voter. It may have
+// acknowledged entries that it has lost, and its vote could elect a node that never had them. Only a
+// leader that has confirmed its leadership knows the voters for certain.
+func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 	known := slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == id })
 	if !known {
 		return nil
@@ -122,9 +122,9 @@ func (n *Node) checkBlank(ctx context.Context, id string) error {
 	return nil
 }
 
-// checkName refuses a name that another member has, as the metadata would, with what
-// the operator can do: the other member may be this machine on its old disk.
-func (n *Node) checkName(m metadata.Member) error {
+// checkNameUnused rejects a name that another member has. The metadata would reject it too, but this
+// error tells the operator what to do: the other member may be this machine with its old disk.
+func (n *Node) checkNameUnused(m metadata.Member) error {
 	for _, other := range n.catalog.Members() {
 		if other.Name == m.Name && other.ID != m.ID {
 			return oci.ErrDenied.Because("another member is called %s: if this machine is %[1]s and its disk is not mounted, mount it; if that disk is lost, run flotilla remove %[1]s; else choose another --name", m.Name)
@@ -133,8 +133,9 @@ func (n *Node) checkName(m metadata.Member) error {
 	return nil
 }
 
-// checkAddress refuses an address that cannot be m's in this mesh.
-func (n *Node) checkAddress(ctx context.Context, m metadata.Member) error {
+// checkMemberAddress verifies that m's address is well-formed, unused by other members, and answered
+// by m itself.
+func (n *Node) checkMemberAddress(ctx context.Context, m metadata.Member) error {
 	if _, _, err := net.SplitHostPort(m.Address); err != nil {
 		return oci.ErrDenied.Because("%q is not an address", m.Address)
 	}
@@ -146,7 +147,7 @@ func (n *Node) checkAddress(ctx context.Context, m metadata.Member) error {
 			return oci.ErrDenied.Because("%s is the address of %s: set --advertise, or, if that node is gone, run flotilla remove %[2]s", m.Address, other.Name)
 		}
 	}
-	if err := checkLoopback(m, n.catalog.Members()); err != nil {
+	if err := rejectUnreachableLoopback(m, n.catalog.Members()); err != nil {
 		return err
 	}
 	conn, err := n.dialer.DialAddr(ctx, m.Address, trust.ProtoHTTP, func(who trust.Identity, _ string) error {
@@ -162,29 +163,29 @@ func (n *Node) checkAddress(ctx context.Context, m metadata.Member) error {
 	return nil
 }
 
-// checkLoopback refuses an address of m that is loopback where another member is
-// on another machine.
-func checkLoopback(m metadata.Member, members []metadata.Member) error {
-	if !loopback(m.Address) {
+// rejectUnreachableLoopback returns an error if m has a loopback address while another member runs
+// on a different machine.
+func rejectUnreachableLoopback(m metadata.Member, members []metadata.Member) error {
+	if !isLoopbackAddr(m.Address) {
 		return nil
 	}
 	for _, other := range members {
-		if other.ID != m.ID && !loopback(other.Address) {
+		if other.ID != m.ID && !isLoopbackAddr(other.Address) {
 			return oci.ErrDenied.Because("%s is loopback, which %s at %s cannot reach: set --advertise", m.Address, other.Name, other.Address)
 		}
 	}
 	return nil
 }
 
-// loopback reports whether addr, a host and a port, is of the machine itself.
-func loopback(addr string) bool {
+// isLoopbackAddr reports whether the host of addr (host:port) is localhost or a loopback IP.
+func isLoopbackAddr(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// self is this node as it announces itself.
-func (n *Node) self() metadata.Member {
+// selfMember returns the member record that this node announces to the mesh.
+func (n *Node) selfMember() metadata.Member {
 	return metadata.Member{
 		ID:      n.id(),
 		Name:    n.cfg.Name,

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// openAudit opens the stream of the audit log, nil where there is none.
+// openAuditLog returns the logger for --audit-log, or nil if the flag is not set.
 func (n *Node) openAudit() (*slog.Logger, error) {
 	switch n.cfg.AuditLog {
 	case "":
@@ -28,49 +28,48 @@ func (n *Node) openAudit() (*slog.Logger, error) {
 	return slog.New(slog.NewJSONHandler(n.audit, nil)), nil
 }
 
-// openAuditFile does not block, since a pipe that has no reader would hold up
-// the start.
+// openAuditFile opens path for appending. It uses O_NONBLOCK, because a pipe without a reader would
+// otherwise block the node's start.
 func openAuditFile(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|syscall.O_NONBLOCK, 0o600)
 }
 
-// How long a line waits for the reader of a pipe, and the next lines while there is
-// no reader.
+// Write deadlines for an audit log that is a pipe. The short one applies after a failed write, so
+// that a stalled reader does not slow down every request.
 const (
-	auditPatience = time.Second
-	auditRetry    = time.Millisecond
+	auditWriteTimeout   = time.Second
+	auditFailingTimeout = time.Millisecond
 )
 
-// auditWriter writes the lines of the audit log, one at a time. Where that fails,
-// as on a full disk or a pipe that is full, requests continue, and the node logs a
-// warning.
+// auditWriter serializes writes to the audit log. If a write fails, for example on a full disk or
+// pipe, the line is lost, the failure is logged, and requests continue.
 type auditWriter struct {
-	path string // "" where there is no file to open again
+	path string // file to reopen on Reload; "" for standard output
 	log  *slog.Logger
 
-	mu     sync.Mutex // guards the fields below
-	to     io.Writer
-	failed bool  // the last line did not go out
-	torn   bool  // a part of it did
-	stuck  error // why the last reopen failed
+	mu             sync.Mutex // guards the fields below
+	to             io.Writer
+	failed         bool  // the last line was lost
+	hasPartialLine bool  // the output ends in the middle of a line
+	reopenErr      error // error of the last reopen, or nil
 }
 
 // Write implements io.Writer.
 func (w *auditWriter) Write(line []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.torn { // what comes must be a line of its own
+	if w.hasPartialLine { // end the partial line, so that this one can be parsed
 		line = append([]byte{'\n'}, line...)
 	}
 	if to, ok := w.to.(interface{ SetWriteDeadline(time.Time) error }); ok {
-		patience := auditPatience
+		patience := auditWriteTimeout
 		if w.failed {
-			patience = auditRetry
+			patience = auditFailingTimeout
 		}
-		_ = to.SetWriteDeadline(time.Now().Add(patience)) // files have none, and need none
+		_ = to.SetWriteDeadline(time.Now().Add(patience)) // regular files neither support nor need deadlines
 	}
 	n, err := w.to.Write(line)
-	w.torn = n < len(line) && (n > 0 || w.torn)
+	w.hasPartialLine = n < len(line) && (n > 0 || w.hasPartialLine)
 	switch {
 	case err != nil && !w.failed:
 		w.log.Error("could not write to the audit log; its lines are lost", "error", err)
@@ -81,14 +80,14 @@ func (w *auditWriter) Write(line []byte) (int, error) {
 	return n, err
 }
 
-// failing reports whether the last line was lost.
-func (w *auditWriter) failing() bool {
+// isFailing reports whether the last line was lost.
+func (w *auditWriter) isFailing() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.failed
 }
 
-// notes returns the lines of the status about the audit log, which may be nil.
+// warnings returns the status warnings about the audit log. w may be nil.
 func (w *auditWriter) notes() (lines []string) {
 	if w == nil {
 		return nil
@@ -98,14 +97,14 @@ func (w *auditWriter) notes() (lines []string) {
 	if w.failed {
 		lines = append(lines, "this node cannot write its audit log, and the lines are lost: its own log has the reason")
 	}
-	if w.stuck != nil {
-		lines = append(lines, fmt.Sprintf("this node still writes to its old audit log (%v): correct that, and send it SIGHUP again", w.stuck))
+	if w.reopenErr != nil {
+		lines = append(lines, fmt.Sprintf("this node still writes to its old audit log (%v): correct that, and send it SIGHUP again", w.reopenErr))
 	}
 	return lines
 }
 
-// reopen writes the next line into the file that has the log's name by then.
-// Until the new file is open the old one stays in use, so that no line is lost.
+// reopen switches to the file that is now at w.path, for log rotation. The old file stays in use
+// until the new one is open, so that no line is lost.
 func (w *auditWriter) reopen() error {
 	if w.path == "" {
 		return nil
@@ -113,11 +112,11 @@ func (w *auditWriter) reopen() error {
 	f, err := openAuditFile(w.path)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.stuck = err; err != nil {
+	if w.reopenErr = err; err != nil {
 		return err
 	}
 	old := w.to
-	w.to, w.torn = f, false
+	w.to, w.hasPartialLine = f, false
 	return closeFile(old)
 }
 
@@ -131,10 +130,8 @@ func (w *auditWriter) close() {
 
 func closeFile(to io.Writer) error { return to.(io.Closer).Close() }
 
-// Reload has the node use files that were replaced: it reopens the audit log, as log
-// rotation needs. The certificate of the public port and the
-// htpasswd file need no call: the node notices a change within a second of the
-// next request.
+// Reload reopens the audit log after log rotation. The TLS certificate and the htpasswd file need no
+// Reload: requests check them for changes, at most once a second.
 func (n *Node) Reload() {
 	if n.audit == nil {
 		return
@@ -146,7 +143,7 @@ func (n *Node) Reload() {
 	n.log.Info("reloaded", "auditLog", n.cfg.AuditLog)
 }
 
-// reloadWhenAsked reloads for each signal until ctx ends.
+// reloadOnSignal calls Reload for each signal on Config.Reload until ctx ends.
 func (n *Node) reloadWhenAsked(ctx context.Context) {
 	for {
 		select {

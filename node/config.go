@@ -19,80 +19,81 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Config is everything that an operator can configure. The zero value of
-// a field means its default, see Defaults, unless said otherwise.
+// Config holds the settings of a node. Unless noted otherwise, a zero field selects the value in
+// Defaults.
 type Config struct {
-	Name         string        // node name; default the host name
+	Name         string        // node name; defaults to the host name
 	Data         string        // data directory
-	Listen       string        // public port
-	TLSCert      string        // PEM file for the public port; with TLSKey, or neither
-	TLSKey       string        // PEM file
-	TLSClientCA  string        // PEM file of the authorities of clients' certificates; "" takes none
-	PublicURL    string        // scheme and host that clients use, where a proxy changes them
-	NoWeb        bool          // the public port serves no web pages
-	Htpasswd     string        // file of accounts at this node, bcrypt only; "" is none
-	AuditLog     string        // file for a line about each change and each refusal, - for standard output; "" is none
-	AuditPulls   bool          // about reads too
-	PeerListen   string        // Raft and blobs between nodes
-	GossipListen string        // memberlist, UDP and TCP
-	Advertise    string        // host that others reach this node at; default the local address of the route to Join
+	Listen       string        // address of the public port
+	TLSCert      string        // PEM certificate of the public port; requires TLSKey
+	TLSKey       string        // PEM private key for TLSCert
+	TLSClientCA  string        // PEM file of the CAs for client certificates; "" accepts none
+	PublicURL    string        // scheme and host that clients use, if a proxy changes them
+	NoWeb        bool          // disables the web pages
+	Htpasswd     string        // file of accounts local to this node, bcrypt only; optional
+	AuditLog     string        // file that records each change and refusal; "-" is standard output, "" disables it
+	AuditPulls   bool          // records reads in the audit log too
+	PeerListen   string        // address for Raft and blob transfers between nodes
+	GossipListen string        // address for memberlist, UDP and TCP
+	Advertise    string        // host at which other nodes reach this one; defaults to the source address of the route to Join
 	Join         []string      // gossip addresses of any members
-	Expect       []string      // names of the first nodes, for orchestrators
-	Found        bool          // keep the new mesh, though another mesh has a member of this name at this address
+	Expect       []string      // names of the initial nodes, for orchestrators that start them together
+	Found        bool          // keeps a new mesh even if another mesh has a member with this name and address
 	Zone         string        // site or datacenter
-	Weight       int64         // GiB, share of the blobs it owns; 0 owns none; OfDisk: GiB of the data disk
-	NoOutside    bool          // it never asks registries outside the mesh
-	NoVote       bool          // it never leads, and votes only where no other member may
+	Weight       int64         // share of the blobs that the node owns, in GiB; 0 owns none, OfDisk uses the disk size
+	NoOutside    bool          // the node never contacts upstream registries
+	NoVote       bool          // the node never leads, and votes only if no other member may
 	Replicas     int           // copies of each blob; set when the mesh is created, ignored later
-	SecretFile   string        // one secret or two, see trust.ReadSecrets; default <Data>/mesh.secret
+	SecretFile   string        // file with one or two secrets, see trust.ReadSecrets; defaults to <Data>/mesh.secret
 	CacheSize    string        // maximum size of cached blobs: bytes with a unit, or a percentage of the disk
-	RepairRate   string        // bytes a second for background replication
-	ZoneRate     string        // bytes a second that all nodes of the zone together take from each other zone; 0 is no limit
-	Deltas       string        // auto: upgrades cross thin links between zones as their difference; always: thin or not; or never
-	ScrubRate    string        // bytes a second at which stored blobs are read again
-	OutAfter     time.Duration // other members replicate a member's blobs after it has been down this long; the leader's value is used
-	TagReads     string        // linearizable, strict or local
+	RepairRate   string        // bytes per second for background replication
+	ZoneRate     string        // bytes per second that this whole zone receives from each other zone; 0 is unlimited
+	Deltas       string        // delta transfers between zones: auto (on slow links), always or never
+	ScrubRate    string        // bytes per second at which stored blobs are verified
+	OutAfter     time.Duration // downtime after which a member's blobs are replicated elsewhere; the leader's value applies
+	TagReads     string        // consistency of tag reads: linearizable, strict or local
 	AllowSparse  bool          // images may be pushed before their blobs; set when the mesh is created, ignored later
-	StopDelay    time.Duration // how long Run still serves new clients when it is to end, while /readyz answers 503; 0 stops at once
+	StopDelay    time.Duration // how long Run keeps serving after ctx ends, while /readyz answers 503; 0 stops at once
 
-	Version string           // shown by status
-	Log     *slog.Logger     // default discards
-	Reload  <-chan os.Signal // each signal has the node Reload; nil is none
+	Version string           // version shown in the status
+	Log     *slog.Logger     // nil discards the log
+	Reload  <-chan os.Signal // each signal triggers Node.Reload; optional
 
-	// Quick shortens what waits for silence (elections, suspicion,
-	// stabilisation) to fit nodes that share a machine, as in `flotilla dev`
-	// and tests, and makes no folders ahead. Never use it across machines.
+	// Quick shortens the timeouts of elections, suspicion and stabilization for nodes that share a
+	// machine, as in `flotilla dev` and tests. It also skips creating the blob directories in
+	// advance. Never use it across machines.
 	Quick bool
-	// Unused is how long a blob without a name is kept; default a day. It is for
-	// tests: a push must complete in less.
+	// Unused is how long an unreferenced blob is kept; the default is a day. It is meant for tests,
+	// and must be longer than any push.
 	Unused time.Duration
-	// MetricsListen is a port for /metrics alone; "" has it on the public port.
+	// MetricsListen is the address of a separate port for /metrics. If empty, the public port serves
+	// them.
 	MetricsListen string
 	// TrustedProxies lists the addresses and CIDR networks of proxies whose X-Forwarded-For header
 	// is used as the client's address.
 	TrustedProxies []string
-	// Drain bounds how long a stop waits for requests under way.
+	// Drain limits how long a shutdown waits for requests in progress.
 	Drain time.Duration
 
-	sizes   sizes         // what CacheSize and the rates say
-	machine machine       // the zero value is this one
-	moved   movedError    // why Run started the node again
-	alone   time.Duration // of metadata.Timing, for tests
+	sizes   sizes         // CacheSize and the rates, parsed
+	machine machine       // the zero value selects the real network
+	moved   movedError    // set when Run restarts the node with a new address
+	alone   time.Duration // metadata.Timing.Alone, for tests
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
-	suspicion int  // of mesh.Timing, for tests
-	steady    bool // for tests in which no node fails: a slow one is waited for
+	suspicion int  // minimum for mesh.Timing.Suspicion, for tests
+	steady    bool // lengthens failure detection, for tests in which no node fails
 }
 
-// sizes are the texts of a Config as numbers; rates are bytes a second.
+// parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.
 type sizes struct {
-	cache                   share
+	cache                   sizeOrPercent
 	repair, zone, scrubbing int64
 }
 
-// Defaults are the settings of a node without configuration. Those that depend on
-// the machine or on other settings are left empty.
+// Defaults returns the default settings. Those that depend on the machine or on other settings are
+// left empty.
 func Defaults() Config {
 	return Config{
 		Data:         "./flotilla-data",
@@ -114,7 +115,7 @@ func Defaults() Config {
 	}
 }
 
-// OfDisk is the Weight of a node that owns blobs by the size of its data disk.
+// OfDisk, as Config.Weight, sets the weight to the size of the data disk in GiB.
 const OfDisk = -1
 
 // defaultZone is the zone of nodes for which none is configured.
@@ -122,25 +123,26 @@ const defaultZone = "default"
 
 var nameRule = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
-// Check refuses settings that cannot work, with one line for each that names the
-// flag. It looks neither at files nor at the network.
+// Check validates the settings without accessing files or the network. The error has one line for
+// each invalid flag.
 func (c Config) Check() error {
 	full, err := c.withDefaults()
 	if _, _, notSplit := net.SplitHostPort(c.Advertise); notSplit == nil && !strings.Contains(c.Advertise, "/") {
 		err = errors.Join(err, fmt.Errorf("--advertise %q: must be a host name or an address, without a port", c.Advertise))
 	}
-	return errors.Join(err, full.checkPorts())
+	return errors.Join(err, full.checkPortConflicts())
 }
 
-// listenFlag is an address that a node listens at.
+// listenFlag is a listen address and the name of the flag that sets it.
 type listenFlag struct{ flag, addr string }
 
 func (c Config) listenFlags() []listenFlag {
 	return []listenFlag{{"listen", c.Listen}, {"peer-listen", c.PeerListen}, {"gossip-listen", c.GossipListen}, {"metrics-listen", cmp.Or(c.MetricsListen, ":0")}}
 }
 
-// checkPorts refuses two listeners on one port. A node that starts learns that from the system.
-func (c Config) checkPorts() error {
+// checkPortConflicts rejects two listeners on the same port. Only Check needs it: at startup, the
+// operating system reports the conflict.
+func (c Config) checkPortConflicts() error {
 	var errs []error
 	everywhere := func(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
 	all := c.listenFlags()
@@ -156,9 +158,9 @@ func (c Config) checkPorts() error {
 	return errors.Join(errs...)
 }
 
-// advertisedHost returns Advertise without brackets, as in a URL, and without a port.
-// A port does not stop a node, since single nodes of earlier releases run with one.
-func (c Config) advertisedHost() string {
+// normalizeAdvertise returns Advertise without IPv6 brackets and without a port. A port causes only
+// a warning, because single nodes of earlier releases run with one.
+func (c Config) normalizeAdvertise() string {
 	if host, _, err := net.SplitHostPort(c.Advertise); err == nil && !strings.Contains(c.Advertise, "/") {
 		c.Log.Warn("the port in --advertise is ignored; other nodes use the ports of --peer-listen and --gossip-listen", "advertise", c.Advertise)
 		return host
@@ -166,10 +168,10 @@ func (c Config) advertisedHost() string {
 	return strings.TrimSuffix(strings.TrimPrefix(c.Advertise, "["), "]")
 }
 
-// withDefaults fills in defaults and refuses what cannot work, with one line that
-// names the flag.
+// withDefaults returns c with defaults filled in and sizes parsed. The error has one line for each
+// invalid flag.
 func (c Config) withDefaults() (Config, error) {
-	c.trim()
+	c.normalizeStrings()
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
@@ -194,20 +196,20 @@ func (c Config) withDefaults() (Config, error) {
 	c.TagReads = cmp.Or(c.TagReads, d.TagReads)
 	c.Drain = cmp.Or(c.Drain, d.Drain)
 	if c.machine.own == nil {
-		c.machine = machine{route: routeTo, own: ownAddresses}
+		c.machine = machine{route: localAddrForTarget, own: interfaceAddrs}
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
-	c.Advertise = c.advertisedHost()
-	err := errors.Join(c.check(), c.readSizes(), c.parseTrustedProxies())
+	c.Advertise = c.normalizeAdvertise()
+	err := errors.Join(c.validate(), c.parseSizes(), c.parseTrustedProxies())
 	return c, err
 }
 
 // parseTrustedProxies sets trustedProxies. A single address becomes a network of that address.
 func (c *Config) parseTrustedProxies() (err error) {
 	c.trustedProxies = nil
-	for _, text := range entries(c.TrustedProxies) {
+	for _, text := range trimEntries(c.TrustedProxies) {
 		network, _ := netip.ParsePrefix(text)
 		if addr, notAddr := netip.ParseAddr(text); notAddr == nil {
 			network = netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen())
@@ -220,9 +222,8 @@ func (c *Config) parseTrustedProxies() (err error) {
 	return err
 }
 
-// trim removes blanks around values and empty entries of lists, and ignores the
-// letter case of fixed words.
-func (c *Config) trim() {
+// normalizeStrings trims spaces around values, drops empty list entries, and lowercases keywords.
+func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
 		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog,
 		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.SecretFile, &c.TagReads, &c.Deltas,
@@ -230,12 +231,12 @@ func (c *Config) trim() {
 		*text = strings.TrimSpace(*text)
 	}
 	c.TagReads, c.Deltas = strings.ToLower(c.TagReads), strings.ToLower(c.Deltas)
-	c.Join, c.Expect = entries(c.Join), entries(c.Expect)
+	c.Join, c.Expect = trimEntries(c.Join), trimEntries(c.Expect)
 }
 
-// entries returns a list without blanks around its entries and without empty
-// ones, such as after a last comma.
-func entries(list []string) (out []string) {
+// trimEntries trims spaces around each entry and drops empty ones, such as the one after a trailing
+// comma.
+func trimEntries(list []string) (out []string) {
 	for _, entry := range list {
 		if entry = strings.TrimSpace(entry); entry != "" {
 			out = append(out, entry)
@@ -244,8 +245,8 @@ func entries(list []string) (out []string) {
 	return out
 }
 
-// check refuses what cannot work, but for sizes.
-func (c Config) check() error {
+// validate checks all settings except those that parseSizes and parseTrustedProxies check.
+func (c Config) validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if !nameRule.MatchString(c.Name) {
@@ -303,26 +304,27 @@ func (c Config) check() error {
 	return errors.Join(errs...)
 }
 
-// readSizes reads the sizes, once for all.
-func (c *Config) readSizes() error {
+// parseSizes parses CacheSize and the rates into c.sizes.
+func (c *Config) parseSizes() error {
 	var errs []error
 	var err error
-	if c.sizes.cache, err = parseShare(c.CacheSize); err != nil {
+	if c.sizes.cache, err = parseSizeOrPercent(c.CacheSize); err != nil {
 		errs = append(errs, fmt.Errorf("--cache-size: %w", err))
 	}
 	for _, rate := range []struct {
 		flag, text, want string
 		least            int64
-		none             bool // 0 is no limit
+		none             bool // 0 is allowed and means unlimited
 		to               *int64
 	}{
-		// Slower, and the pieces come so far apart that a source seems silent.
+		// Below this minimum, chunks arrive so far apart that the source appears stalled.
 		{"repair-rate", c.RepairRate, "64MiB, at least 64KiB", 64 << 10, false, &c.sizes.repair},
 		{"scrub-rate", c.ScrubRate, "64MiB", 1, false, &c.sizes.scrubbing},
-		// Slower, and a copy that is passed on in pieces looks dead to the nodes that read it.
+		// Below this minimum, a blob that is relayed in chunks appears stalled to the nodes that
+		// read it.
 		{"zone-rate", c.ZoneRate, "2MiB, at least 16KiB; or 0 for no limit", 16 << 10, true, &c.sizes.zone},
 	} {
-		s, err := parseShare(rate.text)
+		s, err := parseSizeOrPercent(rate.text)
 		if err != nil || s.percent > 0 || s.bytes < rate.least && (s.bytes > 0 || !rate.none) {
 			errs = append(errs, fmt.Errorf("--%s %q: must be bytes per second, such as %s", rate.flag, rate.text, rate.want))
 		}
@@ -331,35 +333,35 @@ func (c *Config) readSizes() error {
 	return errors.Join(errs...)
 }
 
-// share is a number of bytes, or a part of a disk.
-type share struct{ bytes, percent int64 }
+// sizeOrPercent is a size in bytes or as a percentage of a disk. At most one field is set.
+type sizeOrPercent struct{ bytes, percent int64 }
 
-// of returns how many bytes s is of a disk of this size.
-func (s share) of(disk uint64) int64 { return s.bytes + int64(disk/100)*s.percent }
+// bytesFor returns s in bytes, for a disk of the given size.
+func (s sizeOrPercent) of(disk uint64) int64 { return s.bytes + int64(disk/100)*s.percent }
 
-var shareRule = regexp.MustCompile(`^([0-9]+) ?(%|[KMGT]I?B?)?$`)
+var sizePattern = regexp.MustCompile(`^([0-9]+) ?(%|[KMGT]I?B?)?$`)
 
-func parseShare(text string) (share, error) {
-	m := shareRule.FindStringSubmatch(strings.ToUpper(strings.TrimSpace(text)))
+func parseSizeOrPercent(text string) (sizeOrPercent, error) {
+	m := sizePattern.FindStringSubmatch(strings.ToUpper(strings.TrimSpace(text)))
 	if m == nil {
-		return share{}, fmt.Errorf("%q: must be a size (500GiB) or a percentage of the disk (80%%)", text)
+		return sizeOrPercent{}, fmt.Errorf("%q: must be a size (500GiB) or a percentage of the disk (80%%)", text)
 	}
 	n, err := strconv.ParseInt(m[1], 10, 64)
 	if err != nil {
-		return share{}, fmt.Errorf("%q: too large", text)
+		return sizeOrPercent{}, fmt.Errorf("%q: too large", text)
 	}
 	switch m[2] {
 	case "":
-		return share{bytes: n}, nil
+		return sizeOrPercent{bytes: n}, nil
 	case "%":
 		if n > 100 {
-			return share{}, fmt.Errorf("%q: more than the whole disk", text)
+			return sizeOrPercent{}, fmt.Errorf("%q: more than the whole disk", text)
 		}
-		return share{percent: n}, nil
+		return sizeOrPercent{percent: n}, nil
 	}
 	shift := 10 * (1 + strings.Index("KMGT", m[2][:1]))
 	if n > math.MaxInt64>>shift {
-		return share{}, fmt.Errorf("%q: too large", text)
+		return sizeOrPercent{}, fmt.Errorf("%q: too large", text)
 	}
-	return share{bytes: n << shift}, nil
+	return sizeOrPercent{bytes: n << shift}, nil
 }

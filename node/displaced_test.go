@@ -173,7 +173,7 @@ func TestSurvivorOutlivesItsSeed(t *testing.T) {
 	c.nodes[0] = c.start(empty)
 	c.cfgs[2].Join = []string{c.nodes[0].GossipAddr()}
 	c.nodes[2] = c.start(c.cfgs[2])
-	if err := c.nodes[2].meetSeeds(t.Context()); err != nil {
+	if err := c.nodes[2].contactSeeds(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
@@ -195,7 +195,7 @@ func (c *cluster) hears(i int, said call) {
 		if err := json.NewEncoder(conn).Encode(said); err != nil {
 			c.t.Fatal(err)
 		}
-		var answer greeting
+		var answer helloResponse
 		if err := json.NewDecoder(conn).Decode(&answer); err != nil || answer.Name != c.cfgs[i].Name {
 			c.t.Errorf("a call is answered with %+v, %v", answer, err)
 		}

@@ -134,7 +134,7 @@ func TestExpectOneFounder(t *testing.T) {
 	}
 	given := 0
 	for _, who := range []string{nodes[0].id(), nodes[2].id()} {
-		if ok, err := nodes[1].folder.promise(who); err != nil {
+		if ok, err := nodes[1].folder.promiseFounder(who); err != nil {
 			t.Fatal(err)
 		} else if ok {
 			given++
@@ -156,12 +156,12 @@ func TestPromiseIsDurable(t *testing.T) {
 	defer func() { f.close() }()
 	f.dir = filepath.Join(dir, "gone")
 	for range 2 {
-		if given, err := f.promise("a"); err == nil {
+		if given, err := f.promiseFounder("a"); err == nil {
 			t.Fatalf("given %v, with nothing on the disk", given)
 		}
 	}
 	f.dir = dir
-	if given, err := f.promise("b"); !given || err != nil {
+	if given, err := f.promiseFounder("b"); !given || err != nil {
 		t.Errorf("given %v, %v, after a promise that was none", given, err)
 	}
 	f.close()
@@ -189,7 +189,7 @@ func TestJoinWhileFounding(t *testing.T) {
 	if err := n.trust.Enter(metadata.Cluster{ID: trust.NewID(), Epoch: 1}); err != nil {
 		t.Fatal(err)
 	}
-	_, err := n.admit(httptest.NewRequest(http.MethodPost, joinPath, nil))
+	_, err := n.admitMember(httptest.NewRequest(http.MethodPost, joinPath, nil))
 	if !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "not part of a mesh yet") {
 		t.Errorf("error %v, want one that has the other try again", err)
 	}
@@ -201,7 +201,7 @@ func TestEnterOutlastsItsAttempt(t *testing.T) {
 	c := newCluster(t, 2)
 	late, cancel := context.WithDeadline(t.Context(), time.Now())
 	defer cancel()
-	if err := c.nodes[1].enter(late, c.nodes[1].catalog.Cluster(), false); err != nil {
+	if err := c.nodes[1].recordMeshMembership(late, c.nodes[1].catalog.Cluster(), false); err != nil {
 		t.Errorf("error %v", err)
 	}
 }

@@ -19,54 +19,52 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// folder is a node's data folder, held under a lock for as long as the node
-// runs. Besides what the other packages keep in it, it has
+// dataDir is a node's data directory, locked for as long as the node runs. Besides the files of
+// other packages, it contains:
 //
-//	node.json     this node's UUID, and the mesh that it belongs to
-//	node.key      its private key, made once, never sent
-//	mesh.secret   the join secret, unless --secret-file names another file
-//	lock          held by the running process
-//	last-backup   when a backup was last taken through this node
-//	raft/         the metadata
+//   - node.json: this node's UUID and the mesh that it belongs to
+//   - node.key: its private key, generated once and never sent
+//   - mesh.secret: the join secret, unless --secret-file names another file
+//   - lock: locked by the running process
+//   - last-backup: the time of the last backup through this node
+//   - raft/: the metadata
 type folder struct {
 	dir  string
 	lock *os.File
 	key  ed25519.PrivateKey
 
-	mu     sync.Mutex // guards record
-	record record
+	mu    sync.Mutex // guards state
+	state nodeState
 }
 
-// catalogFolder is where the metadata is in the data folder.
+// catalogDir is the subdirectory of the data directory that holds the metadata.
 const catalogFolder = "raft"
 
-// record is node.json.
-type record struct {
+// nodeState is the content of node.json.
+type nodeState struct {
 	ID      string         `json:"id"`
 	Cluster string         `json:"cluster,omitempty"`
 	Epoch   metadata.Epoch `json:"epoch,omitempty"`
-	// Founding is set from the moment that the node decides to create Cluster until
-	// its metadata holds it.
+	// Founding is true from the decision to create Cluster until the metadata has stored it.
 	Founding bool `json:"founding,omitempty"`
-	// Returning is the mesh that this node was recovered into and has still to join
-	// again, as a member without metadata.
+	// Returning is the ID of the mesh that this node must rejoin after a recovery, as a member
+	// without metadata.
 	Returning string `json:"returning,omitempty"`
-	// After is the epoch of Returning that this node was of. A node that is still of
-	// it did not take part in the recovery.
+	// After is this node's epoch before the recovery. Peers that are still in that epoch missed the
+	// recovery.
 	After metadata.Epoch `json:"after,omitempty"`
-	// Displaced is the other mesh a member of which this node displaced: see
-	// Node.heed.
+	// Displaced is the ID of another mesh whose member this node has displaced; see
+	// Node.refuseClientsIfDisplaced.
 	Displaced string `json:"displaced,omitempty"`
-	// Promised is the one node that may create a mesh, as far as this node is
-	// concerned, while this node belongs to none: see Node.expect.
+	// Promised is the ID of the only node that this node allows to create a mesh. It is set only
+	// while this node has no mesh; see Node.bootstrapWithExpected.
 	Promised string `json:"promised,omitempty"`
 }
 
-// mesh is the mesh that this node belongs to, or returns to, or "".
-func (r record) mesh() string { return cmp.Or(r.Cluster, r.Returning) }
+// meshID returns the ID of the mesh that this node belongs to or must rejoin, or "".
+func (r nodeState) mesh() string { return cmp.Or(r.Cluster, r.Returning) }
 
-// openFolder locks dir, creating it where absent, and reads or makes the
-// node's identity.
+// openDataDir creates dir if necessary, locks it, and loads or generates the node's identity.
 func openFolder(dir string) (*folder, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
@@ -79,34 +77,34 @@ func openFolder(dir string) (*folder, error) {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
 	f := &folder{dir: dir, lock: lock}
-	if err := f.load(); err != nil {
+	if err := f.loadIdentity(); err != nil {
 		f.close()
 		return nil, err
 	}
 	return f, nil
 }
 
-func (f *folder) close() { _ = f.lock.Close() } // closing drops the lock
+func (f *folder) close() { _ = f.lock.Close() } // closing the file releases the lock
 
 func (f *folder) path(name string) string { return filepath.Join(f.dir, name) }
 
-const lostIdentity = "put the file back, or run flotilla remove for this node on another one, and start it with an empty data folder and --join"
+const lostIdentityAdvice = "put the file back, or run flotilla remove for this node on another one, and start it with an empty data folder and --join"
 
-// load reads the identity, or makes one in an empty folder. The key is written
-// before the record, so a record always has its key.
-func (f *folder) load() error {
+// loadIdentity reads node.json and node.key, or creates them in an empty directory. The key is
+// written first, so node.json never exists without it.
+func (f *folder) loadIdentity() error {
 	b, err := os.ReadFile(f.path("node.json"))
 	if errors.Is(err, fs.ErrNotExist) {
 		if metadata.Exists(f.path(catalogFolder)) {
-			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.dir, lostIdentity)
+			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.dir, lostIdentityAdvice)
 		}
-		return f.create()
+		return f.createIdentity()
 	}
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
-	if err := json.Unmarshal(b, &f.record); err != nil || !trust.ValidID(f.record.ID) {
-		return fmt.Errorf("data folder %s: node.json is damaged; %s", f.dir, lostIdentity)
+	if err := json.Unmarshal(b, &f.state); err != nil || !trust.ValidID(f.state.ID) {
+		return fmt.Errorf("data folder %s: node.json is damaged; %s", f.dir, lostIdentityAdvice)
 	}
 	b, err = os.ReadFile(f.path("node.key"))
 	if err != nil {
@@ -114,14 +112,14 @@ func (f *folder) load() error {
 	}
 	block, _ := pem.Decode(b)
 	if block == nil || len(block.Bytes) != ed25519.SeedSize {
-		return fmt.Errorf("data folder %s: node.key is damaged; %s", f.dir, lostIdentity)
+		return fmt.Errorf("data folder %s: node.key is damaged; %s", f.dir, lostIdentityAdvice)
 	}
 	f.key = ed25519.NewKeyFromSeed(block.Bytes)
 	return nil
 }
 
-func (f *folder) create() error {
-	if point := unmounted(f.dir); point != "" {
+func (f *folder) createIdentity() error {
+	if point := missingMountFor(f.dir); point != "" {
 		return fmt.Errorf("data folder %s: it is empty, and nothing is mounted at %s, which /etc/fstab names: mount the disk, or choose another folder with --data", f.dir, point)
 	}
 	seed := make([]byte, ed25519.SeedSize)
@@ -131,34 +129,34 @@ func (f *folder) create() error {
 	if err := durable.WriteFile(f.path("node.key"), b); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
-	return f.save(record{ID: trust.NewID()})
+	return f.save(nodeState{ID: trust.NewID()})
 }
 
-// known returns the record of this node.
-func (f *folder) known() record {
+// currentState returns a copy of the content of node.json.
+func (f *folder) known() nodeState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.record
+	return f.state
 }
 
-// enter records that this node belongs to c from now on, or is creating it.
-func (f *folder) enter(c metadata.Cluster, founding bool) error {
+// saveMembership records that this node belongs to c or, if founding is set, is creating it.
+func (f *folder) saveMembership(c metadata.Cluster, founding bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.change(record{ID: f.record.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding})
+	return f.change(nodeState{ID: f.state.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding})
 }
 
-// displace records that this node displaced a member of another mesh, or, with "",
-// that its operator keeps the new mesh.
-func (f *folder) displace(mesh string) error {
+// saveDisplaced records the mesh whose member this node has displaced. An empty ID clears the
+// record, when the operator keeps the new mesh.
+func (f *folder) saveDisplaced(mesh string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	next := f.record
+	next := f.state
 	next.Displaced = mesh
 	return f.change(next)
 }
 
-// age is the time since this folder was made a node's.
+// age returns the time since the node's identity was generated.
 func (f *folder) age() (time.Duration, error) {
 	info, err := os.Stat(f.path("node.key"))
 	if err != nil {
@@ -167,9 +165,9 @@ func (f *folder) age() (time.Duration, error) {
 	return time.Since(info.ModTime()), nil
 }
 
-// covered reports whether this folder's path leads to another folder by now, as when a
-// disk was mounted over it.
-func (f *folder) covered() bool {
+// isShadowed reports whether the path now leads to a different directory than the locked one, for
+// example because a disk was mounted over it.
+func (f *folder) isShadowed() bool {
 	ours, err := f.lock.Stat()
 	if err != nil {
 		return false
@@ -178,36 +176,36 @@ func (f *folder) covered() bool {
 	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, there)
 }
 
-// giveUp records that this node is to return to the mesh without its metadata, and to
-// another epoch.
-func (f *folder) giveUp(c metadata.Cluster) error {
+// savePendingRejoin records that this node must rejoin the mesh c without its metadata, in an epoch
+// other than c's.
+func (f *folder) savePendingRejoin(c metadata.Cluster) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.change(record{ID: f.record.ID, Returning: c.ID, After: c.Epoch})
+	return f.change(nodeState{ID: f.state.ID, Returning: c.ID, After: c.Epoch})
 }
 
-// promise records that id may create a mesh, and reports whether it may: the first
-// node that asks may, others may not. A node that belongs to a mesh promises nothing.
-func (f *folder) promise(id string) (bool, error) {
+// promiseFounder durably allows the node id to create a mesh. It returns false if another node
+// already has the promise, or if this node belongs to a mesh.
+func (f *folder) promiseFounder(id string) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.record.mesh() != "" || f.record.Promised != "" && f.record.Promised != id {
+	if f.state.mesh() != "" || f.state.Promised != "" && f.state.Promised != id {
 		return false, nil
 	}
-	return true, f.change(record{ID: f.record.ID, Promised: id})
+	return true, f.change(nodeState{ID: f.state.ID, Promised: id})
 }
 
-// change replaces the record where it differs; f.mu is held.
-func (f *folder) change(next record) error {
-	if f.record == next {
+// saveIfChanged saves next unless it equals the current state. The caller holds f.mu.
+func (f *folder) change(next nodeState) error {
+	if f.state == next {
 		return nil
 	}
 	return f.save(next)
 }
 
-// save makes next the record once it is durable: what this node tells others must
-// still hold after a crash.
-func (f *folder) save(next record) error {
+// save writes next to disk before making it the current state, so that whatever this node tells its
+// peers still holds after a crash.
+func (f *folder) save(next nodeState) error {
 	b, err := json.MarshalIndent(next, "", "  ")
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)
@@ -215,6 +213,6 @@ func (f *folder) save(next record) error {
 	if err := durable.WriteFile(f.path("node.json"), append(b, '\n')); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
-	f.record = next
+	f.state = next
 	return nil
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// ignoredSettings describes the settings of a node that do not do what one expects, most of
-// them since the mesh was created with others.
-func ignoredSettings(cfg Config, c metadata.Cluster) (lines []string) {
+// ignoredFlagWarnings returns a warning for each flag that does not have its expected effect, mostly
+// because the mesh was created with another value.
+func ignoredFlagWarnings(cfg Config, c metadata.Cluster) (lines []string) {
 	if cfg.Replicas != c.Replicas && cfg.Replicas != Defaults().Replicas {
 		lines = append(lines, fmt.Sprintf("--replicas %d has no effect: the mesh keeps %d copies of each blob; to change that, use flotilla settings set copies", cfg.Replicas, c.Replicas))
 	}
@@ -21,9 +21,9 @@ func ignoredSettings(cfg Config, c metadata.Cluster) (lines []string) {
 	return lines
 }
 
-// warnOfIgnored logs them, once this node knows the mesh.
+// warnOfIgnoredFlags logs ignoredFlagWarnings. Call it after the node has joined its mesh.
 func (n *Node) warnOfIgnored() {
-	for _, line := range ignoredSettings(n.cfg, n.catalog.Cluster()) {
+	for _, line := range ignoredFlagWarnings(n.cfg, n.catalog.Cluster()) {
 		n.log.Warn(line)
 	}
 }

@@ -23,12 +23,12 @@ func TestIgnoredSettings(t *testing.T) {
 		}
 		return nil
 	})
-	if lines := ignoredSettings(Defaults(), c.nodes[0].catalog.Cluster()); len(lines) != 0 {
+	if lines := ignoredFlagWarnings(Defaults(), c.nodes[0].catalog.Cluster()); len(lines) != 0 {
 		t.Errorf("the default is no setting: %q", lines)
 	}
 	outside := Defaults()
 	outside.Zone = "outside"
-	if lines := ignoredSettings(outside, c.nodes[0].catalog.Cluster()); len(lines) != 1 || !strings.Contains(lines[0], "--zone outside") {
+	if lines := ignoredFlagWarnings(outside, c.nodes[0].catalog.Cluster()); len(lines) != 1 || !strings.Contains(lines[0], "--zone outside") {
 		t.Errorf("a zone with the name of what comes from upstreams: %q", lines)
 	}
 }

@@ -7,17 +7,16 @@ import (
 	"time"
 )
 
-// lastUpEvery is how often a node notes which members are up.
+// lastUpInterval is how often a node records which members are up.
 const lastUpEvery = 5 * time.Second
 
-// lastUp is when this node last saw each member up. The zero value is ready.
+// lastUpTimes records when this node last saw each member up. The zero value is ready to use.
 type lastUp struct {
-	mu sync.Mutex // guards at
+	mu sync.Mutex // guards byID
 	at map[string]time.Time
 }
 
-// note takes the ids of the members, and of those that are up now. Members that were
-// removed are forgotten.
+// update sets the time of the alive members to now, and forgets IDs that are not in members.
 func (l *lastUp) note(members, alive []string, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -32,8 +31,8 @@ func (l *lastUp) note(members, alive []string, now time.Time) {
 	l.at = at
 }
 
-// of returns when a member was last up, or the zero time if that was before this node
-// was started.
+// get returns when a member was last up, or the zero time if it has not been up since this node
+// started.
 func (l *lastUp) of(id string) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

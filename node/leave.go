@@ -9,42 +9,42 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// How a node stops being a member: by a drain, by its removal, or since its mesh was recovered
-// without it.
+// This file handles the three ways in which a membership ends: a drain, a removal, and a recovery of
+// the mesh without this node.
 
-// ErrRemoved ends a node that is not a member of its mesh any more, each time that it is
-// started.
+// ErrRemoved stops a node that is no longer a member of its mesh. Every later start fails with it
+// too.
 var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret in its data folder, and start it with --join")
 
-// uploadPause is how long a client may take between two requests of an upload for which
-// a drained node waits. An upload ends with its node: the client would have to begin again.
-func (n *Node) uploadPause() time.Duration {
+// uploadIdleTimeout returns how long a drained node waits for the next request of an open upload.
+// Uploads do not survive their node, so leaving earlier would make the client start over.
+func (n *Node) uploadIdleTimeout() time.Duration {
 	if n.cfg.Quick {
 		return 2 * time.Second
 	}
 	return 5 * time.Second
 }
 
-// leaveWhenDrained ends the membership of a node that is being drained, once a complete check
-// that started at began has found that every blob here, named or used lately, has its copies
-// elsewhere.
+// leaveWhenDrained removes a draining node from the mesh once every referenced or recently used blob
+// on it has its copies elsewhere. began is the start time of the reconcile pass that has just
+// completed.
 func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 	m, err := n.member(n.id())
 	if err != nil || !m.Draining {
 		return
 	}
-	// Others make the copies, or a leader is elected; then it is time to check again. A
-	// check walks over all stored blobs, and should take a fifth of the time at most.
+	// Recheck after other nodes have had time to make copies or elect a leader. A pass visits all
+	// stored blobs, so the delay keeps passes to about a fifth of the time.
 	wait := min(max(n.pause(), 4*time.Since(began)), time.Minute)
-	if !n.handedOver(began) {
+	if !n.areBlobsHandedOver(began) {
 		n.lookAgain.Reset(wait)
 		return
 	}
-	if n.disk.Receiving(n.uploadPause()) { // new uploads begin at other nodes
+	if n.disk.Receiving(n.uploadIdleTimeout()) { // wait for open uploads; new ones start on other nodes
 		n.lookAgain.Reset(min(wait, time.Second))
 		return
 	}
-	// The drain may have been cancelled.
+	// Read the current metadata, because the drain may have been cancelled.
 	err = n.catalog.Sync(ctx)
 	if err == nil {
 		if m, err = n.member(n.id()); err == nil && m.Draining {
@@ -58,30 +58,31 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 	}
 }
 
-// handedOver reports whether a check that began at since or later covered all stored blobs,
-// with current metadata and the current members, and found none that the mesh would miss. A
-// blob that came later was acknowledged only with copies elsewhere, since this node was known
-// to be draining all the time.
-func (n *Node) handedOver(since time.Time) bool {
+// areBlobsHandedOver reports whether a reconcile pass that began at or after since found no blob
+// that the mesh would miss. The pass must have covered all stored blobs, with current metadata and
+// the current members. Blobs that arrived later are safe: this node was known to be draining
+// throughout, so they were acknowledged only with copies elsewhere.
+func (n *Node) areBlobsHandedOver(since time.Time) bool {
 	h := n.blobs.Health()
 	return !h.At.Before(since) && h.Synced && h.Leaves && !h.Owns && h.OnlyHere == 0 &&
 		h.Membership == n.members.Ring().Fingerprint()
 }
 
-// outOfTouch is how long a member has no contact with a leader before it asks others whether it
-// is still a member: one that was removed while it was down gets no message of that.
-const outOfTouch = time.Minute
+// leaderSilenceTimeout is how long a member goes without contact with a leader before it asks its
+// peers whether it was removed. A member that was removed while it was down gets no notification.
+const leaderSilenceTimeout = time.Minute
 
-// stillMember ends a node that was removed while it could not be reached.
+// failIfRemoved stops this node if it has lost contact with the leader and a peer confirms its
+// removal.
 func (n *Node) stillMember(ctx context.Context) {
 	raft := n.catalog.Status()
-	if raft.State != "leader" && raft.LastContact >= outOfTouch && n.isRemoved(ctx) {
+	if raft.State != "leader" && raft.LastContact >= leaderSilenceTimeout && n.isRemoved(ctx) {
 		n.fail(ErrRemoved)
 	}
 }
 
-// isRemoved reports whether another member answers that this node is not a member any more. A
-// few answers are enough: a member that is not certain does not say so.
+// isRemoved asks peers whether this node was removed. Three answers are enough, and one confirmation
+// decides, because a peer confirms only when it is certain.
 func (n *Node) isRemoved(ctx context.Context) bool {
 	const answers = 3
 	got := 0
@@ -92,7 +93,7 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 		if p.ID == n.id() || p.Cluster != n.clusterID() {
 			continue
 		}
-		if hello, err := n.hello(ctx, p.ID); err == nil {
+		if hello, err := n.fetchHello(ctx, p.ID); err == nil {
 			if hello.Gone {
 				return true
 			}
@@ -102,8 +103,8 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 	return false
 }
 
-// outlived ends a node whose mesh was recovered without it. Other nodes of its epoch may run
-// too, and even be a majority of that epoch: pushes that they accept would be lost.
+// failOnNewerEpoch stops a node whose mesh was recovered without it. The old epoch may still have a
+// quorum of running nodes, and any pushes that they accepted would be lost.
 func (n *Node) outlived(epoch metadata.Epoch) {
 	n.fail(fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; else start it with an empty data folder and --join", epoch))
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// lognames has log lines name members as people do. The parts of a node know members by
-// their UUIDs, and log these.
+// memberNameHandler is a slog.Handler that replaces member UUIDs by names. The components of a node
+// know and log members only by UUID.
 type lognames struct {
 	slog.Handler
-	names *atomic.Pointer[map[string]string] // name of each member, by UUID; nil before they are known
+	names *atomic.Pointer[map[string]string] // UUID -> name; holds nil until the members are known
 }
 
-// setNames takes the members' names for the log.
+// setLogNames updates the names that memberNameHandler uses.
 func (n *Node) setNames(members []metadata.Member) {
 	names := make(map[string]string, len(members))
 	for _, m := range members {
@@ -33,7 +33,7 @@ func (l lognames) Handle(ctx context.Context, r slog.Record) error {
 	}
 	named := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		named.AddAttrs(nameIn(a, *names))
+		named.AddAttrs(replaceIDsWithNames(a, *names))
 		return true
 	})
 	return l.Handler.Handle(ctx, named)
@@ -49,18 +49,18 @@ func (l lognames) WithGroup(name string) slog.Handler {
 	return lognames{l.Handler.WithGroup(name), l.names}
 }
 
-var uuidGrammar = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+var uuidPattern = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 
-// nameIn puts the name of a member in the place of its UUID. An error may have several, in
-// URLs. The attribute id is there for the UUID itself.
-func nameIn(a slog.Attr, names map[string]string) slog.Attr {
+// replaceIDsWithNames returns a with member UUIDs replaced by names. Errors and reasons are searched
+// throughout, because they may contain several UUIDs in URLs. The attribute "id" keeps its UUID.
+func replaceIDsWithNames(a slog.Attr, names map[string]string) slog.Attr {
 	switch {
 	case a.Key == "error" || a.Key == "reason":
 		text := a.Value.String()
-		if !uuidGrammar.MatchString(text) {
+		if !uuidPattern.MatchString(text) {
 			return a
 		}
-		return slog.String(a.Key, uuidGrammar.ReplaceAllStringFunc(text, func(id string) string {
+		return slog.String(a.Key, uuidPattern.ReplaceAllStringFunc(text, func(id string) string {
 			if name, known := names[id]; known {
 				return name
 			}

@@ -9,27 +9,27 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// lookEvery is how often this node asks the members what they see, however many
-// clients ask it.
+// snapshotTTL is how long a meshSnapshot is reused, so that the load on the members does not grow
+// with the number of status requests.
 const lookEvery = time.Second
 
-// meshLook is the last answer of all members. Requests that come while this node asks
-// them wait for it; package mesh bounds the time.
+// snapshotCache holds the latest meshSnapshot. mu is held during a refresh, so concurrent requests
+// wait and share the result; package mesh limits how long that takes.
 type meshLook struct {
 	mu   sync.Mutex
 	at   time.Time
 	last seen
 }
 
-// seen is what the members answered.
+// meshSnapshot is the part of the status that is collected from all members.
 type seen struct {
-	copies    CopiesStatus
-	backlog   repairBacklog
-	zones     []ZoneTraffic
-	transfers []TransferStatus
-	total     int                      // transfers
-	clocks    map[string]time.Duration // of members, as Catalog.Clocks has them
-	about     map[string]selfReport
+	copies     CopiesStatus
+	backlog    repairBacklog
+	zones      []ZoneTraffic
+	transfers  []TransferStatus
+	total      int                      // number of transfers in the mesh, which may exceed len(transfers)
+	clockSkews map[string]time.Duration // by member ID; see Catalog.Clocks
+	about      map[string]selfReport
 }
 
 // repairBacklog is the copying that remains until no blob has too few copies; see mesh.Health.ShortBytes.
@@ -38,25 +38,25 @@ type repairBacklog struct {
 	timeLeft time.Duration
 }
 
-func (n *Node) look(ctx context.Context) seen {
-	l := &n.looked
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.at.IsZero() || time.Since(l.at) >= lookEvery {
-		// The end of one request must not end the look for the others.
+func (n *Node) cachedMeshSnapshot(ctx context.Context) seen {
+	cache := &n.looked
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	if cache.at.IsZero() || time.Since(cache.at) >= lookEvery {
+		// Other requests share the snapshot, so this request must not cancel its collection.
 		ctx := context.WithoutCancel(ctx)
-		var asking sync.WaitGroup
-		asking.Go(func() { l.last.copies, l.last.backlog, l.last.zones = n.lookAtCopies(ctx) })
-		asking.Go(func() { l.last.clocks = n.catalog.Clocks(ctx, n.members.Alive()) })
-		asking.Go(func() { l.last.about = n.aboutMembers(ctx, n.members.Alive()) })
-		asking.Go(func() { l.last.transfers, l.last.total = n.lookAtTransfers(ctx) })
-		asking.Wait()
-		l.at = time.Now()
+		var wg sync.WaitGroup
+		wg.Go(func() { cache.last.copies, cache.last.backlog, cache.last.zones = n.collectReplicationStatus(ctx) })
+		wg.Go(func() { cache.last.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
+		wg.Go(func() { cache.last.about = n.aboutMembers(ctx, n.members.Alive()) })
+		wg.Go(func() { cache.last.transfers, cache.last.total = n.collectTransfers(ctx) })
+		wg.Wait()
+		cache.at = time.Now()
 	}
-	return l.last
+	return cache.last
 }
 
-func (n *Node) lookAtCopies(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {
+func (n *Node) collectReplicationStatus(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {
 	h, silent := n.blobs.MeshHealth(ctx)
 	c := CopiesStatus{
 		At: h.At, Blobs: h.Blobs, Short: h.Short, OneZone: h.OneZone, Lost: h.Lost, Unkept: h.Unkept,
@@ -71,11 +71,12 @@ func (n *Node) lookAtCopies(ctx context.Context) (CopiesStatus, repairBacklog, [
 		}
 	}
 	slices.Sort(c.UnkeptAt)
-	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}, zoneTraffic(h)
+	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}, sumZoneTraffic(h)
 }
 
-// zoneTraffic makes a row of each way between two zones. Its lists are in order.
-func zoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
+// sumZoneTraffic returns one row for each direction between two zones. It relies on h.Received being
+// sorted by zones.
+func sumZoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
 	for _, t := range h.Received {
 		if n := len(rows); n == 0 || rows[n-1].From != t.From || rows[n-1].To != t.To {
 			rows = append(rows, ZoneTraffic{From: t.From, To: t.To})
@@ -92,7 +93,7 @@ func zoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
 			row.Rebalance += t.Bytes
 		}
 	}
-	for i := range rows { // what is saved on a link has some bytes that crossed it
+	for i := range rows { // a link with savings has also received bytes, so its row exists
 		row := &rows[i]
 		for _, t := range h.Saved {
 			if t.From == row.From && t.To == row.To {
@@ -111,7 +112,7 @@ func zoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
 	return rows
 }
 
-func (n *Node) lookAtTransfers(ctx context.Context) ([]TransferStatus, int) {
+func (n *Node) collectTransfers(ctx context.Context) ([]TransferStatus, int) {
 	names := n.nodeNames()
 	name := func(id string) NodeName {
 		if known, ok := names[id]; ok {
@@ -127,7 +128,7 @@ func (n *Node) lookAtTransfers(ctx context.Context) ([]TransferStatus, int) {
 	return list, all.Total
 }
 
-// nodeNames returns the names and zones of the members, by their ids.
+// nodeNames returns the name and zone of each member, by ID.
 func (n *Node) nodeNames() map[string]NodeName {
 	names := map[string]NodeName{}
 	for _, m := range n.catalog.Members() {

@@ -266,7 +266,7 @@ func TestDrainWaitsForUploads(t *testing.T) {
 	c.operate(lead, http.StatusAccepted, http.MethodPut, "members/"+c.cfgs[leaves].Name+"/drain")
 	var content []byte
 	for more := 50; more > 0; {
-		if c.nodes[leaves].handedOver(began) {
+		if c.nodes[leaves].areBlobsHandedOver(began) {
 			more--
 		}
 		c.do(lead, http.StatusAccepted, http.MethodPatch, upload.RequestURI(), []byte("x"))

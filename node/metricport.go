@@ -6,7 +6,7 @@ import (
 	"net/http"
 )
 
-// openMetricsPort opens the port that --metrics-listen names, if it does.
+// openMetricsPort listens on --metrics-listen, if that is set.
 func (n *Node) openMetricsPort() (err error) {
 	if n.cfg.MetricsListen == "" {
 		return nil
@@ -15,8 +15,8 @@ func (n *Node) openMetricsPort() (err error) {
 	return err
 }
 
-// publicMetrics returns what the public port answers at /metrics: nil where the metrics
-// have a port of their own.
+// publicMetricsHandler returns the /metrics handler for the public port, or nil if metrics have
+// their own port.
 func (n *Node) publicMetrics() http.Handler {
 	if n.metricsLn != nil {
 		return nil
@@ -24,8 +24,8 @@ func (n *Node) publicMetrics() http.Handler {
 	return n.metrics.handler()
 }
 
-// serveMetrics serves /metrics, and nothing else, on a port of its own. It speaks plain
-// HTTP: the port is for a network that only operators reach.
+// serveMetrics serves only /metrics on the metrics port, if there is one. It uses plain HTTP,
+// because the port is meant for an operators' network.
 func (n *Node) serveMetrics() {
 	if n.metricsLn == nil {
 		return
@@ -40,7 +40,7 @@ func (n *Node) serveMetrics() {
 	})
 }
 
-// closeMetrics ends the port, for as much of it as was opened.
+// closeMetricsPort closes the metrics server, or only its listener if startup failed before serving.
 func (n *Node) closeMetrics() {
 	switch {
 	case n.metricsServer != nil:

@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// missingMount returns the mount point that dir is to be on by the text of
-// /etc/fstab and that is not among the mounts that there are, or "".
-func missingMount(dir, fstab, mounts string) string {
+// findMissingMount returns a mount point that contains dir and is listed in fstab but not in mounts,
+// or "". Both tables are file contents in fstab(5) format.
+func findMissingMount(dir, fstab, mounts string) string {
 	mounted := map[string]bool{"/": true}
-	for point := range mountPoints(mounts) {
+	for point := range parseMountPoints(mounts) {
 		mounted[point] = true
 	}
-	for point := range mountPoints(fstab) {
+	for point := range parseMountPoints(fstab) {
 		if !mounted[point] && (dir == point || strings.HasPrefix(dir, point+"/")) {
 			return point
 		}
@@ -21,8 +21,9 @@ func missingMount(dir, fstab, mounts string) string {
 	return ""
 }
 
-// mountPoints reads fstab(5), which /proc/self/mounts is written in too.
-func mountPoints(table string) map[string]bool {
+// parseMountPoints returns the mount points in a table in fstab(5) format, which /proc/self/mounts
+// also uses.
+func parseMountPoints(table string) map[string]bool {
 	points := map[string]bool{}
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)
@@ -35,9 +36,9 @@ func mountPoints(table string) map[string]bool {
 	return points
 }
 
-// unmounted returns the mount point of the disk that dir should be on, if that is not
-// mounted, else "", as on systems without these files.
-func unmounted(dir string) string {
+// missingMountFor returns the mount point in /etc/fstab that should hold dir but is not mounted. It
+// returns "" if there is none, or if the system lacks the mount tables.
+func missingMountFor(dir string) string {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return ""
@@ -52,5 +53,5 @@ func unmounted(dir string) string {
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = real
 	}
-	return missingMount(dir, string(fstab), string(mounts))
+	return findMissingMount(dir, string(fstab), string(mounts))
 }

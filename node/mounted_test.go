@@ -21,14 +21,14 @@ tmpfs  /tmp         tmpfs defaults 0 0
 		"/var/lib/flotilla":    "",
 		"/none":                "",
 	} {
-		if got := missingMount(dir, fstab, mounts); got != want {
+		if got := findMissingMount(dir, fstab, mounts); got != want {
 			t.Errorf("%s waits for %q, want %q", dir, got, want)
 		}
 	}
-	if got := missingMount("/srv/images", fstab, mounts+"systemd-1 /srv/images autofs rw 0 0\n"); got != "" {
+	if got := findMissingMount("/srv/images", fstab, mounts+"systemd-1 /srv/images autofs rw 0 0\n"); got != "" {
 		t.Errorf("%s is mounted", got)
 	}
-	if got := missingMount("/srv/images", "", mounts); got != "" {
+	if got := findMissingMount("/srv/images", "", mounts); got != "" {
 		t.Errorf("%s is in no table", got)
 	}
 }

@@ -11,14 +11,16 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// names is the metadata as package mesh uses it: mesh and metadata do not import each other.
+// catalogAdapter implements mesh.Names with the metadata catalog, so that the packages mesh and
+// metadata need not import each other.
 type names struct {
 	catalog *metadata.Catalog
 	members mesh.Membership
 }
 
-// Sync also waits for the ring, which hears of a new member a moment after the metadata does.
-// A pass that missed the member would record the blobs as lost that only it holds.
+// Sync waits until the metadata is current and the ring contains all its members. The ring learns of
+// a new member slightly later, and a reconcile pass that missed the member would record the blobs
+// that only it holds as lost.
 func (a names) Sync(ctx context.Context) (time.Time, error) {
 	at, err := a.catalog.SyncTime(ctx)
 	for err == nil {

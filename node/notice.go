@@ -7,19 +7,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 )
 
-// notice gives clients time to move to other nodes before this one stops. Load
-// balancers and Kubernetes notice a stop when it begins, or by /readyz, and send new
-// clients here until then.
+// shutdownDelay is the state of the delay that lets clients move to other nodes before this one
+// stops. Load balancers and Kubernetes learn of a stop only when it begins, or from /readyz, and
+// keep sending new clients until then.
 type notice struct {
-	given atomic.Bool  // /readyz answers that the node is stopping
-	last  atomic.Int64 // when a client was last answered, in Unix nanoseconds
+	given atomic.Bool  // the delay has begun, and /readyz reports that the node is stopping
+	last  atomic.Int64 // time of the last client request, in Unix nanoseconds
 }
 
-// recently is how long after a client's last request the node expects more.
-const recently = time.Minute
+// recentClientWindow is how long after the last client request a stop is still delayed.
+const recentClientWindow = time.Minute
 
-// served notes the requests of clients, which those of probes and operators are
-// not.
+// observeRequest records the time of a client request. Probes and operator requests do not count.
 func (n *notice) served(s api.Served) {
 	switch s.Route {
 	case "none", "health", "ready", "metrics", "status", "where", "admin":
@@ -28,11 +27,11 @@ func (n *notice) served(s api.Served) {
 	}
 }
 
-// giveNotice keeps serving for Config.StopDelay while /readyz answers 503, if there are
-// clients, and another node that they can use. It returns early with an error that ends
-// the node by itself.
+// delayShutdown keeps serving for Config.StopDelay while /readyz answers 503. It skips the delay if
+// there were no recent clients or the mesh has no other node. A fatal error ends the delay and is
+// returned.
 func (n *Node) giveNotice() error {
-	if n.cfg.StopDelay == 0 || time.Since(time.Unix(0, n.notice.last.Load())) > recently || len(n.catalog.Members()) < 2 {
+	if n.cfg.StopDelay == 0 || time.Since(time.Unix(0, n.notice.last.Load())) > recentClientWindow || len(n.catalog.Members()) < 2 {
 		return nil
 	}
 	n.notice.given.Store(true)

@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// errLocked says that another process holds the lock.
+// errLocked means that another process holds the lock.
 var errLocked = errors.New("locked by another process")
 
-// lockFile takes an exclusive lock that ends with the returned file, or with
-// the process.
+// lockFile takes an exclusive lock on a file without blocking. Closing the file or exiting releases
+// it.
 func lockFile(name string) (*os.File, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -29,11 +29,11 @@ func lockFile(name string) (*os.File, error) {
 	return f, nil
 }
 
-// descriptors returns how many files and connections this process may have open.
+// maxOpenFiles returns the process's limit on file descriptors.
 func descriptors() uint64 {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 1 << 10 // what systems give at least
+		return 1 << 10 // the usual minimum
 	}
 	return uint64(limit.Cur)
 }

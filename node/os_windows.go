@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// errLocked says that another process holds the lock.
+// errLocked means that another process holds the lock.
 var errLocked = errors.New("locked by another process")
 
-// lockFile takes an exclusive lock that ends with the returned file, or with
-// the process.
+// lockFile takes an exclusive lock on a file without blocking. Closing the file or exiting releases
+// it.
 func lockFile(name string) (*os.File, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -29,6 +29,6 @@ func lockFile(name string) (*os.File, error) {
 	return f, nil
 }
 
-// descriptors returns how many files and connections this process may have open:
-// there is no limit but memory.
+// maxOpenFiles returns the process's limit on open files and connections. On Windows only memory
+// limits them.
 func descriptors() uint64 { return math.MaxUint64 }

@@ -10,15 +10,16 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
-// pages returns what the web pages are made from, nil where there are to be none.
+// webMeshProvider returns the function that supplies the mesh status to the web pages, or nil if the
+// pages are disabled.
 func (n *Node) pages() func(context.Context) web.Mesh {
 	if n.cfg.NoWeb {
 		return nil
 	}
-	return func(ctx context.Context) web.Mesh { return pageOf(n.buildStatusReport(ctx)) }
+	return func(ctx context.Context) web.Mesh { return toWebMesh(n.buildStatusReport(ctx)) }
 }
 
-// moment returns t in words, with the day unless that is today.
+// formatTimeOfDay formats t as hours and minutes, with the date unless it is the same day as now.
 func moment(t, now time.Time) string {
 	if t.YearDay() == now.YearDay() && t.Year() == now.Year() {
 		return t.Format("15:04 MST")
@@ -26,13 +27,14 @@ func moment(t, now time.Time) string {
 	return t.Format("2 January 15:04 MST")
 }
 
-// pageNotes returns the notes for a page, first those that an operator must act on.
-func pageNotes(s statusReport) (notes []web.Note) {
+// webWarnings converts the warnings for the web pages. Those that require an operator's action come
+// first.
+func webWarnings(s statusReport) (notes []web.Note) {
 	for _, one := range s.notes {
-		notes = append(notes, web.Note{Text: sentence(cmp.Or(one.text, one.line), s.Members), Wrong: one.wrong, More: one.more})
+		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.text, one.line), s.Members), Wrong: one.wrong, More: one.more})
 	}
 	for _, m := range s.Members {
-		if m.Failing != nil { // why is for those who may see digests
+		if m.Failing != nil { // the reason is omitted, because it may contain digests
 			text := m.Name + " could not copy " + blobs(int64(m.Failing.Blobs), "blob", "blobs") + ", and tries again"
 			notes = append(notes, web.Note{Text: text, More: seeStatus})
 		}
@@ -49,8 +51,8 @@ func pageNotes(s statusReport) (notes []web.Note) {
 	return notes
 }
 
-// sentence returns a line of the status with a capital, unless it begins with a name.
-func sentence(line string, members []MemberStatus) string {
+// capitalizeUnlessName capitalizes line unless it begins with a member's name.
+func capitalizeUnlessName(line string, members []MemberStatus) string {
 	first, _, _ := strings.Cut(line, " ")
 	named := func(m MemberStatus) bool { return m.Name == strings.TrimSuffix(first, ":") }
 	if line == "" || slices.ContainsFunc(members, named) {
@@ -59,9 +61,10 @@ func sentence(line string, members []MemberStatus) string {
 	return strings.ToUpper(line[:1]) + line[1:]
 }
 
-// pageOf is a Status for people who read the glossary rather than the API.
-func pageOf(s statusReport) web.Mesh {
-	m := web.Mesh{Notes: pageNotes(s), MoreTransfers: s.TransfersTotal - len(s.Transfers)}
+// toWebMesh converts a status for the web pages, which use the glossary's terms instead of the
+// API's.
+func toWebMesh(s statusReport) web.Mesh {
+	m := web.Mesh{Notes: webWarnings(s), MoreTransfers: s.TransfersTotal - len(s.Transfers)}
 	for _, t := range s.Transfers {
 		m.Transfers = append(m.Transfers, web.Transfer{
 			From: t.From.Name, FromZone: t.From.Zone, To: t.To.Name, ToZone: t.To.Zone,

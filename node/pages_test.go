@@ -37,8 +37,8 @@ func TestNotesOfPages(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := Status{Members: c.members, Copies: c.copies, Votes: votesOf(c.members)}
-			m := web.Mesh{Notes: pageNotes(statusReport{Status: s, notes: membersAndCopies(s, repairBacklog{})})}
+			s := Status{Members: c.members, Copies: c.copies, Votes: summarizeVoters(c.members)}
+			m := web.Mesh{Notes: webWarnings(statusReport{Status: s, notes: membersAndCopies(s, repairBacklog{})})}
 			var texts []string
 			for _, one := range m.Notes {
 				texts = append(texts, one.Text)
@@ -53,7 +53,7 @@ func TestNotesOfPages(t *testing.T) {
 	}
 	members := []MemberStatus{up("the")}
 	for line, want := range map[string]string{"the: disk": "the: disk", "pushes stop": "Pushes stop", "": ""} {
-		if got := sentence(line, members); got != want {
+		if got := capitalizeUnlessName(line, members); got != want {
 			t.Errorf("%q became %q", line, got)
 		}
 	}

@@ -14,11 +14,11 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// peerHandler serves the requests between nodes: members for everything, and for
-// other nodes that have the secret, the requests by which they join.
+// authorizePeerRequests returns the handler of the peer port. Any node with the mesh secret may use
+// the join handler; all other paths require membership.
 func peerHandler(t *trust.Trust, members, join http.Handler, log *slog.Logger) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, err := t.PeerOf(*r.TLS) // again for each request: a member removed since the handshake is refused
+		who, err := t.PeerOf(*r.TLS) // checked per request, to reject a member that was removed after the handshake
 		if err != nil {
 			refuse(w, oci.ErrDenied.Because("%v", err))
 			return
@@ -45,21 +45,22 @@ func peerHandler(t *trust.Trust, members, join http.Handler, log *slog.Logger) h
 
 type identityKey struct{}
 
-// callerOf returns the node that sent a request to the peer port.
-func callerOf(ctx context.Context) trust.Identity {
+// callerFromContext returns the identity of the node that sent a peer request.
+func callerFromContext(ctx context.Context) trust.Identity {
 	who, _ := ctx.Value(identityKey{}).(trust.Identity)
 	return who
 }
 
-// maxAnswer bounds the JSON body of a request from a peer.
+// maxPeerRequestBody limits the JSON body of a peer request, in bytes.
 const maxAnswer = 1 << 20
 
-// ask sends in as JSON to the member id, and decodes the response into out. Either may be nil.
+// callMember sends in as JSON to the member id, and decodes the response into out. Either may be
+// nil.
 func ask(ctx context.Context, client *http.Client, method, id, path string, in, out any) error {
 	return peer.Call(ctx, client, peer.Request{Method: method, Node: id, Path: path, JSON: in}, out)
 }
 
-// refuse answers another node with an error.
+// writePeerError answers a peer request with err: status 403 for oci.ErrDenied, otherwise 503.
 func refuse(w http.ResponseWriter, err error) {
 	status := http.StatusServiceUnavailable
 	if errors.Is(err, oci.ErrDenied) {
@@ -69,5 +70,5 @@ func refuse(w http.ResponseWriter, err error) {
 	_, _ = w.Write(oci.EncodeError(err))
 }
 
-// newRequestID names an operation that this node began without a client.
+// newRequestID returns a request ID for an operation that this node starts without a client.
 func newRequestID() string { return rand.Text() }

@@ -17,21 +17,20 @@ import (
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
-// Limits of both HTTP servers against connections that send little or nothing.
-// Bodies have rolling deadlines of their own, in package api.
+// Limits that protect the HTTP servers from slow or idle connections. Package api sets rolling
+// deadlines for request bodies.
 const (
-	headerTime = 10 * time.Second
-	idleTime   = 2 * time.Minute
-	maxHeader  = 64 << 10
+	readHeaderTimeout = 10 * time.Second
+	idleConnTimeout   = 2 * time.Minute
+	maxHeaderBytes    = 64 << 10
 )
 
-// h2Window is how much a client may send by HTTP/2 before the server confirms that it was
-// read, on a connection and on each request: the most that net/http allows. All uploads of a
-// client share a connection, so on a slow link they share this much in each round trip. The
-// default is 1 MiB.
-const h2Window = 4<<20 - 1
+// http2ReceiveWindow is the HTTP/2 flow-control window of each connection and stream, in bytes: the
+// maximum that net/http allows, instead of its default of 1 MiB. All uploads of a client share one
+// connection, so on a slow link the window limits their total per round trip.
+const http2ReceiveWindow = 4<<20 - 1
 
-// listen opens a TCP port. Its error names the flag to change.
+// listen opens a TCP listener on addr. Its errors name the flag that the operator must change.
 func listen(flag, addr string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", addr)
 	if err == nil {
@@ -51,44 +50,44 @@ func listen(flag, addr string) (net.Listener, error) {
 	return nil, fmt.Errorf("--%s %s: %w", flag, addr, err)
 }
 
-// newServer returns an HTTP server for either port; its handler need not know
-// whether TLS is on.
+// newServer returns an HTTP server with the limits that all ports share. It works with and without
+// TLS.
 func newServer(h http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           h,
-		ReadHeaderTimeout: headerTime,
-		IdleTimeout:       idleTime,
-		MaxHeaderBytes:    maxHeader,
-		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: h2Window, MaxReceiveBufferPerStream: h2Window},
+		ReadHeaderTimeout: readHeaderTimeout,
+		IdleTimeout:       idleConnTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: http2ReceiveWindow, MaxReceiveBufferPerStream: http2ReceiveWindow},
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 }
 
-// maxClients bounds the connections of the public port, and the requests in progress on
-// them. Each takes some memory, and a few descriptors: there is at most one client for every
-// clientsPart descriptors.
+// maxClients limits both the connections and the concurrent requests of the public port. Each uses
+// memory and a few file descriptors, so the limit is lowered to one client per filesPerClient
+// descriptors.
 const (
 	maxClients  = 16 << 10
 	clientsPart = 4
 )
 
-// clients keeps clients from using all descriptors of the process, without which neither a
-// blob nor the log of the metadata can be written. At the limit, a new connection replaces
-// the one that has been idle longest; its client can open another. Addresses do not count,
-// since all clients behind a proxy share one.
+// connLimiter keeps clients from exhausting the file descriptors that the node needs to write blobs
+// and the Raft log. At the limit, a new connection evicts the one that has been idle longest, whose
+// client can reconnect. There is no limit per address, because all clients behind a proxy share one.
 type clients struct {
 	most int
 
 	mu      sync.Mutex                 // guards the fields below
-	open    map[net.Conn]*list.Element // of waiting, nil while a request is in progress
-	waiting list.List                  // of net.Conn, in the order in which they began to wait
+	open    map[net.Conn]*list.Element // each connection's element in idle; nil during a request
+	waiting list.List                  // idle connections (net.Conn), longest idle first
 }
 
 func newClients(most int) *clients {
 	return &clients{most: most, open: map[net.Conn]*list.Element{}}
 }
 
-// note is http.Server.ConnState.
+// trackConnState is the http.Server.ConnState hook. At the limit, it closes a new connection if no
+// idle one can be evicted.
 func (c *clients) note(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,8 +96,8 @@ func (c *clients) note(conn net.Conn, state http.ConnState) {
 	}
 	switch state {
 	case http.StateNew:
-		if len(c.open) >= c.most && !c.makeRoom() {
-			hangUp(conn)
+		if len(c.open) >= c.most && !c.evictIdleConn() {
+			closeWithoutTLSAlert(conn)
 			return
 		}
 		c.open[conn] = c.waiting.PushBack(conn)
@@ -111,28 +110,29 @@ func (c *clients) note(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// makeRoom ends the connection that has been idle longest, if there is one.
-func (c *clients) makeRoom() bool {
+// evictIdleConn closes the connection that has been idle longest, and reports whether there was one.
+// The caller holds c.mu.
+func (c *clients) evictIdleConn() bool {
 	e := c.waiting.Front()
 	if e == nil {
 		return false
 	}
 	conn := c.waiting.Remove(e).(net.Conn)
 	delete(c.open, conn)
-	hangUp(conn)
+	closeWithoutTLSAlert(conn)
 	return true
 }
 
-// hangUp closes conn without the closing message of TLS, for which it might have to wait.
-func hangUp(conn net.Conn) {
+// closeWithoutTLSAlert closes conn without sending the TLS close_notify alert, which could block.
+func closeWithoutTLSAlert(conn net.Conn) {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn()
 	}
 	_ = conn.Close()
 }
 
-// bounded makes a request wait while as many are in progress as there may be connections: one
-// HTTP/2 connection can carry hundreds.
+// limitRequests wraps h so that requests wait while c.limit of them are in progress. Limiting
+// connections is not enough, because one HTTP/2 connection can carry hundreds of requests.
 func (c *clients) bounded(h http.Handler) http.Handler {
 	slots := make(chan struct{}, c.most)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -145,22 +145,22 @@ func (c *clients) bounded(h http.Handler) http.Handler {
 	})
 }
 
-// keyPair serves the public certificate and reads it again when its files
-// change, so that a renewal needs no restart. A renewal that is half-written
-// or does not match is logged, and the old pair stays in use.
+// certReloader serves the public port's certificate and reloads it when its files change, so that a
+// renewal needs no restart. If the new files are incomplete or do not match, it logs that and keeps
+// the old pair.
 type keyPair struct {
-	cert, key string
-	log       *slog.Logger
+	certFile, key string
+	log           *slog.Logger
 
-	mu      sync.Mutex // guards the fields below
-	pair    *tls.Certificate
-	stamp   [2]time.Time
-	checked time.Time
+	mu        sync.Mutex // guards the fields below
+	pair      *tls.Certificate
+	modTimes  [2]time.Time
+	checkedAt time.Time
 }
 
-// loadKeyPair reads the files once; an error here is the operator's.
+// newCertReloader loads the certificate and key. Its error is a configuration error.
 func loadKeyPair(cert, key string, log *slog.Logger) (*keyPair, error) {
-	k := &keyPair{cert: cert, key: key, log: log}
+	k := &keyPair{certFile: cert, key: key, log: log}
 	if err := k.read(); err != nil {
 		return nil, fmt.Errorf("--tls-cert, --tls-key: %w", err)
 	}
@@ -168,20 +168,20 @@ func loadKeyPair(cert, key string, log *slog.Logger) (*keyPair, error) {
 }
 
 func (k *keyPair) read() error {
-	stamp, err := k.stamps()
+	stamp, err := k.statModTimes()
 	if err != nil {
 		return err
 	}
-	pair, err := textfile.ReadKeyPair(k.cert, k.key)
+	pair, err := textfile.ReadKeyPair(k.certFile, k.key)
 	if err != nil {
 		return err
 	}
-	k.pair, k.stamp = &pair, stamp
+	k.pair, k.modTimes = &pair, stamp
 	return nil
 }
 
-func (k *keyPair) stamps() (s [2]time.Time, err error) {
-	for i, name := range []string{k.cert, k.key} {
+func (k *keyPair) statModTimes() (s [2]time.Time, err error) {
+	for i, name := range []string{k.certFile, k.key} {
 		info, err := os.Stat(name)
 		if err != nil {
 			return s, err
@@ -191,31 +191,31 @@ func (k *keyPair) stamps() (s [2]time.Time, err error) {
 	return s, nil
 }
 
-// get is tls.Config.GetCertificate. The files are looked at once a second at
-// most, however many handshakes there are.
+// getCertificate is the tls.Config.GetCertificate hook. It checks the files for changes at most once
+// a second.
 func (k *keyPair) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if now := time.Now(); now.Sub(k.checked) > time.Second {
-		k.checked = now
-		if stamp, err := k.stamps(); err == nil && stamp != k.stamp {
+	if now := time.Now(); now.Sub(k.checkedAt) > time.Second {
+		k.checkedAt = now
+		if stamp, err := k.statModTimes(); err == nil && stamp != k.modTimes {
 			if err := k.read(); err != nil {
 				k.log.Warn("the new TLS certificate is invalid; the old one stays in use", "error", err)
 			} else {
-				k.log.Info("TLS certificate reloaded", "file", k.cert)
+				k.log.Info("TLS certificate reloaded", "file", k.certFile)
 			}
 		}
 	}
 	return k.pair, nil
 }
 
-// exposed reports whether addr is reachable from beyond this machine.
-func exposed(addr net.Addr) bool {
+// isReachableFromNetwork reports whether a listener on addr accepts connections from other machines.
+func isReachableFromNetwork(addr net.Addr) bool {
 	tcp, ok := addr.(*net.TCPAddr)
 	return !ok || !tcp.IP.IsLoopback()
 }
 
-// config is the TLS configuration of the public port.
-func (k *keyPair) config() *tls.Config {
+// tlsConfig returns a server configuration that uses the current certificate.
+func (k *keyPair) tlsConfig() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: k.get, NextProtos: []string{"h2", "http/1.1"}}
 }

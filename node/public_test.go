@@ -123,8 +123,8 @@ func TestHTTP2Window(t *testing.T) {
 			ofConnection += binary.BigEndian.Uint32(payload)
 		}
 	}
-	if ofStream != h2Window || ofConnection != h2Window {
-		t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, h2Window)
+	if ofStream != http2ReceiveWindow || ofConnection != http2ReceiveWindow {
+		t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, http2ReceiveWindow)
 	}
 }
 

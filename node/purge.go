@@ -9,25 +9,25 @@ import (
 	"time"
 )
 
-// purgePath is where a member asks another to delete the blobs that nothing names, however
-// new they are.
+// purgePath is the peer route that makes a member delete all unreferenced blobs, however recent they
+// are.
 const purgePath = "/node/purge"
 
-// purgeTime is how long the members may take. The command waits for a minute.
-const purgeTime = 45 * time.Second
+// purgeTimeout limits a purge on all members. It is below the minute that the command waits.
+const purgeTimeout = 45 * time.Second
 
 // DropUnneeded implements api.Dropper.
 func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
 		return done, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, purgeTime)
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, m := range n.catalog.Members() {
-		asking.Go(func() {
-			freed, err := n.purgeAt(ctx, m.ID)
+		wg.Go(func() {
+			freed, err := n.purgeBlobsOnMember(ctx, m.ID)
 			mu.Lock()
 			defer mu.Unlock()
 			done.Bytes += freed
@@ -37,13 +37,14 @@ func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	slices.Sort(done.Unfinished)
 	return done, nil
 }
 
-// purgeAt returns how many bytes a member has freed.
-func (n *Node) purgeAt(ctx context.Context, id string) (freed int64, err error) {
+// purgeBlobsOnMember deletes the unreferenced blobs of the member id, which may be this node, and
+// returns the bytes freed.
+func (n *Node) purgeBlobsOnMember(ctx context.Context, id string) (freed int64, err error) {
 	if id == n.id() {
 		return n.blobs.Purge(ctx, n.catalog.Fence)
 	}
@@ -51,12 +52,12 @@ func (n *Node) purgeAt(ctx context.Context, id string) (freed int64, err error) 
 	return freed, err
 }
 
-// servePurge answers purgePath.
+// servePurge handles purgePath and responds with the bytes freed.
 func (n *Node) servePurge(w http.ResponseWriter, r *http.Request) {
-	freed, err := n.purgeAt(r.Context(), n.id())
+	freed, err := n.purgeBlobsOnMember(r.Context(), n.id())
 	if err != nil {
 		refuse(w, err)
 		return
 	}
-	_ = json.NewEncoder(w).Encode(freed) // the member that asked is gone
+	_ = json.NewEncoder(w).Encode(freed) // fails only if the caller has disconnected
 }

@@ -12,31 +12,31 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Recovery says how a stopped node continues after the mesh has permanently lost its quorum.
+// Recovery holds the options of Recover, which lets a stopped node continue after the mesh has
+// permanently lost its quorum.
 type Recovery struct {
-	Data string // data folder of this node
-	// Voters names the members that stay, in the same order at each of them. The metadata
-	// of the first is that of the mesh from then on.
+	Data string // data directory of this node
+	// Voters names the members that stay, in the same order on each of them. The mesh continues with
+	// the metadata of the first.
 	Voters []string
-	Yes    bool // do it; else only report
+	Yes    bool // apply the recovery; false is a dry run
 	Log    *slog.Logger
 }
 
-// Recovered is what a node's folder holds, and what was done, or would be done.
+// Recovered describes a node's data directory and what Recover did, or would do in a dry run.
 type Recovered struct {
-	Name         string         // of this node
-	Mesh         string         // UUID
-	Epoch        metadata.Epoch // the one that this node is of now
-	Index, Term  uint64         // of the last entry that its log held
+	Name         string         // name of this node
+	Mesh         string         // UUID of the mesh
+	Epoch        metadata.Epoch // this node's current epoch
+	Index, Term  uint64         // position of the last entry in its Raft log
 	Written      time.Time      // when the last command was written
-	First        bool           // the mesh continues with its metadata; else that is set aside
-	Aside        string         // where the metadata is then
-	Kept, Buried []string       // names of members
+	First        bool           // the mesh continues with this node's metadata; if false, the metadata is set aside
+	Aside        string         // directory of the metadata that was set aside
+	Kept, Buried []string       // names of the members that stay, and of those that are removed
 }
 
-// Recover begins a new epoch of the mesh without the members that are not named, or moves
-// this node into it. All named nodes must be stopped. It can be repeated after an
-// interruption.
+// Recover starts a new epoch of the mesh with only the named members, or prepares this node to join
+// that epoch. All named nodes must be stopped. It is safe to repeat after an interruption.
 func Recover(r Recovery) (Recovered, error) {
 	if _, err := os.Stat(r.Data); err != nil {
 		return Recovered{}, fmt.Errorf("data folder: %w", err)
@@ -46,22 +46,22 @@ func Recover(r Recovery) (Recovered, error) {
 		return Recovered{}, err
 	}
 	defer f.close()
-	known := f.known()
-	cfg := metadata.RecoverConfig{Dir: f.path(catalogFolder), ID: known.ID, DryRun: true, Log: r.Log}
-	seen, aside, err := lookFirst(cfg, known)
+	state := f.known()
+	cfg := metadata.RecoverConfig{Dir: f.path(catalogFolder), ID: state.ID, DryRun: true, Log: r.Log}
+	found, aside, err := inspectMetadata(cfg, state)
 	if err != nil {
 		return Recovered{}, err
 	}
-	name, keep, err := r.choose(seen, cfg.ID)
+	name, keep, err := r.resolveVoters(found, cfg.ID)
 	if err != nil {
 		return Recovered{}, err
 	}
-	epoch := cmp.Or(known.Epoch, known.After)
+	epoch := cmp.Or(state.Epoch, state.After)
 	out := Recovered{
-		Name: name, Mesh: seen.Cluster.ID, Epoch: epoch, First: name == r.Voters[0], Aside: aside,
-		Index: seen.Index, Term: seen.Term, Written: seen.LogTime,
+		Name: name, Mesh: found.Cluster.ID, Epoch: epoch, First: name == r.Voters[0], Aside: aside,
+		Index: found.Index, Term: found.Term, Written: found.LogTime,
 	}
-	for _, m := range append(seen.Kept, seen.Buried...) {
+	for _, m := range append(found.Kept, found.Buried...) {
 		if slices.Contains(keep, m.ID) {
 			out.Kept = append(out.Kept, m.Name)
 		} else {
@@ -80,48 +80,49 @@ func Recover(r Recovery) (Recovered, error) {
 	case !r.Yes, aside != "":
 		return out, nil
 	case out.First:
-		// The folder names the new epoch last: a node that was interrupted
-		// does not start, and finds out here how far it came.
-		mesh := seen.Cluster
-		if seen.Unfinished || mesh.Epoch == epoch {
+		// node.json gets the new epoch last. After an interruption the node therefore refuses to
+		// start, and this comparison shows whether the metadata was already recovered.
+		mesh := found.Cluster
+		if found.Unfinished || mesh.Epoch == epoch {
 			cfg.DryRun, cfg.Keep = false, keep
-			if seen, err = metadata.Recover(cfg); err != nil {
+			if found, err = metadata.Recover(cfg); err != nil {
 				return out, err
 			}
-			mesh = seen.Cluster
+			mesh = found.Cluster
 		}
 		out.Epoch = mesh.Epoch
-		return out, f.enter(mesh, false)
+		return out, f.saveMembership(mesh, false)
 	}
-	if err := f.giveUp(seen.Cluster); err != nil {
+	if err := f.savePendingRejoin(found.Cluster); err != nil {
 		return out, err
 	}
 	out.Aside, err = metadata.SetAside(cfg.Dir)
 	return out, err
 }
 
-// lookFirst returns what a recovery would begin with. For a node whose metadata was set aside
-// before, that is the one set aside.
-func lookFirst(cfg metadata.RecoverConfig, known record) (seen metadata.Recovered, aside string, err error) {
-	seen, err = metadata.Recover(cfg)
-	if err == nil || known.Returning == "" {
-		return seen, "", err
+// inspectMetadata reads the metadata that a recovery would start from; cfg must be a dry run. If an
+// earlier recovery set the metadata aside, it reads that copy and returns its directory.
+func inspectMetadata(cfg metadata.RecoverConfig, state nodeState) (found metadata.Recovered, aside string, err error) {
+	found, err = metadata.Recover(cfg)
+	if err == nil || state.Returning == "" {
+		return found, "", err
 	}
 	if aside = metadata.Aside(cfg.Dir); aside == "" {
-		return seen, "", err
+		return found, "", err
 	}
 	cfg.Dir = aside
-	seen, err = metadata.Recover(cfg)
-	return seen, aside, err
+	found, err = metadata.Recover(cfg)
+	return found, aside, err
 }
 
-// choose returns this node's name and the UUIDs of all that stay.
-func (r Recovery) choose(seen metadata.Recovered, id string) (name string, keep []string, err error) {
+// resolveVoters returns the name of the node id and the UUIDs of r.Voters. It fails if a voter is
+// unknown or id is not among them.
+func (r Recovery) resolveVoters(found metadata.Recovered, id string) (name string, keep []string, err error) {
 	if len(r.Voters) == 0 {
 		return "", nil, errors.New("name the members that stay")
 	}
-	ids := map[string]string{} // by name
-	for _, m := range append(seen.Kept, seen.Buried...) {
+	ids := map[string]string{} // name -> UUID
+	for _, m := range append(found.Kept, found.Buried...) {
 		ids[m.Name] = m.ID
 		if m.ID == id {
 			name = m.Name

@@ -99,17 +99,17 @@ func (c *cluster) refusesRemoved(d *trust.Dialer, n *Node) {
 	as := &Node{trust: d.Trust, joinClient: d.Client(false)}
 	defer as.joinClient.CloseIdleConnections()
 	c.await(n.cfg.Name+" to say that it is gone", func() error { // which it says only while it can prove it
-		if g, err := as.hello(t.Context(), n.id()); err != nil || !g.Gone {
+		if g, err := as.fetchHello(t.Context(), n.id()); err != nil || !g.Gone {
 			return fmt.Errorf("%+v: %w", g, err)
 		}
 		return nil
 	})
 	// Its own address is free again and answers as itself.
-	self := n.self()
+	self := n.selfMember()
 	self.Name, self.Address = "back", servePeer(t, d.Trust)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	if err := as.askJoin(ctx, http.MethodPost, n.id(), joinPath, request{Member: self}, new(admission)); !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "removed") {
+	if err := as.callJoinEndpoint(ctx, http.MethodPost, n.id(), joinPath, joinRequest{Member: self}, new(joinResponse)); !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "removed") {
 		t.Errorf("%s lets it in again: %v", n.cfg.Name, err)
 	}
 }

@@ -70,7 +70,7 @@ func TestTwoRecoveries(t *testing.T) {
 		if len(n.catalog.Members()) != 2 {
 			t.Errorf("%s knows %d members", n.cfg.Name, len(n.catalog.Members()))
 		}
-		if got, err := n.hello(t.Context(), other.id()); err == nil {
+		if got, err := n.fetchHello(t.Context(), other.id()); err == nil {
 			t.Errorf("%s, of epoch %s, was greeted by %+v", n.cfg.Name, n.catalog.Cluster().Epoch, got)
 		}
 		body := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[]}`, v1.MediaTypeImageIndex)

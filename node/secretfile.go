@@ -5,11 +5,11 @@ import (
 	"runtime"
 )
 
-// adviseOnSecret warns of what is probably a mistake about a secret file that was there
-// before the node was started.
+// warnOfSecretFile logs likely mistakes with an existing secret file: it is accessible to all users,
+// or this node is about to create a new mesh with it.
 func (n *Node) adviseOnSecret(founds bool) {
 	info, err := os.Stat(n.cfg.SecretFile)
-	if err != nil { // there is none yet, or the node says why when it reads it
+	if err != nil { // the file does not exist yet, or reading it will report the error
 		return
 	}
 	if runtime.GOOS != "windows" && info.Mode().Perm()&0o007 != 0 {

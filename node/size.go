@@ -2,7 +2,8 @@ package node
 
 import "fmt"
 
-// FormatSize formats n bytes for people; -1 is an unknown number.
+// FormatSize formats n bytes with a binary unit, such as "1.5 MiB". A negative n means unknown and
+// gives "-".
 func FormatSize(n int64) string {
 	switch {
 	case n < 0:

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// statusReport is a Status together with the details of its notes, which only the web pages show.
+// statusReport is a Status together with the details of its warnings, which only the web pages show.
 type statusReport struct {
 	Status
 	notes []note
@@ -20,12 +20,12 @@ func (n *Node) Status(ctx context.Context) Status { return n.buildStatusReport(c
 
 func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	raft, c := n.catalog.Status(), n.catalog.Cluster()
-	seen := n.look(ctx)
+	snapshot := n.cachedMeshSnapshot(ctx)
 	s := Status{
-		Copies:         seen.copies,
-		Zones:          seen.zones,
-		Transfers:      seen.transfers,
-		TransfersTotal: seen.total,
+		Copies:         snapshot.copies,
+		Zones:          snapshot.zones,
+		Transfers:      snapshot.transfers,
+		TransfersTotal: snapshot.total,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
 		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter},
@@ -34,9 +34,9 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Term:    raft.Term,
 		Commit:  raft.Commit,
 		Applied: raft.Applied,
-		Members: n.memberStatus(raft, seen),
+		Members: n.buildMemberStatuses(raft, snapshot),
 	}
-	s.Votes = votesOf(s.Members)
+	s.Votes = summarizeVoters(s.Members)
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
 		s.Health = err.Error()
@@ -45,20 +45,21 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	} else if raft.Leader == "" {
 		s.Health = "no leader: pulls are served, pushes are refused"
 	}
-	notes := n.notes(s, seen)
+	notes := n.notes(s, snapshot)
 	for _, one := range notes {
 		s.Notes = append(s.Notes, one.line)
 	}
 	return statusReport{Status: s, notes: notes}
 }
 
-// statusFor is Status, without digests for a client that may not see them.
+// statusForClient returns the status. Unless digests is set, it removes digests and the messages
+// that may contain them.
 func (n *Node) statusFor(ctx context.Context, digests bool) Status {
 	s := n.Status(ctx)
 	if digests {
 		return s
 	}
-	s.Transfers = slices.Clone(s.Transfers) // one look answers all requests
+	s.Transfers = slices.Clone(s.Transfers) // the slice belongs to the cached snapshot, which other requests share
 	for i := range s.Transfers {
 		s.Transfers[i].Digest = ""
 	}
@@ -70,8 +71,8 @@ func (n *Node) statusFor(ctx context.Context, digests bool) Status {
 	return s
 }
 
-// standing returns MemberStatus.Standing.
-func standing(m metadata.Member) string {
+// placementStanding returns the value of MemberStatus.Standing for m: "in", "out" or "draining".
+func placementStanding(m metadata.Member) string {
 	switch {
 	case m.Draining:
 		return "draining"
@@ -81,12 +82,12 @@ func standing(m metadata.Member) string {
 	return "in"
 }
 
-func (n *Node) memberStatus(raft metadata.Status, seen seen) []MemberStatus {
+func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot seen) []MemberStatus {
 	alive := n.members.Alive()
 	out := []MemberStatus{}
 	for _, m := range n.catalog.Members() {
-		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: standing(m), Address: m.Address, ClockAhead: seen.clocks[m.ID].Round(time.Second), NoVote: m.NoVote}
-		if a, said := seen.about[m.ID]; said {
+		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote}
+		if a, ok := snapshot.about[m.ID]; ok {
 			state.Version, state.Level, state.Disk, state.CertificateExpires = a.Version, a.Level, a.Disk, a.CertificateExpires
 			if len(a.Failures) > 0 {
 				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}

@@ -8,66 +8,67 @@ import (
 	"time"
 )
 
-// troubleEvery is how often a node checks for troubles to log.
+// healthCheckInterval is how often a node runs its health checks to log their changes.
 const troubleEvery = 10 * time.Second
 
-// certificateNotice is how long before its end the public certificate is a
-// trouble, at most.
-const certificateNotice = 14 * 24 * time.Hour
+// certExpiryWarningPeriod is the longest time before the public certificate's expiry at which a
+// warning appears.
+const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
-// trouble is a state that an operator must end. The node logs a line when it begins and one
-// when it is over; the status shows it as long as it lasts.
-type trouble struct {
-	begins, ends string
-	look         func() string // what the trouble is and what to do; "" where there is none
+// healthCheck detects a local problem that an operator must fix. The node logs failMessage when the
+// problem begins and recoverMessage when it ends. The status shows it in between.
+type healthCheck struct {
+	failMessage, recoverMessage string
+	problem                     func() string // describes the problem and its remedy; "" while the check passes
 }
 
-func (n *Node) troubles() []trouble {
-	return []trouble{
-		{"pushes are refused", "pushes are accepted again", n.fullDisk},
+func (n *Node) troubles() []healthCheck {
+	return []healthCheck{
+		{"pushes are refused", "pushes are accepted again", n.diskFullProblem},
 		{"the certificate of the public port must be renewed", "the certificate of the public port was renewed", func() string {
-			return certificateTrouble(n.certificate(), time.Now())
+			return certExpiryProblem(n.certificate(), time.Now())
 		}},
-		{"no other member answers", "other members answer again", n.cutOff},
+		{"no other member answers", "other members answer again", n.isolationProblem},
 	}
 }
 
-// troubleNotes is the notes of the status about troubles, but for the one that its health
-// names already.
+// localProblemWarnings returns a warning for each failing health check, except one that s.Health
+// already reports.
 func (n *Node) troubleNotes(s Status) (notes []note) {
 	for _, t := range n.troubles() {
-		if line := t.look(); line != "" && line != s.Health {
-			notes = append(notes, note{line: line, wrong: t.begins, more: seeStatus})
+		if line := t.problem(); line != "" && line != s.Health {
+			notes = append(notes, note{line: line, wrong: t.failMessage, more: seeStatus})
 		}
 	}
 	return notes
 }
 
-// watchTroubles returns a round that logs what changed since the last one.
-func watchTroubles(all []trouble, log *slog.Logger) func(context.Context) {
+// newHealthChangeLogger returns a background task that runs the checks and logs those that have
+// failed or recovered since its last run.
+func watchTroubles(all []healthCheck, log *slog.Logger) func(context.Context) {
 	had := make([]bool, len(all))
 	return func(context.Context) {
 		for i, t := range all {
-			line := t.look()
+			line := t.problem()
 			switch {
 			case line != "" && !had[i]:
-				log.Warn(t.begins, "reason", line)
+				log.Warn(t.failMessage, "reason", line)
 			case line == "" && had[i]:
-				log.Info(t.ends)
+				log.Info(t.recoverMessage)
 			}
 			had[i] = line != ""
 		}
 	}
 }
 
-func (n *Node) fullDisk() string {
+func (n *Node) diskFullProblem() string {
 	if err := n.disk.Full(); err != nil {
 		return err.Error()
 	}
 	return ""
 }
 
-// certificate returns the certificate of the public port, nil where there is none.
+// publicCertificate returns the certificate of the public port, or nil without TLS.
 func (n *Node) certificate() *x509.Certificate {
 	if n.pair == nil {
 		return nil
@@ -79,16 +80,17 @@ func (n *Node) certificate() *x509.Certificate {
 	return pair.Leaf
 }
 
-// certificateTrouble reports a certificate that a program renews only once that is late:
-// programs renew when a third of its life is left.
-func certificateTrouble(c *x509.Certificate, now time.Time) string {
+// certExpiryProblem returns a message if c has expired or expires soon, otherwise "". Automatic
+// renewal happens when a third of the lifetime is left, so the message appears only in the last
+// sixth, when renewal is overdue.
+func certExpiryProblem(c *x509.Certificate, now time.Time) string {
 	if c == nil {
 		return ""
 	}
-	notice := min(certificateNotice, c.NotAfter.Sub(c.NotBefore)/6)
+	warnPeriod := min(certExpiryWarningPeriod, c.NotAfter.Sub(c.NotBefore)/6)
 	expires := "expires"
 	switch left := c.NotAfter.Sub(now); {
-	case left > notice:
+	case left > warnPeriod:
 		return ""
 	case left <= 0:
 		expires = "expired"
@@ -97,10 +99,10 @@ func certificateTrouble(c *x509.Certificate, now time.Time) string {
 		expires, c.NotAfter.UTC().Format(time.DateTime))
 }
 
-// cutOff reports a member that reaches no other, as when all machines were moved to another
-// network at once.
-func (n *Node) cutOff() string {
-	silence := outOfTouch
+// isolationProblem returns a message if this member reaches no other member, for example after all
+// machines moved to another network at once. Otherwise it returns "".
+func (n *Node) isolationProblem() string {
+	silence := leaderSilenceTimeout
 	if n.cfg.Quick {
 		silence = time.Second
 	}

@@ -166,7 +166,7 @@ func TestJoinRefused(t *testing.T) {
 }
 
 func TestErrorsOfTheDoor(t *testing.T) {
-	if !errors.Is(final{mesh.ErrSecret}, mesh.ErrSecret) || !errors.Is(oci.DecodeError(oci.EncodeError(oci.ErrDenied.Because("x"))), oci.ErrDenied) {
+	if !errors.Is(permanentError{mesh.ErrSecret}, mesh.ErrSecret) || !errors.Is(oci.DecodeError(oci.EncodeError(oci.ErrDenied.Because("x"))), oci.ErrDenied) {
 		t.Error("a refusal loses its kind on the way")
 	}
 }

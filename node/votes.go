@@ -7,18 +7,18 @@ import (
 	"strings"
 )
 
-// votesOf counts the voters and their zones.
-func votesOf(members []MemberStatus) VotesStatus {
+// summarizeVoters counts the voters and works out which failures the quorum survives.
+func summarizeVoters(members []MemberStatus) VotesStatus {
 	var v VotesStatus
-	up := map[string]int{} // voters, by zone
+	up := map[string]int{} // zone -> number of voters that are up
 	zones := map[string]bool{}
 	for _, m := range members {
 		zones[m.Zone] = true
-		if !votes(m) {
+		if !isVoter(m) {
 			continue
 		}
 		v.Voters++
-		up[m.Zone] += 0 // a zone with votes, also where none is up
+		up[m.Zone] += 0 // list the zone even if none of its voters is up
 		if m.State == "up" {
 			up[m.Zone]++
 		} else {
@@ -39,25 +39,26 @@ func votesOf(members []MemberStatus) VotesStatus {
 		v.Summary += fmt.Sprintf(" (%d down)", v.Down)
 	}
 	if len(zones) > 1 {
-		v.Summary += ", " + places(slices.Sorted(maps.Keys(up)), v.Voters)
+		v.Summary += ", " + describeVoterZones(slices.Sorted(maps.Keys(up)), v.Voters)
 	}
 	v.Summary += ": " + quorumOutlook(v, len(zones))
 	return v
 }
 
-func votes(m MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
+func isVoter(m MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
 
-func places(zones []string, voters int) string {
+func describeVoterZones(zones []string, voters int) string {
 	switch {
 	case len(zones) > 1:
-		return "in zones " + enumerate(zones, "and")
+		return "in zones " + joinWithConjunction(zones, "and")
 	case voters > 1:
 		return "all in zone " + zones[0]
 	}
 	return "in zone " + zones[0]
 }
 
-// quorumOutlook says which failures pushes survive, in a mesh with so many zones.
+// describeFaultTolerance returns a phrase that says which failures pushes survive. zones is the
+// number of zones in the mesh.
 func quorumOutlook(v VotesStatus, zones int) string {
 	switch {
 	case v.Spare < 0 && v.Voters == 1:
@@ -85,28 +86,28 @@ func quorumOutlook(v VotesStatus, zones int) string {
 	case zones == 1:
 		return s
 	case len(v.NeededZones) > 0:
-		return s + ", but not without zone " + enumerate(v.NeededZones, "or")
+		return s + ", but not without zone " + joinWithConjunction(v.NeededZones, "or")
 	}
 	return s + ", or any one zone"
 }
 
-// enumerate writes names as a sentence does.
-func enumerate(names []string, word string) string {
+// joinWithConjunction lists names as in "a, b and c".
+func joinWithConjunction(names []string, conjunction string) string {
 	last := len(names) - 1
 	if last < 1 {
 		return strings.Join(names, "")
 	}
-	return strings.Join(names[:last], ", ") + " " + word + " " + names[last]
+	return strings.Join(names[:last], ", ") + " " + conjunction + " " + names[last]
 }
 
-// betterVotes warns where the next failure would stop pushes although other members that are
-// up could vote.
+// voterPlacementWarnings warns if the loss of one voter or zone would stop pushes although other
+// running members could vote.
 func betterVotes(s Status) []string {
-	var free, barred, owners int // members without a vote; those that run with --voter=false; those with a weight that may vote
+	var free, barred, owners int // running non-voters that may vote; those with --voter=false; members with a weight that may vote
 	up := s.Votes.Voters - s.Votes.Down
-	zones := map[string]bool{} // that could have a vote
+	zones := map[string]bool{} // zones with a running member that may vote
 	for _, m := range s.Members {
-		may := !m.NoVote || votes(m)
+		may := !m.NoVote || isVoter(m)
 		if m.Standing == "draining" {
 			continue
 		}
@@ -120,7 +121,7 @@ func betterVotes(s Status) []string {
 			zones[m.Zone] = true
 		}
 		switch {
-		case votes(m):
+		case isVoter(m):
 		case m.NoVote:
 			barred++
 		default:
@@ -128,29 +129,29 @@ func betterVotes(s Status) []string {
 		}
 	}
 	switch {
-	case s.Votes.Voters == 0 || s.Votes.Spare < 0 || up+free+barred < 3: // two votes are no better than one
+	case s.Votes.Voters == 0 || s.Votes.Spare < 0 || up+free+barred < 3: // two voters tolerate no more failures than one
 		return nil
 	case s.Votes.Spare == 0 && free+barred > 0:
 		which := "a voter"
 		if s.Votes.Down > 0 {
 			which = "one more voter"
 		}
-		return []string{fmt.Sprintf("pushes stop if %s is lost, although %d more members could vote: %s", which, free+barred, giveVotes(up, free, owners))}
+		return []string{fmt.Sprintf("pushes stop if %s is lost, although %d more members could vote: %s", which, free+barred, adviceForMoreVoters(up, free, owners))}
 	case len(s.Votes.NeededZones) > 0 && len(zones) > 2:
 		return []string{fmt.Sprintf("the loss of zone %s stops pushes, although members in %d zones could vote: votes are spread over zones once three of them have about as many nodes",
-			enumerate(s.Votes.NeededZones, "or"), len(zones))}
+			joinWithConjunction(s.Votes.NeededZones, "or"), len(zones))}
 	}
 	return nil
 }
 
-// giveVotes says how more members become voters, where so many voters are up and so many
-// others may vote.
-func giveVotes(up, free, owners int) string {
+// adviceForMoreVoters tells the operator how to get more voters. eligible counts the running
+// non-voters that may vote, and owners the members with a weight that may vote.
+func adviceForMoreVoters(votersUp, eligible, owners int) string {
 	switch {
-	case free > 0 && owners == 1:
+	case eligible > 0 && owners == 1:
 		return "start a second one with a --weight above 0"
-	case up+free < 3 || free == 0:
-		return fmt.Sprintf("start %d of them without --voter=false", max(1, 3-up-free))
+	case votersUp+eligible < 3 || eligible == 0:
+		return fmt.Sprintf("start %d of them without --voter=false", max(1, 3-votersUp-eligible))
 	}
 	return "they become voters once they have caught up; if this lasts, see the leader's log"
 }

@@ -72,7 +72,7 @@ func TestVotesStatus(t *testing.T) {
 		{"a:lead a:vote", "2: pushes stop if one of them is lost", 0, "a", ""}, // while a pair gets its votes
 	} {
 		s := Status{Members: voting(row.members)}
-		s.Votes = votesOf(s.Members)
+		s.Votes = summarizeVoters(s.Members)
 		if v := s.Votes; v.Summary != row.summary || v.Spare != row.spare || !slices.Equal(v.NeededZones, strings.Fields(row.needed)) {
 			t.Errorf("%s:\n got %q, spare %d, needed %q\nwant %q, spare %d, needed %q", row.members, v.Summary, v.Spare, v.NeededZones, row.summary, row.spare, row.needed)
 		}
