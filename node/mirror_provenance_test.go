@@ -190,3 +190,19 @@ func TestSharedLayerCrossesOnce(t *testing.T) {
 	closed.Manifest("p/sparse", oci.TypeImage, own.manifest, "v") // names the layer without having it
 	getLayer(http.StatusNotFound, "closed.test/p/sparse", own)
 }
+
+// TestLyingUpstreamOpensNoUntaggedBlob: a blob that a restricted repository got by digest alone
+// is protected, although no manifest of that repository names it.
+func TestLyingUpstreamOpensNoUntaggedBlob(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s, img := c.outside(0, registrytest.Plain), newImage(10_000)
+	blob := "/blobs/" + img.offer(s, "app").String()
+	c.lyingUpstream("portal.test", img)
+	c.restrictTo("portal.test/**")
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/"+s.Host+"/app"+blob, nil, "Authorization", annLogin)
+	c.awaitCopies(img.largest(), 1)
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/"+s.Host+"/app"+blob, nil, "Authorization", annLogin) // recorded by now
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/portal.test/x/manifests/v", nil)
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x"+blob, nil)
+}

@@ -117,7 +117,7 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 		owner := upstreams.Lookup(other)
 		return owner != nil && owner.Folder == u.Folder
 	}
-	restricted := slices.DeleteFunc(slices.Clone(naming), func(other string) bool { return other == repo || m.isPublic(other) })
+	restricted := slices.DeleteFunc(slices.Concat(naming, recorded), func(other string) bool { return other == repo || m.isPublic(other) })
 	// A link in a sibling shows nothing: the blob may have been pushed while the upstream was offline.
 	isFromUpstream := slices.ContainsFunc(recorded, isSibling) ||
 		len(linking) == 0 && !slices.ContainsFunc(restricted, func(other string) bool { return !isSibling(other) })
