@@ -1,9 +1,11 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net/http"
+	"strconv"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -117,9 +119,7 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 // serveContent sends the content with digest d, with support for ranges and conditional requests.
 // The content never changes, so the digest is a strong ETag.
 func serveContent(w http.ResponseWriter, r *http.Request, d digest.Digest, content io.ReadSeeker) error {
-	h := w.Header()
-	h.Set("Docker-Content-Digest", d.String())
-	h.Set("ETag", `"`+d.String()+`"`)
+	setDigestHeaders(w.Header(), d)
 	if r.Method == http.MethodHead {
 		r.Header.Del("Range") // RFC 9110, 14.2: ranges apply only to GET, and HEAD must report the full length
 	}
@@ -129,6 +129,29 @@ func serveContent(w http.ResponseWriter, r *http.Request, d digest.Digest, conte
 		return oci.ErrRangeInvalid
 	}
 	return nil
+}
+
+func setDigestHeaders(h http.Header, d digest.Digest) {
+	h.Set("Docker-Content-Digest", d.String())
+	h.Set("Etag", `"`+d.String()+`"`)
+}
+
+// serveBytes is serveContent for content in memory. A request without a range or a precondition
+// gets the same response without the seeks and the copy of http.ServeContent.
+func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content []byte) error {
+	if r.Header["Range"] != nil || r.Header["If-Match"] != nil || r.Header["If-None-Match"] != nil {
+		return serveContent(w, r, d, bytes.NewReader(content))
+	}
+	h := w.Header()
+	setDigestHeaders(h, d)
+	h.Set("Accept-Ranges", "bytes")
+	h.Set("Content-Length", strconv.Itoa(len(content)))
+	w.WriteHeader(http.StatusOK)
+	if r.Method == http.MethodHead {
+		return nil
+	}
+	_, err := w.Write(content)
+	return err
 }
 
 // serveHeadFromSize responds to a HEAD request without opening the content.

@@ -49,7 +49,7 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", m.MediaType)
 	switch {
 	case m.Body != nil:
-		return serveContent(w, r, m.Digest, bytes.NewReader(m.Body))
+		return serveBytes(w, r, m.Digest, m.Body)
 	case r.Method == http.MethodHead:
 		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}

@@ -298,5 +298,10 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 			level = slog.LevelWarn
 		}
 	}
-	s.Log.LogAttrs(r.Context(), level, "request", attrs...)
+	// Logger.LogAttrs would look up its caller for every request.
+	if handler := s.Log.Handler(); handler.Enabled(r.Context(), level) {
+		record := slog.NewRecord(time.Now(), level, "request", 0)
+		record.AddAttrs(attrs...)
+		_ = handler.Handle(r.Context(), record)
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -249,49 +248,49 @@ func checkDescriptor(field string, d Descriptor) (Descriptor, error) {
 
 // checkDuplicateKeys rejects a JSON object with a repeated key, because some parsers use the first
 // value and others the last. At the top level it ignores case, as Go's parser and therefore most
-// clients do. The body must already have passed encoding/json, which limits its depth.
+// clients do. The body must already have passed encoding/json.
+//
+// It scans the bytes, because json.Decoder.Token takes as long as all the rest of ParseManifest.
+// In valid JSON, a colon outside of a string always follows a key.
 func checkDuplicateKeys(body []byte) error {
-	dec := json.NewDecoder(bytes.NewReader(body))
-	dec.UseNumber()
-	if err := checkDuplicateKeysInValue(dec, foldCase); err != nil {
-		return ErrManifestInvalid.Because("invalid manifest: %v", err)
+	var seen []map[string]bool // keys of each open object, outermost first
+	var lastString []byte      // with its quotes
+	for i := 0; i < len(body); i++ {
+		switch body[i] {
+		case '{':
+			seen = append(seen, map[string]bool{})
+		case '}':
+			seen = seen[:len(seen)-1]
+		case '"':
+			start := i
+			for i++; body[i] != '"'; i++ {
+				if body[i] == '\\' {
+					i++
+				}
+			}
+			lastString = body[start : i+1]
+		case ':':
+			key, keys := unquoteJSON(lastString), seen[len(seen)-1]
+			if len(seen) == 1 {
+				key = foldCase(key)
+			}
+			if keys[key] {
+				return ErrManifestInvalid.Because("invalid manifest: the key %.100q appears twice", key)
+			}
+			keys[key] = true
+		}
 	}
 	return nil
 }
 
-// checkDuplicateKeysInValue consumes one JSON value and checks all objects in it. normalizeKey
-// applies only to the keys of the outermost object.
-func checkDuplicateKeysInValue(dec *json.Decoder, normalizeKey func(string) string) error {
-	token, err := dec.Token()
-	if err != nil {
-		return err
+// unquoteJSON returns the value of a valid JSON string.
+func unquoteJSON(quoted []byte) string {
+	if !bytes.ContainsRune(quoted, '\\') {
+		return string(quoted[1 : len(quoted)-1])
 	}
-	open, ok := token.(json.Delim)
-	if !ok {
-		return nil
-	}
-	var seen map[string]bool
-	for dec.More() {
-		if open == '{' {
-			if seen == nil {
-				seen = map[string]bool{}
-			}
-			token, err := dec.Token()
-			if err != nil {
-				return err
-			}
-			key := normalizeKey(token.(string)) // an object key is always a string
-			if seen[key] {
-				return fmt.Errorf("the key %.100q appears twice", key)
-			}
-			seen[key] = true
-		}
-		if err := checkDuplicateKeysInValue(dec, strings.Clone); err != nil {
-			return err
-		}
-	}
-	_, err = dec.Token() // consume the closing bracket
-	return err
+	var value string
+	_ = json.Unmarshal(quoted, &value) // cannot fail for a valid string
+	return value
 }
 
 // foldCase returns the same string for all keys that encoding/json treats as the same field.

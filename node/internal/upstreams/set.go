@@ -131,7 +131,8 @@ func (s Set) Resolve(host, name string) (repo string, isMirrored bool) {
 	first, rest, hasFolder := strings.Cut(name, "/")
 	folder := FolderOf(first)
 	switch {
-	case host == "" && !hasFolder:
+	case host == "" && (!hasFolder || folder == first && folder != dockerHub && s.byFolder[Wildcard] == nil):
+		// The name needs no rewriting. Every registry request gets here several times.
 		return name, s.Lookup(name) != nil
 	case host != "" && (!hasFolder || folder != FolderOf(host)):
 		folder, rest = FolderOf(host), name
