@@ -2,25 +2,17 @@
 # Upgrades a mesh of three real processes, node by node, from the released build to the build of this tree, while clients push
 # and pull. The mesh holds everything that the release can hold; nothing of it may be lost or change, and logins, uploads and
 # commands of either build go on working. Then a backup that the release made is restored into a new mesh. What the release
-# offered (commands, flags, metrics, JSON fields) must still be there. The release is built from the git history, unless
-# RELEASED names a binary of it.
+# offered (commands, flags, metrics, JSON fields) must still be there.
+#
+# The check runs once for each released commit, built from the git history. RELEASES names other commits, and RELEASED names
+# one binary to use instead.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-release=8d3898f # the commit that is released
 image=application/vnd.oci.image
 docker=application/vnd.docker
 sent=$work/sent # the answer to the latest request
-
-# build_release FILE: builds flotilla as it was released.
-build_release() {
-  git -C "$root" cat-file -e "$release^{commit}" 2>/dev/null ||
-    die "this clone lacks the released commit $release: run \"git fetch --unshallow\" in a clone, or set RELEASED to a binary of it"
-  mkdir "$work/release"
-  git -C "$root" archive "$release" | tar -x -C "$work/release"
-  CGO_ENABLED=0 go build -C "$work/release" -trimpath -buildvcs=false -o "$1" ./cmd/flotilla
-}
 
 # send STATUS CURL-ARGUMENTS...: sends a request, again where the node says 503, and expects that status.
 send() {
@@ -156,10 +148,55 @@ begin_uploads() {
 # upload_path: where the upload goes on, as the latest answer has it.
 upload_path() { sed -nE 's/\r$//; s|^location: (https?://[^/]*)?||Ip' "$sent.headers"; }
 
+# has_mirror: the release can mirror other registries. The first one could not.
+has_mirror() { grep -qx ' upstream' "$work/offers.released"; }
+
+# add_upstream mirrors a fake registry with a password, and syncs its image "synced". The images "node1" to "node3" stay
+# uncached until that node is upgraded.
+add_upstream() {
+  local username
+  await 30 curl -sf -o "$work/upstream.images" "http://$upstreams/"
+  username=$(curl -sf "http://$upstreams/ghcr.io/username")
+  curl -sf "http://$upstreams/ghcr.io/password" |
+    manage upstream add ghcr.io --url "$(awk '{ print $2; exit }' "$work/upstream.images")" --username "$username" --password-stdin
+  pull_mirrored cached
+  manage sync add "$(mirrored_name synced):v1"
+  await 60 is_synced || { manage sync status && return 1; }
+}
+
+# mirrored_name IMAGE: the repository in the mesh for an image of the fake registry.
+mirrored_name() { awk -v image="/$1\$" '$3 ~ image { print $1 "/" $3 }' "$work/upstream.images"; }
+
+# pull_mirrored IMAGE: every node serves the whole image with the digest that it has at the upstream.
+pull_mirrored() {
+  local node name
+  name=$(mirrored_name "$1")
+  for node in "${nodes[@]}"; do
+    walk "${public[node]}" "$name" v1 >"$work/walked"
+    equal "$(head -n 1 "$work/walked")" "manifest $(awk -v name="$name" '$1 "/" $3 == name { print $4 }' "$work/upstream.images")"
+  done
+}
+
+# is_synced [TIME]: the sync is current, by another run than the one that succeeded at TIME.
+is_synced() { manage sync status --json | jq -e --arg time "${1:-}" '.syncs[0] | .state == "current" and .succeeded != $time'; }
+
+# mirrors NODE: once the nodes up to this one are upgraded, they still fetch with the stored password and run the sync.
+mirrors() {
+  local succeeded
+  pull_mirrored "node$1"
+  pull_mirrored cached
+  succeeded=$(manage sync status --json | jq -er '.syncs[0].succeeded')
+  manage sync run "$(mirrored_name synced)"
+  await 60 is_synced "$succeeded" || { manage sync status && return 1; }
+  pull_mirrored synced
+  say "every node serves a new, a cached and a synced image of the upstream" >"$work/summary"
+}
+
 # fill has the mesh hold what the release can hold.
 fill() {
   images >/dev/null
   rules
+  if has_mirror; then add_upstream; fi
   log_in
   begin_uploads
   say "$(grep -c /blobs/ "$work/pushed") blobs, $(grep -c /manifests/ "$work/pushed") names of manifests, accounts, rules, pins and uploads" >"$work/summary"
@@ -338,8 +375,9 @@ figures() {
 
 # fields: of every answer in JSON that the commands print.
 fields() {
-  local ask
-  for ask in status 'where team/index:v1' 'pin list' 'pin status'; do
+  local ask asks=(status 'where team/index:v1' 'pin list' 'pin status')
+  if has_mirror; then asks+=('upstream list' 'sync list' 'sync status'); fi
+  for ask in "${asks[@]}"; do
     # shellcheck disable=SC2086
     manage $ask --json | jq -r --arg ask "$ask" 'paths | map(if type == "number" then "[]" else . end) | "\($ask): \(join("."))"'
   done
@@ -407,12 +445,29 @@ build_hasty() {
   CGO_ENABLED=0 go build -C "$root" -trimpath -overlay "$1.json" -o "$1" ./cmd/flotilla
 }
 
+# upgrade_each_release runs this script again for each release, with the binaries that all runs share.
+upgrade_each_release() {
+  local release
+  [[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
+  for release in "${releases[@]}"; do
+    say "== from $release"
+    build_commit "$release" "$work/released"
+    RELEASED=$work/released FLOTILLA=$flotilla UPGRADE_HASTY=$hasty UPGRADE_UPSTREAMS=$fake_registry "$0" || failed=$((failed + 1))
+  done
+  say "upgrade: $failed of the upgrades from ${releases[*]} failed"
+  ((failed == 0))
+}
+
 for command in curl jq git; do need "$command"; done
-[[ -n ${FLOTILLA:-} ]] || build_all
-today=$flotilla
-released=${RELEASED:-$work/released}
-[[ -n ${RELEASED:-} ]] || build_release "$released"
-build_hasty "$work/hasty"
+[[ -n ${FLOTILLA:-} ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
+hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$work/upstreams}
+[[ -e $hasty ]] || build_hasty "$hasty"
+[[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./cmd/upstreams
+if [[ -z ${RELEASED:-} ]]; then
+  upgrade_each_release
+  exit
+fi
+today=$flotilla released=$RELEASED
 
 offers "$released" >"$work/offers.released"
 offers "$today" >"$work/offers.today"
@@ -425,6 +480,8 @@ accounts >"$work/accounts.out" 2>&1 || die "no accounts; $(tail -n 5 "$work/acco
 asking=(-u 'root:a secret of root')
 own[2]=--htpasswd=$work/htpasswd
 restart 2
+free_port && upstreams=127.0.0.1:$port
+if has_mirror; then spawn upstreams "$fake_registry" -listen "$upstreams" -only ghcr.io -layers 30000 cached synced node1 node2 node3; fi
 try fill fill
 told 1 >"$work/told"
 manage backup --with-blobs "$work/backup.tar" >"$work/backup.out"
@@ -441,6 +498,7 @@ flotilla=$today
 for node in "${nodes[@]}"; do
   restart "$node"
   try "node$node-upgraded" mixed "$node"
+  if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
 done
 touch "$work/over"
 end pushing 0 && end pulling 0
@@ -451,7 +509,7 @@ figures >"$work/figures.today"
 try fields kept fields
 try figures kept figures
 own[3]=--voter=false
-flotilla=$work/hasty
+flotilla=$hasty
 for node in "${nodes[@]}"; do restart "$node"; done
 try newest newest
 mesh_stop
