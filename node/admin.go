@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -148,7 +149,7 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("GET "+aboutPath, n.serveAbout)
 	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
-	mux.HandleFunc("POST "+fetchPath, n.serveFetch)
+	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(refuse))
 	mux.Handle("/node/mirror/", n.mirror.Handler(refuse))
 	return mux
 }

@@ -23,15 +23,10 @@
 //	names.go      the metadata as package mesh sees it
 //	passes.go     the table of background work
 //	heal.go       replication, expiry and the check of stored blobs
-//	pins.go       images that a zone always stores
-//	pinstatus.go  how complete they are
+//	prefetch.go   wiring of package prefetch; compat_prefetch.go has its released methods
 //
 //	admin.go      drain, remove and garbage collection, for the admin API
 //	purge.go      freeing the space of deleted images now
-//	where.go      which members hold an image
-//	holdings.go   the same of the latest images, for the first web page
-//	progress.go   how much of what a zone lacks has arrived, and why no more does
-//	errands.go    has a zone fetch an image now
 //	upstreams.go  the upstreams, for the admin API; syncs.go the syncs
 //	pages.go      what the web pages show of the mesh
 //	status.go     the status, which notes.go, votes.go, clocks.go and troubles.go explain in words

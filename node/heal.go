@@ -23,7 +23,6 @@ func (n *Node) reconcile(ctx context.Context) {
 		}
 		return
 	}
-	signal(n.pins.passed)
 	n.leaveWhenDrained(ctx, began)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -41,7 +42,7 @@ type Node struct {
 	disk     *disk.Store
 	members  *mesh.Members
 	catalog  *metadata.Catalog
-	pins     *pins
+	prefetch *prefetch.Service
 	mirror   *mirror.Mirror
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
@@ -77,11 +78,7 @@ type Node struct {
 
 	scrubDue  chan struct{} // an operator asked for a round
 	looked    meshLook
-	holdings  holdings
 	lastUp    lastUp
-	locating  chan struct{} // a token for each image being located
-	errands   errands       // blobs that this node's zone was asked to fetch
-	pinned    pinsLook
 	logNames  atomic.Pointer[map[string]string] // see lognames
 	lookAgain *time.Timer                       // makes a pass due while this node is being drained
 
@@ -122,8 +119,8 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, grace: cfg.Drain, fatal: make(chan error, 1), scrubDue: make(chan struct{}, 1),
-		locating: make(chan struct{}, imagesAtOnce), pinned: newPinsLook(), calls: make(chan call, 1),
-		timings: newTimings(), errands: newErrands(),
+		calls:   make(chan call, 1),
+		timings: newTimings(),
 	}
 	n.log = slog.New(lognames{cfg.Log.Handler(), &n.logNames})
 	n.machine = machineProof(cfg.Name)
@@ -156,16 +153,16 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 	if n.members, err = n.openGossip(ctx); err != nil {
 		return err
 	}
-	n.pins = newPins(n.cfg.Zone, n.log)
+	n.prefetch = prefetch.New()
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
 	}
-	n.pins.catalog = n.catalog
 	n.mirror = n.openMirror()
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err
 	}
 	n.mirror.Use(n.blobs)
+	n.prefetch.Connect(n.prefetchConfig())
 	n.archiver = n.openArchiver()
 	n.lookAgain = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.lookAgain.Stop()
@@ -200,10 +197,8 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 	n.running.Go(func() { n.heed(life) })
 	n.running.Go(func() { n.callMissing(life) })
 	n.running.Go(func() { n.watchAddress(life) })
-	n.running.Go(func() { n.pins.follow(life, n.blobs.Wake, n.mirror) })
-	n.running.Go(func() { n.pins.fetch(life, n.blobs, n.mirror) })
+	n.running.Go(func() { n.prefetch.Run(life) })
 	n.running.Go(func() { n.reloadWhenAsked(life) })
-	n.running.Go(func() { n.runErrands(life) })
 	n.runPasses(life)
 	return nil
 }

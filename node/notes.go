@@ -106,13 +106,9 @@ func membersAndCopies(s Status, backlog repairBacklog) (notes []note) {
 
 // unreachablePins is the note about members that are down in zones with pins.
 func (n *Node) unreachablePins(s Status) []string {
-	pins, err := n.pins.current()
-	if err != nil {
-		return nil
-	}
 	var down []string
 	for _, m := range s.Members {
-		if m.State == "down" && slices.ContainsFunc(pins.all, func(p pin) bool { return p.Zone == m.Zone }) {
+		if m.State == "down" && n.prefetch.ZoneHasPins(m.Zone) {
 			down = append(down, m.Name)
 		}
 	}

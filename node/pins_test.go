@@ -16,6 +16,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 )
 
 // newSites starts two owners in zone a and two nodes in zone b that own
@@ -53,9 +54,7 @@ func (c *cluster) pin(i int, p Pin) []string {
 // pinStatus is what node i says of its only pin.
 func (c *cluster) pinStatus(i int) PinStatus {
 	c.t.Helper()
-	c.nodes[i].pinned.looking <- struct{}{} // let no older look answer
-	c.nodes[i].pinned.until = time.Time{}
-	<-c.nodes[i].pinned.looking
+	c.nodes[i].prefetch.SetStatusExpiry(time.Time{}) // let no cached status answer
 	var s PinsStatus
 	if err := json.Unmarshal(c.operate(i, http.StatusOK, http.MethodGet, "pins/status").body, &s); err != nil || len(s.Pins) != 1 {
 		c.t.Fatalf("%+v, %v", s, err)
@@ -292,7 +291,7 @@ func TestPinBounds(t *testing.T) {
 		}
 	}
 	var want []Pin
-	for k := range maxPins {
+	for k := range prefetch.MaxPins {
 		p := Pin{Zone: "later", Repo: fmt.Sprintf("r%03d/**", k)}
 		want = append(want, p)
 		done, err := n.AddPin(t.Context(), "me", p)

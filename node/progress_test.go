@@ -93,9 +93,7 @@ func TestPinStatusAfterPush(t *testing.T) {
 		t.Fatalf("without images: %+v", s)
 	}
 	n := c.nodes[1]
-	n.pinned.looking <- struct{}{}
-	n.pinned.until = time.Now().Add(time.Hour)
-	<-n.pinned.looking
+	n.prefetch.SetStatusExpiry(time.Now().Add(time.Hour))
 	c.push(0, "app", "v1", newImage(4<<20))
 	if s, err := n.PinStatus(t.Context()); err != nil || s.Pins[0].Holds || s.Pins[0].Images != 1 {
 		t.Errorf("after a push: %+v, %v", s, err)
@@ -108,7 +106,7 @@ func TestPinStatusAfterPush(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if a, b := s.Pins[0], s.Pins[1]; a.TimeToGo != b.TimeToGo || b.TimeToGo < timeFor(a.MissingBytes+b.MissingBytes, 64<<10) {
+		if a, b := s.Pins[0], s.Pins[1]; a.TimeToGo != b.TimeToGo || b.TimeToGo < time.Duration(a.MissingBytes+b.MissingBytes)*time.Second/(64<<10) {
 			return fmt.Errorf("%+v", s)
 		}
 		return nil

@@ -28,7 +28,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Seal:      n.trust.Seal,
 		Unseal:    n.trust.Unseal,
 		Immutable: func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
-		Pinned:    n.pins.held,
+		Pinned:    n.prefetch.AnyZonePins,
 		Pause:     pause,
 		Rate:      n.cfg.sizes.repair,
 		Log:       n.log,

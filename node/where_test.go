@@ -14,6 +14,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 )
 
 // where asks node i who holds an image.
@@ -220,21 +221,21 @@ func TestWhereOptional(t *testing.T) {
 func TestWhereIsBounded(t *testing.T) {
 	c := newCluster(t, 1)
 	child, mediaType := newImage(10).digest, v1.MediaTypeImageManifest
-	for range maxImageManifests + 5 {
+	for range prefetch.MaxImageManifests + 5 {
 		child = c.putManifest(0, "deep", v1.MediaTypeImageIndex, fmt.Sprintf(
 			`{"schemaVersion":2,"mediaType":%q,"manifests":[{"mediaType":%q,"digest":%q,"size":1}]}`, v1.MediaTypeImageIndex, mediaType, child))
 		mediaType = v1.MediaTypeImageIndex
 	}
-	if w := c.where(0, "deep", child.String()); !w.More || len(w.Parts) != maxImageManifests+1 {
+	if w := c.where(0, "deep", child.String()); !w.More || len(w.Parts) != prefetch.MaxImageManifests+1 {
 		t.Errorf("%d parts of an index that is too deep, more: %v", len(w.Parts), w.More)
 	}
 	var many []string
-	for i := range maxImageParts + 5 {
+	for i := range prefetch.MaxImageParts + 5 {
 		many = append(many, fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":1}`, v1.MediaTypeImageManifest, digest.FromString(fmt.Sprint(i))))
 	}
 	wide := c.putManifest(0, "wide", v1.MediaTypeImageIndex, fmt.Sprintf(
 		`{"schemaVersion":2,"mediaType":%q,"manifests":[%s]}`, v1.MediaTypeImageIndex, strings.Join(many, ",")))
-	if w := c.where(0, "wide", wide.String()); !w.More || len(w.Parts) != maxImageParts {
+	if w := c.where(0, "wide", wide.String()); !w.More || len(w.Parts) != prefetch.MaxImageParts {
 		t.Errorf("%d parts of an index that is too wide, more: %v", len(w.Parts), w.More)
 	}
 	if _, err := c.nodes[0].Where(t.Context(), "wide", oci.Reference{Tag: "none"}); !errors.Is(err, oci.ErrManifestUnknown) {

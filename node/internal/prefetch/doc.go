@@ -1,0 +1,31 @@
+// Package prefetch brings images into a zone before a client pulls them, and reports how much of
+// an image each zone has. A pin is a stored rule that a zone always holds the matching images. A
+// fetch request (flotilla where --fetch) is not stored, and leaves only cached copies.
+//
+//	prefetch.go         the Service, and what it needs from its node
+//	pins.go             storing, validating and normalizing pins
+//	pin_match.go        which pins cover a blob or an image
+//	pin_status.go       whether the images of each pin are complete
+//	pin_estimate.go     why they are not, and the time left
+//	queue.go            the work queue, with back-off
+//	worker.go           fetches pinned images, and releases unpinned ones
+//	fetch_zone.go       one-time requests to fetch an image into a zone
+//	locate.go           which members hold the parts of an image
+//	locate_progress.go  how much of the missing parts has arrived
+//	locate_cache.go     rate-limited locations for the web pages
+//
+// # How a pin takes effect
+//
+// The blobs that a pin covers are not stored anywhere; they are looked up in the metadata. Package
+// mesh asks Service.Pinned about each blob during its reconciliation, and the blob's keeper in the
+// zone (ring.Keeper) fetches a missing one. That pass sees only linked blobs and runs minutes
+// apart, so the worker also handles each image as soon as its manifest is stored, and links the
+// blobs of mirrored images.
+//
+// Events only enqueue tasks. Each task compares the current pins with the current metadata, so a
+// lost or repeated event does no harm, and it does not matter which node changed a pin. The status
+// of a pin uses the same comparison: requiredImages and Mirror.Diff.
+//
+// Before the worker links anything for a pin, it stores a mirror.PendingRelease. Once the pin is
+// gone, the Raft leader's worker unlinks the blobs and deletes that record.
+package prefetch

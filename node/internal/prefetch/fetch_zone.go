@@ -1,0 +1,127 @@
+package prefetch
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+)
+
+// FetchPath is the peer route at which a member asks another to fetch blobs for its zone. Nodes
+// of earlier versions do not have it.
+const FetchPath = "/node/fetch"
+
+const (
+	maxFetchRequestSize = 1 << 20       // bytes
+	maxQueuedBlobs      = MaxImageParts // further blobs are dropped
+	parallelBlobFetches = 4             // hides the latency of small blobs
+)
+
+// fetchRequest is the body of a request to FetchPath. It is neither stored nor retried: a
+// pipeline that is still waiting sends it again.
+type fetchRequest struct {
+	Repo    string          `json:"repo"`
+	Digests []digest.Digest `json:"digests"`
+}
+
+// FetchAt implements api.Sites. Each missing blob is fetched by the live node that coordinates
+// the zone's downloads of it.
+func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error {
+	if err := s.cfg.Mirror.Want(ctx, repo, ref, platform); err != nil {
+		return err
+	}
+	location, err := s.WhereFor(ctx, repo, ref, platform)
+	if err != nil {
+		return err
+	}
+	if err := s.checkZoneExists(zone); err != nil {
+		return err
+	}
+	ring, missing, blobsByNode := s.cfg.Members.Ring(), location.MissingAt(zone), map[string][]digest.Digest{}
+	for _, d := range missing {
+		for _, node := range ring.Head(d, zone) {
+			if !node.Down && !node.Leaves {
+				blobsByNode[node.ID] = append(blobsByNode[node.ID], d)
+				break
+			}
+		}
+	}
+	if len(blobsByNode) == 0 && len(missing) > 0 {
+		return oci.ErrUnavailable.Because(reasonZoneDown)
+	}
+	for id, blobs := range blobsByNode {
+		request := fetchRequest{Repo: location.Repository, Digests: blobs}
+		if id == s.cfg.ID {
+			s.enqueueBlobs(request)
+		} else if err := peer.Call(ctx, s.cfg.Client, peer.Request{Node: id, Path: FetchPath, JSON: request}, nil); err != nil {
+			return oci.ErrUnavailable.Because("%s did not begin to fetch the image; it may run an earlier version", s.cfg.memberNames()[id].Name).Wrap(err)
+		}
+	}
+	return nil
+}
+
+// checkZoneExists returns ErrNotFound unless the zone has a member.
+func (s *Service) checkZoneExists(zone string) error {
+	var zones []string
+	for _, m := range s.cfg.Catalog.Members() {
+		if m.Zone == zone {
+			return nil
+		}
+		zones = append(zones, m.Zone)
+	}
+	slices.Sort(zones)
+	return oci.ErrNotFound.Because("no member is in zone %.80q; there are: %s", zone, strings.Join(slices.Compact(zones), ", "))
+}
+
+// FetchHandler serves FetchPath. writeError sends an error to the peer.
+func (s *Service) FetchHandler(writeError func(http.ResponseWriter, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var request fetchRequest
+		if err := json.NewDecoder(io.LimitReader(r.Body, maxFetchRequestSize)).Decode(&request); err != nil {
+			writeError(w, oci.ErrUnsupported.Because("not a list of blobs").Wrap(err))
+			return
+		}
+		for _, d := range request.Digests {
+			if _, err := oci.ParseDigest(d.String()); err != nil {
+				writeError(w, err)
+				return
+			}
+		}
+		s.enqueueBlobs(request)
+	}
+}
+
+func (s *Service) enqueueBlobs(request fetchRequest) {
+	for _, d := range request.Digests {
+		s.queue.addWithLimit(task{kind: taskBlob, repo: request.Repo, digest: d}, maxQueuedBlobs)
+	}
+}
+
+// fetchRequestedBlob handles a taskBlob. It always returns nil, because such a task is not retried.
+func (w *worker) fetchRequestedBlob(ctx context.Context, t task, _ bool) error {
+	if err := w.cacheBlob(ctx, t.repo, t.digest); err != nil && ctx.Err() == nil {
+		w.cfg.Log.Info("could not fetch a blob that this zone was asked to have", "repository", t.repo, "digest", t.digest, "error", err)
+	}
+	return nil
+}
+
+// cacheBlob makes a cached copy on this node, without a link. A mirrored blob is opened first, as
+// for a client, because the mesh may not have it yet.
+func (w *worker) cacheBlob(ctx context.Context, repo string, d digest.Digest) error {
+	if w.cfg.isMirrored(repo) {
+		f, _, err := w.cfg.Mirror.Open(ctx, repo, d)
+		if err != nil {
+			return err
+		}
+		_ = f.Close()
+	}
+	return w.cfg.Blobs.Fetch(ctx, d)
+}

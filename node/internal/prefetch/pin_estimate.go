@@ -1,0 +1,114 @@
+package prefetch
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/mesh"
+)
+
+// keeperReport is what a keeper that lacks pinned blobs reports about itself.
+type keeperReport struct {
+	health   mesh.Health
+	failures []mesh.Failure // the latest first; empty for a node of an earlier version
+}
+
+// queryKeepers returns the reports of the keepers with a backlog that answer. It asks all at once,
+// because each may be behind a slow link of its own.
+func (c *pinCheck) queryKeepers(ctx context.Context) map[string]keeperReport {
+	var mu sync.Mutex
+	var queries sync.WaitGroup
+	reports := map[string]keeperReport{}
+	for id := range c.backlogs {
+		queries.Go(func() {
+			health, err := c.cfg.Blobs.HealthOf(ctx, id)
+			if err != nil {
+				return
+			}
+			report := keeperReport{health, c.cfg.CopyFailures(ctx, []string{id})[id]}
+			if health.Unkept == 0 && health.BytesToMove == 0 && health.Inflow == 0 {
+				ctx, cancel := context.WithTimeout(ctx, nudgeTimeout)
+				defer cancel()
+				c.cfg.Blobs.Nudge(ctx, id) // the keeper has not noticed the gap, as after a file was deleted
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			reports[id] = report
+		})
+	}
+	queries.Wait()
+	return reports
+}
+
+const nudgeTimeout = 2 * time.Second
+
+// estimateTimeLeft sets the TimeToGo and the failures of each incomplete pin. The pins of a zone
+// share its link, so each gets the time for all of them: at the rate at which blobs arrive there,
+// or before any do, at the pace of the zone's slowest keeper.
+func (c *pinCheck) estimateTimeLeft(ctx context.Context) error {
+	reports := c.queryKeepers(ctx)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	type zoneLink struct {
+		bytes         int64 // missing
+		inflow, limit int64 // bytes per second
+		slowest       time.Duration
+	}
+	links := map[string]zoneLink{}
+	for id, report := range reports {
+		backlog, link, health := c.backlogs[id], links[c.zoneOf[id]], report.health
+		if err := c.attributeFailures(id, report.failures, backlog.pins); err != nil {
+			return err
+		}
+		link.bytes, link.inflow, link.limit = link.bytes+backlog.bytes, link.inflow+health.Inflow, max(link.limit, health.ZoneRate)
+		link.slowest = max(link.slowest, transferTime(backlog.bytes, health.Pace))
+		links[c.zoneOf[id]] = link
+	}
+	for id := range reports {
+		link := links[c.zoneOf[id]]
+		for i := range c.backlogs[id].pins {
+			c.status[i].TimeToGo = max(cmp.Or(transferTime(link.bytes, link.inflow), link.slowest), transferTime(link.bytes, link.limit))
+		}
+	}
+	return nil
+}
+
+// attributeFailures records, for each of the incomplete pins, the keeper's latest failure to copy
+// a blob of that pin.
+func (c *pinCheck) attributeFailures(keeperID string, failures []mesh.Failure, incomplete map[int]bool) error {
+	keeper, isMember := c.cfg.memberNames()[keeperID]
+	if !isMember || len(failures) == 0 {
+		return nil
+	}
+	blobs := make([]digest.Digest, len(failures))
+	for i, f := range failures {
+		blobs[i] = f.Digest
+	}
+	latest := map[int]int{} // index into failures, by pin
+	err := c.service.matchBlobs(c.pins, blobs, len(c.pins), func(failure, pinIndex int) {
+		if known, ok := latest[pinIndex]; !ok || failure < known {
+			latest[pinIndex] = failure
+		}
+	})
+	for pinIndex, failure := range latest {
+		if f := failures[failure]; incomplete[pinIndex] {
+			c.failures[pinIndex] = append(c.failures[pinIndex], admin.PinFailure{Pin: c.pins[pinIndex].Pin, Node: keeper.Name, Why: f.Why, At: f.At})
+		}
+	}
+	return err
+}
+
+// transferTime returns how long bytes take at a rate, or 0 if the rate is unknown.
+func transferTime(bytes, perSecond int64) time.Duration {
+	if perSecond <= 0 {
+		return 0
+	}
+	const maxSeconds = 1e9 // fits in a Duration
+	return time.Duration(min(float64(bytes)/float64(perSecond), maxSeconds) * float64(time.Second))
+}

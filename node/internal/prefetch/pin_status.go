@@ -1,0 +1,318 @@
+package prefetch
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	blobsPerPage = 1000 // blobs that are matched and located together
+	minStatusTTL = time.Second
+)
+
+// statusCache holds the last status of the pins.
+type statusCache struct {
+	lock chan struct{} // capacity 1; a mutex that a request can stop waiting for
+
+	status  admin.PinsStatus
+	applied uint64 // Raft index of the metadata that status describes
+	expiry  time.Time
+}
+
+// SetStatusExpiry overrides when the cached result of PinStatus expires. It lets tests avoid
+// waiting for time to pass.
+func (s *Service) SetStatusExpiry(expiry time.Time) {
+	s.status.lock <- struct{}{}
+	s.status.expiry = expiry
+	<-s.status.lock
+}
+
+// PinStatus implements api.Pinner. If the leader cannot be reached it answers from this replica,
+// because the operator of a disconnected site needs the status too.
+//
+// A check reads every blob of the mesh and asks every member about the pinned ones. So its result
+// serves all requests that arrived before it began, and is cached for as long as it took. Any
+// change of the metadata ends that, because a pipeline asks right after its push.
+func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err error) {
+	cache, requestedAt := &s.status, time.Now()
+	select {
+	case cache.lock <- struct{}{}:
+		defer func() { <-cache.lock }()
+	case <-ctx.Done():
+		return status, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+	if cache.status.At.After(requestedAt) {
+		return cache.status, nil
+	}
+	at := time.Now()
+	isStale := s.cfg.Catalog.Sync(ctx) != nil
+	applied := s.cfg.Catalog.Applied()
+	if ctx.Err() != nil {
+		return status, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+	set, err := s.currentPins()
+	if err != nil {
+		return status, err
+	}
+	began := time.Now()
+	if applied == cache.applied && began.Before(cache.expiry) {
+		return cache.status, nil
+	}
+	status, err = s.checkPins(ctx, set.all)
+	if ctx.Err() != nil {
+		return admin.PinsStatus{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+	if err != nil {
+		return status, err
+	}
+	status.At, status.Degraded = at, isStale
+	cache.status, cache.applied, cache.expiry = status, applied, time.Now().Add(max(time.Since(began), minStatusTTL))
+	return status, nil
+}
+
+// pinCheck is the state of one check of all pins. An int identifies a pin by its index in pins.
+type pinCheck struct {
+	service *Service
+	cfg     *Config
+	pins    []pin
+	status  []admin.PinStatus // parallel to pins
+
+	zoneOf       map[string]string // zone of each member that is not draining, by UUID
+	unresponsive map[string]bool   // members that did not say which blobs they hold
+	received     receivedBytes
+	backlogs     map[string]*keeperBacklog // by the keeper's UUID
+	failures     map[int][]admin.PinFailure
+	// unknownBlobs says for a pin why some blobs of its images cannot even be listed.
+	unknownBlobs map[int]string
+}
+
+// keeperBacklog is the pinned blobs that one node has yet to fetch.
+type keeperBacklog struct {
+	pins  map[int]bool
+	bytes int64
+	// lastBlob keeps a blob from counting once for each of its pins, which are counted consecutively.
+	lastBlob digest.Digest
+}
+
+// checkPins computes the status of the pins, without the cache.
+func (s *Service) checkPins(ctx context.Context, pins []pin) (admin.PinsStatus, error) {
+	c := &pinCheck{
+		service: s, cfg: &s.cfg, pins: pins, zoneOf: map[string]string{}, unresponsive: map[string]bool{},
+		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, unknownBlobs: map[int]string{},
+	}
+	for _, p := range pins {
+		c.status = append(c.status, admin.PinStatus{Pin: p.Pin})
+	}
+	for _, node := range s.cfg.Members.Ring().Nodes() {
+		if !node.Leaves {
+			c.zoneOf[node.ID] = node.Zone
+		}
+	}
+	for _, step := range []func(context.Context) error{c.countImages, c.queryDownloads, c.countLinkedBlobs, c.countUnlinkedBlobs, c.estimateTimeLeft} {
+		if err := step(ctx); err != nil {
+			return admin.PinsStatus{}, err
+		}
+	}
+	return c.result(), nil
+}
+
+// countImages counts the manifests that each pin matches directly.
+func (c *pinCheck) countImages(ctx context.Context) error {
+	if len(c.pins) == 0 {
+		return nil
+	}
+	lastRepo, candidates := "", []int(nil)
+	err := c.cfg.Catalog.Images(ctx, func(repo string) bool {
+		return len(pinsOfRepo(c.pins, repo)) > 0
+	}, func(repo string, _ digest.Digest, tags []string) bool {
+		if repo != lastRepo {
+			lastRepo, candidates = repo, pinsOfRepo(c.pins, repo)
+		}
+		for _, i := range candidates {
+			if c.pins[i].coversTags(tags) {
+				c.status[i].Images++
+			}
+		}
+		return ctx.Err() == nil
+	})
+	return cmp.Or(err, ctx.Err())
+}
+
+// queryDownloads asks what the pinning zones are receiving. It precedes countLinkedBlobs, so that
+// a download that finishes in between counts as complete, not as missing entirely.
+func (c *pinCheck) queryDownloads(ctx context.Context) error {
+	zones := map[string]bool{}
+	for _, p := range c.pins {
+		zones[p.Zone] = true
+	}
+	c.received = c.service.queryReceivedBytes(ctx, c.service.liveMembersIn(zones))
+	return ctx.Err()
+}
+
+// countLinkedBlobs reads all linked blobs of the mesh, and counts the pinned ones.
+func (c *pinCheck) countLinkedBlobs(ctx context.Context) error {
+	for after := digest.Digest(""); len(c.pins) > 0; {
+		page, err := c.cfg.Catalog.Wanted(after, blobsPerPage)
+		if err = cmp.Or(err, ctx.Err()); err != nil || len(page) == 0 {
+			return err
+		}
+		after = page[len(page)-1].Digest
+		if err := c.countBlobPage(ctx, page); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countBlobPage asks the members which of the page's pinned blobs they hold, and counts them.
+func (c *pinCheck) countBlobPage(ctx context.Context, page []metadata.Want) error {
+	blobs := make([]digest.Digest, len(page))
+	for i, blob := range page {
+		blobs[i] = blob.Digest
+	}
+	pinsOfBlob := make([][]int, len(page))
+	var pinned []digest.Digest
+	err := c.service.matchBlobs(c.pins, blobs, len(c.pins), func(blob, pinIndex int) {
+		if pinsOfBlob[blob] = append(pinsOfBlob[blob], pinIndex); len(pinsOfBlob[blob]) == 1 {
+			pinned = append(pinned, blobs[blob])
+		}
+	})
+	if err != nil || len(pinned) == 0 {
+		return err
+	}
+	held, err := c.cfg.Blobs.Where(ctx, pinned)
+	if err != nil {
+		return err
+	}
+	for _, id := range held.Silent {
+		c.unresponsive[id] = true
+	}
+	for i, blob := range page {
+		for _, pinIndex := range pinsOfBlob[i] {
+			c.countBlob(blob, pinIndex, held.Holders[blob.Digest])
+		}
+	}
+	return nil
+}
+
+// countUnlinkedBlobs counts the blobs that have yet to come from upstreams, with the comparison
+// that the worker acts on. It follows countLinkedBlobs, so that a blob that is linked in between
+// does not count as missing.
+func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
+	required, err := c.service.requiredImages(ctx, c.pins)
+	if err != nil {
+		return err
+	}
+	type pinnedBlob struct {
+		digest   digest.Digest
+		pinIndex int
+	}
+	counted := map[pinnedBlob]bool{}
+	for _, image := range required {
+		diff, err := c.cfg.Mirror.Diff(ctx, image.repo, image.digest)
+		for _, i := range image.pins {
+			if err != nil && !isNotStored(err) {
+				c.unknownBlobs[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
+			} else if diff.LacksImages {
+				c.unknownBlobs[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)
+			}
+		}
+		for _, b := range diff.Unlinked {
+			for _, i := range image.pins {
+				if key := (pinnedBlob{b.Digest, i}); !counted[key] {
+					counted[key] = true
+					c.countBlob(metadata.Want{Digest: b.Digest, Size: b.Size}, i, nil)
+				}
+			}
+		}
+	}
+	return ctx.Err()
+}
+
+// countBlob adds a blob to the totals of a pin. Unless a holder is in the pin's zone, it also
+// counts as missing, and joins the backlog of its keeper.
+func (c *pinCheck) countBlob(blob metadata.Want, pinIndex int, holders []string) {
+	p, size := &c.status[pinIndex], max(blob.Size, 0)
+	p.Blobs++
+	p.Bytes += size
+	if slices.ContainsFunc(holders, func(id string) bool { return c.zoneOf[id] == p.Zone }) {
+		return
+	}
+	size = max(size-c.received[zoneBlob{p.Zone, blob.Digest}], 0)
+	p.MissingBlobs++
+	p.MissingBytes += size
+	if keeper, ok := c.cfg.Members.Ring().Keeper(blob.Digest, p.Zone); ok {
+		if c.backlogs[keeper.ID] == nil {
+			c.backlogs[keeper.ID] = &keeperBacklog{pins: map[int]bool{}}
+		}
+		backlog := c.backlogs[keeper.ID]
+		if backlog.pins[pinIndex] = true; backlog.lastBlob != blob.Digest {
+			backlog.lastBlob, backlog.bytes = blob.Digest, backlog.bytes+size
+		}
+	}
+}
+
+// result assembles the status from the counts.
+func (c *pinCheck) result() admin.PinsStatus {
+	result := admin.PinsStatus{Pins: []admin.PinStatus{}}
+	for i, p := range c.status {
+		failures := c.failures[i]
+		slices.SortFunc(failures, func(a, b admin.PinFailure) int { return cmp.Compare(a.Node, b.Node) })
+		result.Failures = append(result.Failures, failures...)
+		p.Why = c.whyIncomplete(i)
+		p.Holds = p.Why == ""
+		if len(failures) > 0 {
+			p.TimeToGo = 0 // unknown while copies fail
+		}
+		result.Pins = append(result.Pins, p)
+	}
+	for _, m := range c.cfg.Catalog.Members() {
+		if c.unresponsive[m.ID] {
+			result.Silent = append(result.Silent, m.Name)
+		}
+	}
+	return result
+}
+
+// whyIncomplete returns why a pin's zone does not hold all its images, or "" if it does. A pin
+// for a zone without members is incomplete even if it matches no image.
+func (c *pinCheck) whyIncomplete(pinIndex int) string {
+	p, failures := c.status[pinIndex], c.failures[pinIndex]
+	members, live, unresponsive := 0, 0, 0
+	for id, zone := range c.zoneOf {
+		if zone != p.Zone {
+			continue
+		}
+		members++
+		if !c.cfg.Members.Down(id) {
+			live++
+		}
+		if c.unresponsive[id] {
+			unresponsive++
+		}
+	}
+	switch {
+	case members == 0:
+		return fmt.Sprintf("no member is in zone %s, or all of them are draining", p.Zone)
+	case live == 0:
+		return reasonZoneDown
+	case p.MissingBlobs > 0 && unresponsive > 0:
+		return fmt.Sprintf("%d of %d members of the zone do not answer", unresponsive, members)
+	case p.MissingBlobs > 0 && len(failures) > 0:
+		return reasonCopyFailed(failures[0].Node, failures[0].Why)
+	case p.MissingBlobs > 0:
+		return "blobs are missing"
+	case p.Images == 0 && c.pins[pinIndex].isExact() && c.cfg.Mirror.Wants(p.Repo):
+		return "the image has yet to come from its upstream"
+	}
+	return c.unknownBlobs[pinIndex]
+}

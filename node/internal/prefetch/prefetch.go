@@ -1,0 +1,129 @@
+package prefetch
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// Catalog is the metadata that this package reads. metadata.Catalog implements it.
+type Catalog interface {
+	Sync(ctx context.Context) error
+	Applied() uint64
+	Members() []metadata.Member
+	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
+	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
+	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
+	Images(ctx context.Context, sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
+	Homes(ds []digest.Digest, see func(i int, repo, tag string) metadata.Look) error
+	Parts(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error)
+	Wanted(after digest.Digest, n int) ([]metadata.Want, error)
+}
+
+// Blobs copies and locates blobs in the mesh. mesh.Blobs implements it.
+type Blobs interface {
+	Keep(ctx context.Context, ds []digest.Digest) error
+	Fetch(ctx context.Context, d digest.Digest) error
+	Wake()
+	Nudge(ctx context.Context, node string)
+	Where(ctx context.Context, ds []digest.Digest) (mesh.Whereabouts, error)
+	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
+	HealthOf(ctx context.Context, node string) (mesh.Health, error)
+}
+
+// Mirror copies and releases the images of upstreams. mirror.Mirror implements it.
+type Mirror interface {
+	Resolve(host, name string) (repo string, ok bool)
+	Names() func(repo string) bool
+	PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
+	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+
+	Wants(repo string) bool
+	Want(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) error
+	Diff(ctx context.Context, repo string, d digest.Digest) (mirror.ImageDiff, error)
+	Keep(ctx context.Context, repo string, d digest.Digest) error
+
+	PendingReleases() (map[mirror.PendingRelease]uint64, error)
+	RecordRelease(ctx context.Context, p mirror.PendingRelease) error
+	FinishRelease(ctx context.Context, p mirror.PendingRelease) error
+}
+
+// Members is gossip's view of the mesh. mesh.Members implements it.
+type Members interface {
+	Ring() *ring.Ring
+	Down(id string) bool
+}
+
+// Config is what the package needs from its node. All fields but RetryDelay are required.
+type Config struct {
+	ID       string // this node's UUID
+	Zone     string
+	Catalog  Catalog
+	Settings settings.Store
+	Blobs    Blobs
+	Mirror   Mirror
+	Members  Members
+	Client   *http.Client // for requests to other members
+
+	IsLeader    func() bool
+	IsValidZone func(name string) bool
+	// ReadManifest reads a manifest that is too large for the Raft log, and is stored as a blob.
+	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
+	// CopyFailures asks members which blobs they failed to copy, the latest first. A member that
+	// does not answer soon, or runs an earlier version, is missing from the result.
+	CopyFailures func(ctx context.Context, ids []string) map[string][]mesh.Failure
+
+	// RetryDelay is the first delay before a failed task runs again; 0 means 5 s. It doubles up
+	// to 10 minutes.
+	RetryDelay time.Duration
+	Log        *slog.Logger
+}
+
+// isMirrored reports whether an upstream serves repo.
+func (c *Config) isMirrored(repo string) bool {
+	_, ok := c.Mirror.Resolve("", repo)
+	return ok
+}
+
+// memberNames returns the name and zone of each member, by UUID.
+func (c *Config) memberNames() map[string]admin.NodeName {
+	names := map[string]admin.NodeName{}
+	for _, m := range c.Catalog.Members() {
+		names[m.ID] = admin.NodeName{Name: m.Name, Zone: m.Zone}
+	}
+	return names
+}
+
+// Service is one node's part in prefetching. It implements api.Pinner, api.Sites and mesh.Pins.
+type Service struct {
+	*Locator
+	cfg    Config
+	pins   settings.Cache[*pinSet]
+	queue  *queue
+	status statusCache
+
+	droppedEvents atomic.Bool // the queue had no room for an image since the last scan
+}
+
+// New returns a Service that only accepts OnNamed until Connect is called. The catalog, the
+// mirror and the blobs all call the Service, so it must exist before they do.
+func New() *Service {
+	return &Service{queue: newQueue(), status: statusCache{lock: make(chan struct{}, 1)}}
+}
+
+// Connect gives the Service the other parts of its node. Call it once, before the node serves requests.
+func (s *Service) Connect(cfg Config) { s.cfg, s.Locator = cfg, NewLocator(cfg) }

@@ -1,0 +1,168 @@
+package prefetch
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// taskKind selects the handler of a task. Each kind has its own workers, so that a slow download
+// delays no task of another kind.
+type taskKind int
+
+const (
+	taskScan     taskKind = iota // compare all pins with the metadata
+	taskResolve                  // fetch the manifests of repo:tag from the upstream
+	taskImage                    // fetch this node's blobs of the image repo@digest
+	taskRelease                  // finish the mirror.PendingRelease with this repo, tag and digest
+	taskBlob                     // make a cached copy of the blob repo@digest
+	numTaskKinds                 // not a kind
+)
+
+// task is a unit of work. It only names its subject: the handler reads the current state.
+type task struct {
+	kind   taskKind
+	repo   string
+	tag    string
+	digest digest.Digest
+}
+
+// maxRetryDelay caps the back-off of a task.
+const maxRetryDelay = 10 * time.Minute
+
+// queue holds each task at most once, and never runs a task twice at the same time. A task that
+// fails stays in the queue and runs again with exponential back-off.
+type queue struct {
+	wake [numTaskKinds]chan struct{} // capacity 1: ready may have a task
+
+	mu      sync.Mutex
+	entries map[task]*queueEntry
+	ready   [numTaskKinds][]task // in the order of arrival
+}
+
+// queueEntry is the state of a task that is ready, running, or waiting for its retry.
+type queueEntry struct {
+	isRunning bool
+	runAgain  bool          // the task was added while it was running
+	isRetry   bool          // the task became ready because its back-off ended
+	delay     time.Duration // of the last back-off
+	timer     *time.Timer   // not nil while the task waits for its retry
+}
+
+func newQueue() *queue {
+	q := &queue{entries: map[task]*queueEntry{}}
+	for kind := range q.wake {
+		q.wake[kind] = make(chan struct{}, 1)
+	}
+	return q
+}
+
+// add makes t ready, even if it is waiting for a retry. It does not block.
+func (q *queue) add(t task) { q.addWithLimit(t, -1) }
+
+// addWithLimit is add, but drops t and returns false if limit other tasks of its kind are ready.
+// A negative limit means none.
+func (q *queue) addWithLimit(t task, limit int) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch e := q.entries[t]; {
+	case e == nil && limit >= 0 && len(q.ready[t.kind]) >= limit:
+		return false
+	case e == nil:
+		q.entries[t] = &queueEntry{}
+		q.pushLocked(t)
+	case e.isRunning:
+		e.runAgain = true
+	case e.timer != nil:
+		e.timer.Stop()
+		e.timer = nil
+		q.pushLocked(t)
+	}
+	return true
+}
+
+func (q *queue) pushLocked(t task) {
+	q.ready[t.kind] = append(q.ready[t.kind], t)
+	q.wakeWorker(t.kind)
+}
+
+func (q *queue) wakeWorker(kind taskKind) {
+	select {
+	case q.wake[kind] <- struct{}{}:
+	default:
+	}
+}
+
+// taskHandler runs a task. isRetry is true if the task failed before and has waited since.
+type taskHandler func(ctx context.Context, t task, isRetry bool) error
+
+// serve runs the tasks of one kind, one at a time, until ctx ends. Several goroutines may serve
+// the same kind. firstDelay is the back-off after a task's first failure.
+func (q *queue) serve(ctx context.Context, kind taskKind, firstDelay time.Duration, handle taskHandler) {
+	for ctx.Err() == nil {
+		if t, isRetry, ok := q.pop(kind); ok {
+			q.finish(t, handle(ctx, t, isRetry), firstDelay)
+			continue
+		}
+		select {
+		case <-q.wake[kind]:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// pop marks the oldest ready task of a kind as running, and returns it.
+func (q *queue) pop(kind taskKind) (t task, isRetry, ok bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.ready[kind]) == 0 {
+		return t, false, false
+	}
+	t, q.ready[kind] = q.ready[kind][0], q.ready[kind][1:]
+	if len(q.ready[kind]) > 0 {
+		q.wakeWorker(kind)
+	}
+	e := q.entries[t]
+	isRetry, e.isRetry, e.isRunning = e.isRetry, false, true
+	return t, isRetry, true
+}
+
+// finish forgets a task that succeeded, and schedules the retry of one that failed.
+func (q *queue) finish(t task, err error, firstDelay time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	e := q.entries[t]
+	e.isRunning = false
+	switch {
+	case e.runAgain:
+		e.runAgain = false
+		q.pushLocked(t)
+	case err == nil:
+		delete(q.entries, t)
+	default:
+		e.delay = min(max(2*e.delay, firstDelay), maxRetryDelay)
+		var timer *time.Timer
+		timer = time.AfterFunc(e.delay, func() {
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			if e.timer == timer { // otherwise add has made the task ready already
+				e.timer, e.isRetry = nil, true
+				q.pushLocked(t)
+			}
+		})
+		e.timer = timer
+	}
+}
+
+// stopTimers cancels all retries. Call it after every serve has returned.
+func (q *queue) stopTimers() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, e := range q.entries {
+		if e.timer != nil {
+			e.timer.Stop()
+		}
+	}
+}
