@@ -15,7 +15,7 @@ need skopeo
 printf 'zone: berlin\npublic-url: http://registry.example\n' >"$work/viewer.yaml"
 printf 'zone: ship\nweight: 0\nvoter: false\n' >"$work/ship.yaml"
 own=([1]=--config="$work/viewer.yaml" [2]=--zone=berlin [3]=--zone=berlin [4]=--zone=lisbon [5]=--config="$work/ship.yaml")
-mesh_start
+mesh_start --replicas 3
 for i in 4 5; do # mesh_start expects every node to vote, and these two do not
   free_port && public[i]=127.0.0.1:$port
   free_port && peer[i]=127.0.0.1:$port
