@@ -13,12 +13,12 @@ import (
 const addressCheckInterval = 2 * time.Second
 
 // hostNetwork looks up the machine's addresses and routes. Tests replace its functions.
-type machine struct {
+type hostNetwork struct {
 	// localAddrFor returns the source address of packets to target. It returns nil if there is no
 	// route or target is on loopback.
-	route func(ctx context.Context, target string) net.IP
+	localAddrFor func(ctx context.Context, target string) net.IP
 	// localAddrs returns the addresses of all interfaces.
-	own func() []net.IP
+	localAddrs func() []net.IP
 }
 
 // configuredAdvertiseHost returns the host that the operator set with --advertise or bound the peer
@@ -37,17 +37,17 @@ func (c Config) configuredAdvertiseHost() string {
 // chooseAdvertiseHost returns the host at which other members reach this node. It prefers the
 // configured host, then the address that caused a restart, then the source address of a route.
 // Without any route it guesses the machine's first global unicast address.
-func (c Config) advertised(ctx context.Context) (host string, guess bool) {
+func (c Config) chooseAdvertiseHost(ctx context.Context) (host string, guess bool) {
 	if host := c.configuredAdvertiseHost(); host != "" {
 		return host, false
 	}
-	if ip := net.ParseIP(c.moved.to); ip != nil && slices.ContainsFunc(c.machine.own(), ip.Equal) {
-		return c.moved.to, c.moved.isGuess
+	if ip := net.ParseIP(c.addressChange.to); ip != nil && slices.ContainsFunc(c.network.localAddrs(), ip.Equal) {
+		return c.addressChange.to, c.addressChange.isGuess
 	}
 	if host := c.localHostFromRoutes(ctx, nil); host != "" {
 		return host, false
 	}
-	return cmp.Or(firstGlobalUnicast(c.machine.own(), nil), "127.0.0.1"), true
+	return cmp.Or(firstGlobalUnicast(c.network.localAddrs(), nil), "127.0.0.1"), true
 }
 
 // firstGlobalUnicast returns the first address in own that other machines could use and that is not
@@ -75,7 +75,7 @@ func (c Config) localHostFromRoutes(ctx context.Context, memberAddrs []string) s
 	targets = append(targets, "192.0.2.1:9", "[2001:db8::1]:9") // documentation addresses (RFC 5737, RFC 3849), used only to look up the default route
 	targets = append(targets, memberAddrs...)
 	for _, target := range targets {
-		if ip := c.machine.route(ctx, target); ip != nil {
+		if ip := c.network.localAddrFor(ctx, target); ip != nil {
 			return ip.String()
 		}
 	}
@@ -110,12 +110,12 @@ func localAddrForTarget(ctx context.Context, target string) net.IP {
 
 // addressChangedError stops a node whose machine has a new address. Gossip and the member record
 // take the address only at startup, so Run restarts the node.
-type movedError struct {
+type addressChangedError struct {
 	from, to string
 	isGuess  bool // the new address did not come from a route
 }
 
-func (e movedError) Error() string {
+func (e addressChangedError) Error() string {
 	return fmt.Sprintf("the address of this machine was %s and is %s now: restart the node, or set --advertise to an address that does not change", e.from, e.to)
 }
 
@@ -131,19 +131,19 @@ func (n *Node) watchAddress(ctx context.Context) {
 	if n.cfg.configuredAdvertiseHost() != "" {
 		return
 	}
-	before := n.cfg.machine.own()
+	before := n.cfg.network.localAddrs()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(addressCheckInterval, n.pause())):
+		case <-time.After(min(addressCheckInterval, n.minTaskInterval())):
 		}
-		own := n.cfg.machine.own()
-		has := slices.ContainsFunc(own, chosen.Equal)
-		if has {
-			before = own
+		current := n.cfg.network.localAddrs()
+		hasChosen := slices.ContainsFunc(current, chosen.Equal)
+		if hasChosen {
+			before = current
 		}
-		if !n.guessed && has {
+		if !n.isAddrGuessed && hasChosen {
 			continue
 		}
 		var members []string
@@ -152,16 +152,16 @@ func (n *Node) watchAddress(ctx context.Context) {
 				members = append(members, m.Address)
 			}
 		}
-		moved := movedError{from: host, to: n.cfg.localHostFromRoutes(ctx, members)}
-		switch last := n.cfg.moved; {
-		case moved.to != "":
-		case last.isGuess && slices.ContainsFunc(own, net.ParseIP(last.from).Equal):
-			moved.to = last.from
-		case !has:
-			moved.to, moved.isGuess = firstGlobalUnicast(own, before), true
+		change := addressChangedError{from: host, to: n.cfg.localHostFromRoutes(ctx, members)}
+		switch last := n.cfg.addressChange; {
+		case change.to != "":
+		case last.isGuess && slices.ContainsFunc(current, net.ParseIP(last.from).Equal):
+			change.to = last.from
+		case !hasChosen:
+			change.to, change.isGuess = firstGlobalUnicast(current, before), true
 		}
-		if moved.to != "" && moved.to != host {
-			n.fail(moved)
+		if change.to != "" && change.to != host {
+			n.fail(change)
 			return
 		}
 	}

@@ -27,14 +27,14 @@ func TestAddressChanges(t *testing.T) {
 	var has atomic.Pointer[net.IP] // the address of the machine, nil before it has a network
 	cfg := c.config(1)
 	cfg.PeerListen, cfg.GossipListen = "0.0.0.0:0", "0.0.0.0:0"
-	cfg.machine = machine{
-		route: func(context.Context, string) net.IP {
+	cfg.network = hostNetwork{
+		localAddrFor: func(context.Context, string) net.IP {
 			if ip := has.Load(); ip != nil {
 				return *ip
 			}
 			return nil
 		},
-		own: func() []net.IP {
+		localAddrs: func() []net.IP {
 			if ip := has.Load(); ip != nil {
 				return []net.IP{*ip}
 			}
@@ -81,9 +81,9 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 	looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
 	member := newCluster(t, 1).nodes[0]
 	n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
-	n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", machine: machine{
-		route: func(context.Context, string) net.IP { return nil },
-		own: func() []net.IP {
+	n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", network: hostNetwork{
+		localAddrFor: func(context.Context, string) net.IP { return nil },
+		localAddrs: func() []net.IP {
 			now := looks[0]
 			looks = looks[min(1, len(looks)-1):]
 			return now
@@ -92,16 +92,16 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	n.watchAddress(ctx)
-	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.moved) {
+	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) {
 		t.Fatal("the node stays at its old address")
 	}
-	if host, guess := n.cfg.advertised(ctx); host != next.String() || !guess {
+	if host, guess := n.cfg.chooseAdvertiseHost(ctx); host != next.String() || !guess {
 		t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
 	}
-	n.peerAddr, n.guessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
+	n.peerAddr, n.isAddrGuessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
 	n.watchAddress(ctx)
-	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.moved) || n.cfg.moved.to != old.String() {
-		t.Errorf("the old address is back, and the node is at %s", n.cfg.moved.to)
+	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) || n.cfg.addressChange.to != old.String() {
+		t.Errorf("the old address is back, and the node is at %s", n.cfg.addressChange.to)
 	}
 }
 
@@ -130,9 +130,9 @@ func TestCheckLoopback(t *testing.T) {
 // behind NAT, says which one is to be started with --advertise.
 func TestAddressInCommon(t *testing.T) {
 	n := newCluster(t, 1).nodes[0]
-	other := mesh.Peer{ID: trust.NewID(), Name: "v1", Addr: n.port.Addr().String(), Cluster: n.clusterID()}
-	n.hints.Store(other.ID, other.Addr)
-	if err := n.ask(t.Context(), other); err == nil || !strings.Contains(err.Error(), "start v1 with --advertise") {
+	other := mesh.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID()}
+	n.addrHints.Store(other.ID, other.Addr)
+	if err := n.requestAdmission(t.Context(), other); err == nil || !strings.Contains(err.Error(), "start v1 with --advertise") {
 		t.Errorf("asking a node at the own address: %v", err)
 	}
 }

@@ -14,17 +14,17 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// collectPath is where a member asks another to start a round of garbage collection.
+// collectPath is the peer route that makes a member start garbage collection.
 const collectPath = "/node/collect"
 
-// OperatorToken makes a token for the admin calls on the public port of any
-// node, from the file that holds the mesh's secret: the first line of two.
+// OperatorToken returns a token for the admin API of any node. It is derived from the mesh secret in
+// secretFile; of two secrets, the first is used.
 func OperatorToken(secretFile string, now time.Time) (string, error) {
 	return trust.OperatorToken(secretFile, now)
 }
 
-// member returns the member with this name or id.
-func (n *Node) member(name string) (metadata.Member, error) {
+// findMember returns the member with the given name or ID.
+func (n *Node) findMember(name string) (metadata.Member, error) {
 	for _, m := range n.catalog.Members() {
 		if m.Name == name || m.ID == name {
 			return m, nil
@@ -35,7 +35,7 @@ func (n *Node) member(name string) (metadata.Member, error) {
 
 // Drain implements api.Members.
 func (n *Node) Drain(ctx context.Context, name string, on bool) error {
-	m, err := n.member(name)
+	m, err := n.findMember(name)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (n *Node) Drain(ctx context.Context, name string, on bool) error {
 
 // Remove implements api.Members.
 func (n *Node) Remove(ctx context.Context, name string) error {
-	m, err := n.member(name)
+	m, err := n.findMember(name)
 	if err != nil {
 		return err
 	}
@@ -59,14 +59,14 @@ func (n *Node) Remove(ctx context.Context, name string) error {
 	return n.catalog.Remove(ctx, m.ID)
 }
 
-// Garbage implements api.Collector. Names come first: bytes are deleted only once
-// no name refers to them.
-func (n *Node) Garbage(ctx context.Context, most int) (g Garbage, err error) {
+// Garbage implements api.Collector. It lists metadata entries before blobs, because a blob is
+// deleted only after nothing refers to it.
+func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 	if err := n.catalog.Sync(ctx); err != nil {
 		return g, err
 	}
 	now := time.Now()
-	names, err := n.catalog.Expirable(ctx, now, most+1)
+	names, err := n.catalog.Expirable(ctx, now, limit+1)
 	if err != nil {
 		return g, err
 	}
@@ -80,10 +80,10 @@ func (n *Node) Garbage(ctx context.Context, most int) (g Garbage, err error) {
 		g.Entries = append(g.Entries, GarbageEntry{Kind: c.Kind, Where: c.Repo, Digest: c.Digest, Size: -1, Since: c.Since, Why: c.Why})
 	}
 	for _, m := range n.catalog.Members() {
-		if len(g.Entries) > most {
+		if len(g.Entries) > limit {
 			break
 		}
-		copies, err := n.blobs.GarbageOf(ctx, m.ID, most+1-len(g.Entries))
+		copies, err := n.blobs.GarbageOf(ctx, m.ID, limit+1-len(g.Entries))
 		if err != nil {
 			g.Silent = append(g.Silent, m.Name)
 		}
@@ -94,28 +94,28 @@ func (n *Node) Garbage(ctx context.Context, most int) (g Garbage, err error) {
 			g.Entries = append(g.Entries, GarbageEntry{Kind: "bytes", Where: m.Name, Digest: c.Digest, Size: c.Size, Since: c.Used, Why: c.Why})
 		}
 	}
-	if len(g.Entries) > most {
-		g.Entries, g.More = g.Entries[:most], true
+	if len(g.Entries) > limit {
+		g.Entries, g.More = g.Entries[:limit], true
 	}
 	return g, nil
 }
 
-// Collect implements api.Collector. Every member that seems alive starts a round;
-// one that cannot be asked starts its own within minutes.
+// Collect implements api.Collector. It triggers garbage collection on every member that is up. A
+// member that misses the request collects on its own within minutes.
 func (n *Node) Collect(ctx context.Context) error {
 	n.blobs.Wake()
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, id := range n.members.Alive() {
 		if id == n.id() {
 			continue
 		}
-		asking.Go(func() {
-			if err := ask(ctx, n.memberClient, http.MethodPost, id, collectPath, nil, nil); err != nil {
+		wg.Go(func() {
+			if err := callMember(ctx, n.memberClient, http.MethodPost, id, collectPath, nil, nil); err != nil {
 				n.log.Info("a member did not start garbage collection", "member", id, "error", err)
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	return nil
 }
 
@@ -129,11 +129,11 @@ func (n *Node) KeepUntagged(ctx context.Context, d time.Duration) error {
 	return n.catalog.SetPolicy(ctx, metadata.Policy{UntaggedAfter: d})
 }
 
-// BeginScrub implements api.Checker. A round that is under way is followed by another.
+// BeginScrub implements api.Checker. If a scrub is running, another one follows it.
 func (n *Node) BeginScrub() {
 	select {
 	case n.scrubDue <- struct{}{}:
-	default: // one is due already
+	default: // a scrub is already pending
 	}
 }
 
@@ -142,14 +142,14 @@ func (n *Node) StateHash(ctx context.Context) (index uint64, hash string, err er
 	return n.catalog.StateHash(ctx)
 }
 
-// memberHandler serves the requests between members that are not about metadata or
-// blobs.
+// memberHandler serves the peer routes under /node/, which are those not handled by the packages
+// metadata and mesh.
 func (n *Node) memberHandler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+aboutPath, n.serveAbout)
+	mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
 	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
-	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(refuse))
-	mux.Handle("/node/mirror/", n.mirror.Handler(refuse))
+	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
+	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

@@ -99,10 +99,10 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 		key   ed25519.PrivateKey
 		taken bool
 	}{
-		{"a member's, with its key", [][]byte{shown.Raw}, member.folder.key, true},
+		{"a member's, with its key", [][]byte{shown.Raw}, member.dataDir.key, true},
 		{"a member's, without its key", [][]byte{shown.Raw}, own, false},
 		{"a member's behind one of its own", [][]byte{signed(&x509.Certificate{Subject: pkix.Name{CommonName: "flotilla mesh"}}, own, trust.NewID()), shown.Raw}, own, false},
-		{"one made with a member's", [][]byte{signed(shown, member.folder.key, trust.NewID()), shown.Raw}, own, false},
+		{"one made with a member's", [][]byte{signed(shown, member.dataDir.key, trust.NewID()), shown.Raw}, own, false},
 		{"one that names a member, made by itself", [][]byte{signed(&x509.Certificate{Subject: pkix.Name{CommonName: "flotilla mesh"}}, own, member.id())}, own, false},
 		{"none", nil, nil, false},
 	} {
@@ -112,7 +112,7 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 				conf.Certificates = []tls.Certificate{{Certificate: row.chain, PrivateKey: row.key}}
 			}
 			client := &http.Client{Transport: &http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}}
-			resp, err := client.Get("https://" + n.port.Addr().String() + helloPath)
+			resp, err := client.Get("https://" + n.peerPort.Addr().String() + helloPath)
 			if err == nil {
 				_ = resp.Body.Close()
 			}
@@ -121,13 +121,13 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 			}
 		})
 	}
-	d := &trust.Dialer{Trust: n.trust, Resolve: func(string) (string, bool) { return member.port.Addr().String(), true }}
+	d := &trust.Dialer{Trust: n.trust, Resolve: func(string) (string, bool) { return member.peerPort.Addr().String(), true }}
 	if conn, err := d.Dial(t.Context(), trust.NewID(), trust.ProtoHTTP, false); err == nil {
 		_ = conn.Close()
 		t.Error("a member passes for another node at its address")
 	}
 	foreign := newCluster(t, 1)
-	d = &trust.Dialer{Trust: n.trust, Resolve: func(string) (string, bool) { return foreign.nodes[0].port.Addr().String(), true }}
+	d = &trust.Dialer{Trust: n.trust, Resolve: func(string) (string, bool) { return foreign.nodes[0].peerPort.Addr().String(), true }}
 	if conn, err := d.Dial(t.Context(), foreign.nodes[0].id(), trust.ProtoHTTP, false); err == nil {
 		_ = conn.Close()
 		t.Error("a node of another mesh is greeted")

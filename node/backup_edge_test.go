@@ -151,15 +151,15 @@ func TestRestoreRenews(t *testing.T) {
 func TestOneLookForAll(t *testing.T) {
 	c := newCluster(t, 1)
 	n := c.nodes[0]
-	n.looked.mu.Lock()
-	n.looked.at, n.looked.last = time.Now().Add(time.Hour), seen{copies: CopiesStatus{Blobs: 77}}
-	n.looked.mu.Unlock()
+	n.snapshots.mu.Lock()
+	n.snapshots.collectedAt, n.snapshots.last = time.Now().Add(time.Hour), meshSnapshot{copies: CopiesStatus{Blobs: 77}}
+	n.snapshots.mu.Unlock()
 	if got := n.Status(t.Context()).Copies.Blobs; got != 77 {
 		t.Errorf("%d blobs: the last look is not used", got)
 	}
-	n.looked.mu.Lock()
-	n.looked.at = time.Now().Add(-lookEvery)
-	n.looked.mu.Unlock()
+	n.snapshots.mu.Lock()
+	n.snapshots.collectedAt = time.Now().Add(-snapshotTTL)
+	n.snapshots.mu.Unlock()
 	if got := n.Status(t.Context()).Copies.Blobs; got == 77 {
 		t.Error("the last look is used without end")
 	}

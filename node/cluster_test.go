@@ -75,7 +75,7 @@ func (c *cluster) config(i int) Config {
 		Log:          testLog(c.t).With("node", i),
 	}
 	if raceDetector { // nodes then wait for the CPU for seconds, and would take each other for dead
-		cfg.suspicion = 25
+		cfg.suspicionMult = 25
 	}
 	if i > 0 {
 		cfg.Join = []string{c.nodes[0].GossipAddr()}
@@ -86,7 +86,7 @@ func (c *cluster) config(i int) Config {
 
 // steady is for tests that keep the CPU busy, and in which no node fails. A node that seems down,
 // if only for a moment, has another one do its work again, or has clients told to ask again.
-func steady(cfg *Config) { cfg.steady = true }
+func steady(cfg *Config) { cfg.toleratesSlowNodes = true }
 
 // testLog shows what the nodes say where FLOTILLA_TEST_LOG is set.
 func testLog(t *testing.T) *slog.Logger {
@@ -130,19 +130,19 @@ func (c *cluster) restart(i int) {
 // crash ends a node without a word to anyone: no drain, no goodbye, no
 // handover. What it had not synced is still there, as after kill -9.
 func (n *Node) crash() {
-	n.stopped = func() {}
-	n.stop()
-	n.closeMetrics()
-	_ = n.public.Close()
-	n.port.Close()
-	_ = n.peers.Close()
+	n.stopOnce = func() {}
+	n.cancel()
+	n.closeMetricsPort()
+	_ = n.publicServer.Close()
+	n.peerPort.Close()
+	_ = n.peerServer.Close()
 	n.mirror.Close()
 	n.blobs.Close()
 	_ = n.catalog.Close()
 	_ = n.members.Close()
 	n.running.Wait()
 	_ = n.disk.Close()
-	n.folder.close()
+	n.dataDir.close()
 }
 
 // await waits until check returns nil.

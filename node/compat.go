@@ -4,8 +4,13 @@ import (
 	"context"
 	"io"
 
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // These aliases keep released names working. Package admin defines and documents the types.
@@ -81,4 +86,81 @@ func (n *Node) Backup(ctx context.Context, w io.Writer, blobs bool) error {
 // Restore implements api.Archive.
 func (n *Node) Restore(ctx context.Context, r io.Reader) (any, error) {
 	return n.archiver.Restore(ctx, r)
+}
+
+// The following methods forward to package mirror. Node also passes them to the admin API.
+
+// UpstreamSettings implements api.UpstreamKeeper.
+func (n *Node) UpstreamSettings() ([]Upstream, error) { return n.mirror.Settings() }
+
+// CheckUpstream implements api.UpstreamKeeper.
+func (n *Node) CheckUpstream(u Upstream) (Upstream, error) { return mirror.Check(u) }
+
+// AddUpstream implements api.UpstreamKeeper.
+func (n *Node) AddUpstream(ctx context.Context, actor string, u Upstream) (UpstreamChange, error) {
+	return n.mirror.Add(ctx, actor, u)
+}
+
+// RemoveUpstream implements api.UpstreamKeeper.
+func (n *Node) RemoveUpstream(ctx context.Context, actor, host string) (UpstreamChange, error) {
+	return n.mirror.Remove(ctx, actor, host)
+}
+
+// Syncs implements api.Syncer.
+func (n *Node) Syncs(ctx context.Context) ([]Sync, error) { return n.mirror.Syncs(ctx) }
+
+// AddSync implements api.Syncer.
+func (n *Node) AddSync(ctx context.Context, actor string, s Sync) (SyncChange, error) {
+	return n.mirror.AddSync(ctx, actor, s)
+}
+
+// RemoveSync implements api.Syncer.
+func (n *Node) RemoveSync(ctx context.Context, actor, repo string) (SyncChange, error) {
+	return n.mirror.RemoveSync(ctx, actor, repo)
+}
+
+// RunSync implements api.Syncer.
+func (n *Node) RunSync(ctx context.Context, repo string) error { return n.mirror.RunSync(ctx, repo) }
+
+// The following methods forward to package prefetch.
+
+// Pins implements api.Pinner.
+func (n *Node) Pins(ctx context.Context) ([]Pin, error) { return n.prefetch.Pins(ctx) }
+
+// AddPin implements api.Pinner.
+func (n *Node) AddPin(ctx context.Context, actor string, p Pin) (PinChange, error) {
+	return n.prefetch.AddPin(ctx, actor, p)
+}
+
+// RemovePin implements api.Pinner.
+func (n *Node) RemovePin(ctx context.Context, actor string, p Pin) (PinChange, error) {
+	return n.prefetch.RemovePin(ctx, actor, p)
+}
+
+// PinStatus implements api.Pinner.
+func (n *Node) PinStatus(ctx context.Context) (PinsStatus, error) { return n.prefetch.PinStatus(ctx) }
+
+// Where returns which members hold the image that ref names in repo.
+func (n *Node) Where(ctx context.Context, repo string, ref oci.Reference) (Whereabouts, error) {
+	return n.prefetch.Where(ctx, repo, ref)
+}
+
+// WhereFor implements api.Sites.
+func (n *Node) WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (Whereabouts, error) {
+	return n.prefetch.WhereFor(ctx, repo, ref, platform)
+}
+
+// FetchAt implements api.Sites.
+func (n *Node) FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error {
+	return n.prefetch.FetchAt(ctx, repo, ref, platform, zone)
+}
+
+// AddProgress implements api.Sites.
+func (n *Node) AddProgress(ctx context.Context, found *Whereabouts, only string) {
+	n.prefetch.AddProgress(ctx, found, only)
+}
+
+// Holdings is Where for several images, from a cache that may be some minutes old.
+func (n *Node) Holdings(ctx context.Context, images []api.ImageID) map[api.ImageID]Whereabouts {
+	return n.prefetch.Holdings(ctx, images)
 }

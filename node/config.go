@@ -75,21 +75,21 @@ type Config struct {
 	// Drain limits how long a shutdown waits for requests in progress.
 	Drain time.Duration
 
-	sizes   sizes         // CacheSize and the rates, parsed
-	machine machine       // the zero value selects the real network
-	moved   movedError    // set when Run restarts the node with a new address
-	alone   time.Duration // metadata.Timing.Alone, for tests
+	sizes         parsedSizes         // CacheSize and the rates, parsed
+	network       hostNetwork         // the zero value selects the real network
+	addressChange addressChangedError // set when Run restarts the node with a new address
+	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
-	suspicion int  // minimum for mesh.Timing.Suspicion, for tests
-	steady    bool // lengthens failure detection, for tests in which no node fails
+	suspicionMult      int  // minimum for mesh.Timing.Suspicion, for tests
+	toleratesSlowNodes bool // lengthens failure detection, for tests in which no node fails
 }
 
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.
-type sizes struct {
-	cache                   sizeOrPercent
-	repair, zone, scrubbing int64
+type parsedSizes struct {
+	cache                           sizeOrPercent
+	repairRate, zoneRate, scrubRate int64
 }
 
 // Defaults returns the default settings. Those that depend on the machine or on other settings are
@@ -121,7 +121,7 @@ const OfDisk = -1
 // defaultZone is the zone of nodes for which none is configured.
 const defaultZone = "default"
 
-var nameRule = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
 // Check validates the settings without accessing files or the network. The error has one line for
 // each invalid flag.
@@ -195,8 +195,8 @@ func (c Config) withDefaults() (Config, error) {
 	c.OutAfter = cmp.Or(c.OutAfter, d.OutAfter)
 	c.TagReads = cmp.Or(c.TagReads, d.TagReads)
 	c.Drain = cmp.Or(c.Drain, d.Drain)
-	if c.machine.own == nil {
-		c.machine = machine{route: localAddrForTarget, own: interfaceAddrs}
+	if c.network.localAddrs == nil {
+		c.network = hostNetwork{localAddrFor: localAddrForTarget, localAddrs: interfaceAddrs}
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
@@ -249,10 +249,10 @@ func trimEntries(list []string) (out []string) {
 func (c Config) validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	if !nameRule.MatchString(c.Name) {
+	if !namePattern.MatchString(c.Name) {
 		bad("--name %q: use letters, digits, dots, dashes and underscores, at most 63", c.Name)
 	}
-	if !nameRule.MatchString(c.Zone) {
+	if !namePattern.MatchString(c.Zone) {
 		bad("--zone %q: use letters, digits, dots, dashes and underscores, at most 63", c.Zone)
 	}
 	for _, l := range c.listenFlags() {
@@ -318,11 +318,11 @@ func (c *Config) parseSizes() error {
 		to               *int64
 	}{
 		// Below this minimum, chunks arrive so far apart that the source appears stalled.
-		{"repair-rate", c.RepairRate, "64MiB, at least 64KiB", 64 << 10, false, &c.sizes.repair},
-		{"scrub-rate", c.ScrubRate, "64MiB", 1, false, &c.sizes.scrubbing},
+		{"repair-rate", c.RepairRate, "64MiB, at least 64KiB", 64 << 10, false, &c.sizes.repairRate},
+		{"scrub-rate", c.ScrubRate, "64MiB", 1, false, &c.sizes.scrubRate},
 		// Below this minimum, a blob that is relayed in chunks appears stalled to the nodes that
 		// read it.
-		{"zone-rate", c.ZoneRate, "2MiB, at least 16KiB; or 0 for no limit", 16 << 10, true, &c.sizes.zone},
+		{"zone-rate", c.ZoneRate, "2MiB, at least 16KiB; or 0 for no limit", 16 << 10, true, &c.sizes.zoneRate},
 	} {
 		s, err := parseSizeOrPercent(rate.text)
 		if err != nil || s.percent > 0 || s.bytes < rate.least && (s.bytes > 0 || !rate.none) {
@@ -337,7 +337,7 @@ func (c *Config) parseSizes() error {
 type sizeOrPercent struct{ bytes, percent int64 }
 
 // bytesFor returns s in bytes, for a disk of the given size.
-func (s sizeOrPercent) of(disk uint64) int64 { return s.bytes + int64(disk/100)*s.percent }
+func (s sizeOrPercent) bytesFor(disk uint64) int64 { return s.bytes + int64(disk/100)*s.percent }
 
 var sizePattern = regexp.MustCompile(`^([0-9]+) ?(%|[KMGT]I?B?)?$`)
 

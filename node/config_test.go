@@ -67,7 +67,7 @@ func TestParseSize(t *testing.T) {
 		{"80%", 800}, {"0%", 0}, {"100%", 1000}, {"512", 512}, {"2K", 2 << 10}, {"3MiB", 3 << 20}, {"1GB", 1 << 30}, {"1TiB", 1 << 40},
 	} {
 		s, err := parseSizeOrPercent(row.in)
-		if got := s.of(1000); err != nil || got != row.want {
+		if got := s.bytesFor(1000); err != nil || got != row.want {
 			t.Errorf("%q is %d, %v; want %d", row.in, got, err, row.want)
 		}
 	}

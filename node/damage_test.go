@@ -22,7 +22,7 @@ func damagedMember(t *testing.T, at float64) (*cluster, image) {
 	c.nodes[2].Stop()
 	c.restart(2) // moves the database's log into its files
 	c.nodes[2].Stop()
-	files, _ := filepath.Glob(filepath.Join(c.cfgs[2].Data, catalogFolder, "state", "db-*", "*.sst"))
+	files, _ := filepath.Glob(filepath.Join(c.cfgs[2].Data, catalogDir, "state", "db-*", "*.sst"))
 	if len(files) == 0 {
 		t.Fatal("nothing to damage")
 	}
@@ -68,7 +68,7 @@ func TestRecoverFromDamaged(t *testing.T) {
 // TestMissingIdentity: the node takes no new id and key over its old metadata.
 func TestMissingIdentity(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *Config) { // a new disk for the metadata is not metadata
-		if err := os.MkdirAll(filepath.Join(cfg.Data, catalogFolder, "lost+found"), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(cfg.Data, catalogDir, "lost+found"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -76,7 +76,7 @@ func TestMissingIdentity(t *testing.T) {
 	if err := os.Remove(filepath.Join(c.cfgs[0].Data, "node.json")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openFolder(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
+	if _, err := openDataDir(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
 		t.Error(err)
 	}
 }

@@ -1,48 +1,64 @@
-// Package node is one running process of a mesh.
+// Package node runs one process of a mesh. It configures, connects, starts and stops the
+// components, and manages the node's membership. Start reading at node.go.
 //
-//	node.go       Start, Stop and Wait, with the order in which all parts start and stop; begin here
-//	parts.go      each part opened, with what it needs of the others
-//	config.go     what an operator can configure, with defaults and checks
-//	identity.go   the data folder: its lock, the node's id, key and mesh
-//	mounted.go    refuses an empty folder where a disk should be mounted
-//	os_*.go       file locks and descriptors of each system
+// Lifecycle and wiring:
 //
-//	join.go       how a node creates a mesh, joins one or returns to it
-//	admit.go      the other side: how a member admits a node
-//	leave.go      how a node stops being a member
-//	displaced.go  a member that was started on an empty data folder
-//	recover.go    recovery of a stopped node after permanent loss of quorum
-//	address.go    the address that other nodes reach this one at
+//	node.go                   Start, Wait and Stop; the order of startup and shutdown
+//	wiring.go                 constructs the components and connects them
+//	wiring_catalog.go         adapts the metadata catalog for package mesh
+//	wiring_mirror.go          connects package mirror
+//	wiring_prefetch.go        connects package prefetch
+//	background.go             table of periodic tasks, and their scheduler
+//	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
+//	shutdown_delay.go         keeps serving while clients move to other nodes
 //
-//	public.go     the public port: TLS, and limits on connections
-//	access.go     accounts and certificate authorities of clients
-//	audit.go      the audit log
-//	peers.go      requests between nodes, and which nodes may send them
-//	notice.go     time for clients to move before a stop
+// Configuration and data directory:
 //
-//	names.go      the metadata as package mesh sees it
-//	passes.go     the table of background work
-//	heal.go       replication, expiry and the check of stored blobs
-//	prefetch.go   wiring of package prefetch; compat_prefetch.go has its released methods
+//	config.go                 settings, defaults and validation
+//	config_warnings.go        warnings about flags that have no effect
+//	config_secret.go          warnings about the secret file
+//	datadir.go                lock, node ID, private key and mesh ID
+//	datadir_mount.go          detects an empty directory whose disk is not mounted
+//	datadir_displaced.go      detects a member that was started on an empty directory
+//	os_*.go                   file locks and descriptor limits of each system
 //
-//	admin.go      drain, remove and garbage collection, for the admin API
-//	purge.go      freeing the space of deleted images now
-//	upstreams.go  the upstreams, for the admin API; syncs.go the syncs
-//	pages.go      what the web pages show of the mesh
-//	status.go     the status, which notes.go, votes.go, clocks.go and troubles.go explain in words
-//	look.go       what the status needs of the other members
-//	lastup.go     when each member was last up
-//	about.go      what a member says of itself: version, disk, troubles
-//	size.go       numbers of bytes for people
-//	ignored.go    warnings of settings that the mesh decides
-//	secretfile.go warnings about the file with the mesh's secret
-//	lognames.go   names of members in log lines
-//	metrics.go    /metrics
-//	timings.go    its histograms of latencies, and what operators forget
-//	metricport.go a port of its own for /metrics
-//	compat.go     released names of types that moved to other packages
+// Membership:
 //
-// Only this package knows all parts of a process: the packages mesh and metadata do not
-// import each other, and what one needs of the other is joined in parts.go. Secrets and
-// proven connections are in node/trust, files of blobs in node/disk.
+//	join.go                   creating, joining and rejoining a mesh
+//	join_admit.go             the member's side of the join protocol
+//	leave.go                  leaving after a drain, a removal or a recovery
+//	recover.go                offline recovery after permanent loss of quorum
+//	address.go                choosing and watching the advertised address
+//
+// Ports and admin API:
+//
+//	public_port.go            listeners, connection limits and certificate reloading
+//	public_auth.go            accounts and client certificates
+//	public_audit.go           the audit log
+//	peer_port.go              authorization of requests between nodes
+//	admin.go                  drain, remove, garbage collection and scrub
+//	admin_purge.go            immediate deletion of unreferenced blobs
+//
+// Status, metrics and log:
+//
+//	status.go                 builds the status
+//	status_collect.go         collects and caches data from all members
+//	status_member.go          each member's report of its version, disk and problems
+//	status_warnings.go        assembles the warnings
+//	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
+//	status_quorum.go          which failures the quorum survives
+//	status_clocks.go          clock skew
+//	status_lastup.go          when each member was last up
+//	status_web.go             converts the status for the web pages
+//	metrics.go                request metrics and component statistics
+//	metrics_latency.go        latency histograms; elections, backups and refused logins
+//	metrics_syncs.go          results of syncs
+//	metrics_port.go           optional separate port for /metrics
+//	log_names.go              replaces member UUIDs by names in the log
+//	format_size.go            formats byte counts
+//	compat.go                 released names whose implementation is in other packages
+//
+// Only this package knows all components. The packages mesh and metadata do not import each
+// other; wiring.go gives each what it needs from the other. Secrets and authenticated
+// connections are in node/trust, blob files in node/disk, and pins in node/internal/prefetch.
 package node

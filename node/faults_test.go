@@ -36,7 +36,7 @@ func TestLostLogOfAVoter(t *testing.T) {
 	if !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "has lost its metadata") {
 		t.Fatalf("error %v, want one that says what was lost", err)
 	}
-	c.nodes[lost].stopped = func() {}
+	c.nodes[lost].stopOnce = func() {}
 }
 
 // TestLostState: the state is not synced with each write, so a power cut may
@@ -123,7 +123,7 @@ func TestExpectOneFounder(t *testing.T) {
 	c := &cluster{t: t, nodes: nodes}
 	c.await("one of them to say what is wrong, or a mesh", func() error {
 		for _, n := range nodes {
-			if why := n.waiting.Load(); n.clusterID() != "" || why != nil && strings.Contains((*why).Error(), "two nodes are called a") {
+			if why := n.joinErr.Load(); n.clusterID() != "" || why != nil && strings.Contains((*why).Error(), "two nodes are called a") {
 				return nil
 			}
 		}
@@ -134,7 +134,7 @@ func TestExpectOneFounder(t *testing.T) {
 	}
 	given := 0
 	for _, who := range []string{nodes[0].id(), nodes[2].id()} {
-		if ok, err := nodes[1].folder.promiseFounder(who); err != nil {
+		if ok, err := nodes[1].dataDir.promiseFounder(who); err != nil {
 			t.Fatal(err)
 		} else if ok {
 			given++
@@ -149,7 +149,7 @@ func TestExpectOneFounder(t *testing.T) {
 // often it is asked for.
 func TestPromiseIsDurable(t *testing.T) {
 	dir := t.TempDir()
-	f, err := openFolder(dir)
+	f, err := openDataDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -165,10 +165,10 @@ func TestPromiseIsDurable(t *testing.T) {
 		t.Errorf("given %v, %v, after a promise that was none", given, err)
 	}
 	f.close()
-	if f, err = openFolder(dir); err != nil {
+	if f, err = openDataDir(dir); err != nil {
 		t.Fatal(err)
 	}
-	if got := f.known().Promised; got != "b" {
+	if got := f.currentState().Promised; got != "b" {
 		t.Errorf("the folder remembers a promise to %q", got)
 	}
 }
@@ -251,14 +251,14 @@ func TestStopWithFailingDisk(t *testing.T) {
 		want error
 	}{
 		{"hangs without end", 24 * time.Hour, errDisk},
-		{"comes back", lastGrace / 2, nil},
+		{"comes back", failureShutdownTimeout / 2, nil},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				over := make(chan struct{})
 				time.AfterFunc(row.hang, func() { close(over) })
 				n := &Node{log: slog.New(slog.DiscardHandler), fatal: make(chan error, 1)}
-				n.stopped = func() {
+				n.stopOnce = func() {
 					n.fail(errDisk)
 					<-over
 				}
@@ -268,10 +268,10 @@ func TestStopWithFailingDisk(t *testing.T) {
 				if err := n.Wait(ctx); !errors.Is(err, row.want) {
 					t.Errorf("Wait: %v, want %v", err, row.want)
 				}
-				if took := time.Since(began); took > lastGrace {
+				if took := time.Since(began); took > failureShutdownTimeout {
 					t.Errorf("the process ends after %v", took)
 				}
-				n.stopped() // the rest of the bubble
+				n.stopOnce() // the rest of the bubble
 			})
 		})
 	}

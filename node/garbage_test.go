@@ -236,7 +236,7 @@ func TestLost(t *testing.T) {
 	})
 	for range 3 {
 		for _, i := range here {
-			c.nodes[i].reconcile(t.Context())
+			c.nodes[i].expireAndReconcile(t.Context())
 		}
 	}
 	if err := answers(http.StatusServiceUnavailable, here, http.MethodGet)(); err != nil {

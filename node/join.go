@@ -19,29 +19,29 @@ import (
 )
 
 const (
-	retryJoin   = time.Second
-	joinTimeout = 15 * time.Second // limit for one attempt in retryJoinStep
-	maxJoinBody = 1 << 20
+	joinRetryInterval = time.Second
+	joinTimeout       = 15 * time.Second // limit for one attempt in retryJoinStep
+	maxJoinBody       = 1 << 20
 )
 
 // createOrJoinMesh returns once this node belongs to a mesh: its previous one, a new one, or one
 // that it joins. Temporary failures are retried forever and reported by Ready, so a returned error
 // is permanent.
-func (n *Node) enterMesh(ctx context.Context) error {
-	known := n.folder.known()
+func (n *Node) createOrJoinMesh(ctx context.Context) error {
+	state := n.dataDir.currentState()
 	switch {
-	case known.Founding:
-		return n.found(ctx)
-	case known.Cluster != "":
-		return n.rejoinMesh(ctx, known.Cluster)
-	case known.Returning != "":
+	case state.Founding:
+		return n.createMesh(ctx)
+	case state.Cluster != "":
+		return n.rejoinMesh(ctx, state.Cluster)
+	case state.Returning != "":
 		return n.joinMesh(ctx)
 	case len(n.cfg.Expect) > 0:
 		return n.bootstrapWithExpected(ctx)
 	case len(n.cfg.Join) > 0:
 		return n.joinMesh(ctx)
 	}
-	return n.found(ctx)
+	return n.createMesh(ctx)
 }
 
 // rejoinMesh brings a restarted member back into its mesh. If the metadata lists no members, the log
@@ -62,8 +62,8 @@ func (n *Node) rejoinMesh(ctx context.Context, cluster string) error {
 // createMesh creates a mesh with this node as its only member. The mesh ID is saved in the data
 // directory first, marked as Founding until the metadata has it, so that a restart after a crash
 // completes the same mesh.
-func (n *Node) found(ctx context.Context) error {
-	c := metadata.Cluster{ID: n.folder.known().Cluster, Epoch: 1, Replicas: n.cfg.Replicas, AllowSparse: n.cfg.AllowSparse}
+func (n *Node) createMesh(ctx context.Context) error {
+	c := metadata.Cluster{ID: n.dataDir.currentState().Cluster, Epoch: 1, Replicas: n.cfg.Replicas, AllowSparse: n.cfg.AllowSparse}
 	if c.ID == "" {
 		c.ID = trust.NewID()
 	}
@@ -90,7 +90,7 @@ func (n *Node) announceSelf(ctx context.Context) error {
 		if n.isRemoved(ctx) { // a removed node would never find a leader
 			return permanentError{ErrRemoved}
 		}
-		if err := rejectUnreachableLoopback(n.selfMember(), n.catalog.Members()); err != nil && n.guessed {
+		if err := rejectUnreachableLoopback(n.selfMember(), n.catalog.Members()); err != nil && n.isAddrGuessed {
 			return fmt.Errorf("this machine has no network yet: %w", err)
 		}
 		err := n.catalog.Join(ctx, n.selfMember())
@@ -167,7 +167,7 @@ func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 		return err
 	})
 	if err == nil && createsMesh {
-		return n.found(ctx)
+		return n.createMesh(ctx)
 	}
 	return err
 }
@@ -201,7 +201,7 @@ func (n *Node) pollExpectedNodes(ctx context.Context, names []string) (createsMe
 		case err != nil:
 			return false, fmt.Errorf("%s does not answer on its peer port: %w", p.Name, explainAddressClash(p.Name, p.Addr, err))
 		case hello.Cluster != "":
-			return false, n.ask(ctx, p)
+			return false, n.requestAdmission(ctx, p)
 		case hello.Name == n.cfg.Name || others[hello.Name] != "":
 			return false, fmt.Errorf("two nodes are called %s", hello.Name)
 		}
@@ -237,7 +237,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		switch {
 		case err == nil:
 			err = errors.New("no member was found yet")
-		case n.folder.known().mesh() != "": // a former member: gossip finds the peers that it knew
+		case n.dataDir.currentState().meshID() != "": // a former member: gossip finds the peers that it knew
 		case errors.Is(err, mesh.ErrSecret):
 			return permanentError{err}
 		default:
@@ -247,7 +247,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 			if p.ID == n.id() || p.Cluster == "" {
 				continue
 			}
-			if err = n.ask(ctx, p); err == nil || errors.As(err, new(permanentError)) {
+			if err = n.requestAdmission(ctx, p); err == nil || errors.As(err, new(permanentError)) {
 				return err
 			}
 		}
@@ -269,7 +269,7 @@ func (n *Node) retryJoinStep(ctx context.Context, try func(context.Context) erro
 		err := try(attempt)
 		cancel()
 		if err == nil || ctx.Err() != nil {
-			n.waiting.Store(nil)
+			n.joinErr.Store(nil)
 			return ctx.Err()
 		}
 		if errors.As(err, new(permanentError)) {
@@ -279,11 +279,11 @@ func (n *Node) retryJoinStep(ctx context.Context, try func(context.Context) erro
 			n.log.Warn("could not join the mesh; retrying", "reason", err)
 			last = err.Error()
 		}
-		n.waiting.Store(&err)
+		n.joinErr.Store(&err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(retryJoin):
+		case <-time.After(joinRetryInterval):
 		}
 	}
 }
@@ -310,31 +310,31 @@ type joinResponse struct {
 
 // requestAdmission asks the member p to admit this node, and on success records the membership
 // locally.
-func (n *Node) ask(ctx context.Context, p mesh.Peer) error {
-	if own := n.folder.known().mesh(); own != "" && own != p.Cluster {
+func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
+	if own := n.dataDir.currentState().meshID(); own != "" && own != p.Cluster {
 		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: use another folder, or other --join addresses",
 			n.cfg.Data, own, p.Name, p.Addr, p.Cluster)}
 	}
 	if err := n.checkPeerIsRecovered(ctx, p); err != nil {
 		return err
 	}
-	asked := joinRequest{Member: n.selfMember(), Blank: len(n.catalog.Status().Voters) == 0 && n.catalog.Renewing() == ""}
-	var in joinResponse
-	if err := n.callJoinEndpoint(ctx, http.MethodPost, p.ID, joinPath, asked, &in); err != nil {
+	req := joinRequest{Member: n.selfMember(), Blank: len(n.catalog.Status().Voters) == 0 && n.catalog.Renewing() == ""}
+	var admitted joinResponse
+	if err := n.callJoinEndpoint(ctx, http.MethodPost, p.ID, joinPath, req, &admitted); err != nil {
 		if errors.Is(err, oci.ErrDenied) {
 			return permanentError{fmt.Errorf("%s refuses this node: %w", p.Name, err)}
 		}
 		return fmt.Errorf("ask %s at its peer port %s to join: %w", p.Name, p.Addr, explainAddressClash(p.Name, p.Addr, err))
 	}
-	if err := n.catalog.RenewAmong(in.Cluster, in.Members); err != nil {
+	if err := n.catalog.RenewAmong(admitted.Cluster, admitted.Members); err != nil {
 		return err
 	}
-	n.trust.SetProvisional(in.Members)
-	n.hint(in.Members)
-	if err := n.recordMeshMembership(ctx, in.Cluster, false); err != nil {
+	n.trust.SetProvisional(admitted.Members)
+	n.storeAddrHints(admitted.Members)
+	if err := n.recordMeshMembership(ctx, admitted.Cluster, false); err != nil {
 		return permanentError{err}
 	}
-	n.log.Info("joined a mesh", "mesh", in.Cluster.ID, "through", p.Name, "zone", n.cfg.Zone)
+	n.log.Info("joined a mesh", "mesh", admitted.Cluster.ID, "through", p.Name, "zone", n.cfg.Zone)
 	return nil
 }
 
@@ -342,7 +342,7 @@ func (n *Node) ask(ctx context.Context, p mesh.Peer) error {
 // has the same mesh ID and still lists this node; only its epoch differs. An equal number of
 // recoveries is accepted, because a node may abandon its own recovery for another one.
 func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
-	state := n.folder.known()
+	state := n.dataDir.currentState()
 	if state.Returning == "" {
 		return nil
 	}
@@ -360,7 +360,7 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 // unless founding is set, in gossip. The data directory comes first, so that no peer learns of the
 // membership before it is durable.
 func (n *Node) recordMeshMembership(ctx context.Context, c metadata.Cluster, founding bool) error {
-	if err := n.folder.saveMembership(c, founding); err != nil {
+	if err := n.dataDir.saveMembership(c, founding); err != nil {
 		return err
 	}
 	if err := n.trust.Enter(c); err != nil {
@@ -370,7 +370,7 @@ func (n *Node) recordMeshMembership(ctx context.Context, c metadata.Cluster, fou
 		return nil
 	}
 	// UpdateMeta has its own timeout, and a cancelled ctx would look like a rejection.
-	return n.members.UpdateMeta(context.WithoutCancel(ctx), n.meta(c.ID))
+	return n.members.UpdateMeta(context.WithoutCancel(ctx), n.gossipMeta(c.ID))
 }
 
 func (n *Node) fetchHello(ctx context.Context, id string) (g helloResponse, err error) {

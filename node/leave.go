@@ -29,32 +29,32 @@ func (n *Node) uploadIdleTimeout() time.Duration {
 // on it has its copies elsewhere. began is the start time of the reconcile pass that has just
 // completed.
 func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
-	m, err := n.member(n.id())
+	m, err := n.findMember(n.id())
 	if err != nil || !m.Draining {
 		return
 	}
 	// Recheck after other nodes have had time to make copies or elect a leader. A pass visits all
 	// stored blobs, so the delay keeps passes to about a fifth of the time.
-	wait := min(max(n.pause(), 4*time.Since(began)), time.Minute)
+	wait := min(max(n.minTaskInterval(), 4*time.Since(began)), time.Minute)
 	if !n.areBlobsHandedOver(began) {
-		n.lookAgain.Reset(wait)
+		n.drainRecheck.Reset(wait)
 		return
 	}
 	if n.disk.Receiving(n.uploadIdleTimeout()) { // wait for open uploads; new ones start on other nodes
-		n.lookAgain.Reset(min(wait, time.Second))
+		n.drainRecheck.Reset(min(wait, time.Second))
 		return
 	}
 	// Read the current metadata, because the drain may have been cancelled.
 	err = n.catalog.Sync(ctx)
 	if err == nil {
-		if m, err = n.member(n.id()); err == nil && m.Draining {
-			n.drained.Store(true)
+		if m, err = n.findMember(n.id()); err == nil && m.Draining {
+			n.isDrained.Store(true)
 			err = n.catalog.Remove(ctx, n.id())
 		}
 	}
 	if err != nil && ctx.Err() == nil {
 		n.log.Warn("drained, but could not leave the mesh yet; retrying", "error", err)
-		n.lookAgain.Reset(wait)
+		n.drainRecheck.Reset(wait)
 	}
 }
 
@@ -74,7 +74,7 @@ const leaderSilenceTimeout = time.Minute
 
 // failIfRemoved stops this node if it has lost contact with the leader and a peer confirms its
 // removal.
-func (n *Node) stillMember(ctx context.Context) {
+func (n *Node) failIfRemoved(ctx context.Context) {
 	raft := n.catalog.Status()
 	if raft.State != "leader" && raft.LastContact >= leaderSilenceTimeout && n.isRemoved(ctx) {
 		n.fail(ErrRemoved)
@@ -105,6 +105,6 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 
 // failOnNewerEpoch stops a node whose mesh was recovered without it. The old epoch may still have a
 // quorum of running nodes, and any pushes that they accepted would be lost.
-func (n *Node) outlived(epoch metadata.Epoch) {
+func (n *Node) failOnNewerEpoch(epoch metadata.Epoch) {
 	n.fail(fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; else start it with an empty data folder and --join", epoch))
 }

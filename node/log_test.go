@@ -72,10 +72,10 @@ func TestRequestIDCrossesNodes(t *testing.T) {
 func TestLogNamesMembers(t *testing.T) {
 	var log logRecord
 	n := &Node{}
-	l := slog.New(lognames{slog.NewTextHandler(&log, nil), &n.logNames}).With("part", "mesh")
+	l := slog.New(memberNameHandler{slog.NewTextHandler(&log, nil), &n.logNames}).With("part", "mesh")
 	known, strange := trust.NewID(), trust.NewID()
 	l.Info("early", "member", known)
-	n.setNames([]metadata.Member{{ID: known, Name: "shop-5"}})
+	n.setLogNames([]metadata.Member{{ID: known, Name: "shop-5"}})
 	l.Info("late", "member", known, "id", known, "other", strange, "error", fmt.Errorf("Get https://%s/blobs and https://%s/x", known, strange))
 	if got := log.with("early", "part=mesh", "member="+known); len(got) != 1 {
 		t.Errorf("before names are known: %q", log.with(""))

@@ -216,7 +216,7 @@ func TestDrainWaits(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := c.nodes[lead].member(name); err != nil {
+	if _, err := c.nodes[lead].findMember(name); err != nil {
 		t.Fatalf("it has left with copies that an owner lacks: %v", err)
 	}
 	c.operate(lead, http.StatusAccepted, http.MethodDelete, "members/"+name+"/drain")

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// metrics is what /metrics shows. Requests are counted as they end; all else
-// is read from the parts for each request of /metrics.
+// metrics holds the registry behind /metrics. Requests are counted when they end; all other values
+// are read from the components at scrape time.
 type metrics struct {
 	registry *prometheus.Registry
 	requests *prometheus.CounterVec
@@ -44,13 +44,13 @@ func newMetrics(n *Node) *metrics {
 			Name: "flotilla_http_sent_bytes_total", Help: "Bytes of response bodies sent to clients.",
 		}, route),
 	}
-	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &parts{n},
+	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
 }
 
-// observe is called once for each request on the public port. Routes and
-// statuses are few, and so are methods: api names only those it serves.
+// observe records one request on the public port. The labels have low cardinality, because package
+// api reports only the routes and methods that it serves.
 func (m *metrics) observe(s api.Served) {
 	m.requests.WithLabelValues(s.Route, s.Method, strconv.Itoa(s.Status)).Inc()
 	m.seconds.WithLabelValues(s.Route).Observe(s.Duration.Seconds())
@@ -72,20 +72,22 @@ func (m *metrics) handlerWith(syncs syncCollector) http.Handler {
 	return promhttp.HandlerFor(prometheus.Gatherers{m.registry, extra}, promhttp.HandlerOpts{})
 }
 
-// parts reads the figures of the node's parts when they are asked for.
-type parts struct{ n *Node }
+// componentCollector exports the statistics of the node's components at scrape time.
+type componentCollector struct{ n *Node }
 
-// transfersDesc describes flotilla_transfers, one figure for each zone.
+// transfersDesc describes the metric flotilla_transfers, which has one series per zone.
 func transfersDesc() *prometheus.Desc {
 	return prometheus.NewDesc("flotilla_transfers", "Blobs that this node is receiving now, by the zone of the sender.", []string{"from_zone"}, nil)
 }
 
-// Describe implements prometheus.Collector: the figures are found by
-// collecting, so there is one list of them.
-func (p *parts) Describe(ch chan<- *prometheus.Desc) { prometheus.DescribeByCollect(p, ch) }
+// Describe implements prometheus.Collector. It describes by collecting, so that the metrics are
+// listed only once.
+func (p *componentCollector) Describe(ch chan<- *prometheus.Desc) {
+	prometheus.DescribeByCollect(p, ch)
+}
 
 // Collect implements prometheus.Collector.
-func (p *parts) Collect(ch chan<- prometheus.Metric) {
+func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 	emit := func(kind prometheus.ValueType, name, help string, v float64) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
 	}
@@ -93,22 +95,23 @@ func (p *parts) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(name, help string, v float64) { emit(prometheus.GaugeValue, name, help, v) }
 	info := prometheus.NewDesc("flotilla_info", "Always 1. The labels are the version, name and zone of this node.", []string{"version", "name", "zone"}, nil)
 	ch <- prometheus.MustNewConstMetric(info, prometheus.GaugeValue, 1, p.n.cfg.Version, p.n.cfg.Name, p.n.cfg.Zone)
-	if c := p.n.certificate(); c != nil {
+	if c := p.n.publicCertificate(); c != nil {
 		gauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS certificate of the public port expires.", float64(c.NotAfter.Unix()))
 	}
-	p.names(count, gauge)
-	p.bytes(count, gauge)
-	p.transfers(count)
-	for zone, n := range p.inbound() {
+	p.collectRaft(count, gauge)
+	p.collectDisk(count, gauge)
+	p.collectTransfers(count)
+	for zone, n := range p.inboundTransfersByZone() {
 		ch <- prometheus.MustNewConstMetric(transfersDesc(), prometheus.GaugeValue, float64(n), zone)
 	}
-	p.healing(count, gauge)
-	p.zones(ch)
-	p.upstreams(ch)
+	p.collectReplication(count, gauge)
+	p.collectZoneTraffic(ch)
+	p.collectUpstreams(ch)
 }
 
-// inbound counts what this node receives now, from each zone of the mesh.
-func (p *parts) inbound() map[string]int {
+// inboundTransfersByZone counts this node's active downloads by the sender's zone. Every zone of the
+// mesh has an entry.
+func (p *componentCollector) inboundTransfersByZone() map[string]int {
 	names, zones := p.n.nodeNames(), map[string]int{p.n.cfg.Zone: 0}
 	for _, name := range names {
 		zones[name.Zone] = 0
@@ -121,12 +124,12 @@ func (p *parts) inbound() map[string]int {
 	return zones
 }
 
-type figure func(name, help string, v float64)
+type emitFunc func(name, help string, v float64)
 
-func (p *parts) names(count, gauge figure) {
+func (p *componentCollector) collectRaft(count, gauge emitFunc) {
 	raft := p.n.catalog.Status()
-	gauge("raft_leader", "1 if this node is the Raft leader.", boolean(raft.Leader == p.n.id()))
-	gauge("raft_has_leader", "1 if this node knows a Raft leader.", boolean(raft.Leader != ""))
+	gauge("raft_leader", "1 if this node is the Raft leader.", boolToFloat(raft.Leader == p.n.id()))
+	gauge("raft_has_leader", "1 if this node knows a Raft leader.", boolToFloat(raft.Leader != ""))
 	gauge("raft_voters", "Voters in the Raft configuration, as this node knows it.", float64(len(raft.Voters)))
 	gauge("raft_replicas", "Non-voters in the Raft configuration, as this node knows it.", float64(len(raft.Replicas)))
 	gauge("raft_last_contact_seconds", "Time since this node last heard from the leader, in seconds.", raft.LastContact.Seconds())
@@ -140,14 +143,14 @@ func (p *parts) names(count, gauge figure) {
 	gauge("members_alive", "Members that are up according to gossip, including this node.", float64(len(p.n.members.Alive())))
 }
 
-func (p *parts) bytes(count, gauge figure) {
+func (p *componentCollector) collectDisk(count, gauge emitFunc) {
 	d := p.n.disk.Stats()
 	free, total, err := p.n.disk.Free()
 	if err == nil {
 		gauge("disk_free_bytes", "Free bytes on the disk of the data directory.", float64(free))
 		gauge("disk_total_bytes", "Size of the disk of the data directory, in bytes.", float64(total))
 	}
-	gauge("disk_full", "1 while this node refuses pushes because its disk is full.", boolean(p.n.disk.Full() != nil))
+	gauge("disk_full", "1 while this node refuses pushes because its disk is full.", boolToFloat(p.n.disk.Full() != nil))
 	count("disk_written_bytes_total", "Bytes written to blobs and uploads.", float64(d.BytesWritten))
 	count("disk_blobs_stored_total", "Blobs stored durably.", float64(d.BlobsStored))
 	count("disk_file_syncs_total", "File syncs (fsync) for blobs.", float64(d.FileSyncs))
@@ -164,7 +167,7 @@ func (p *parts) bytes(count, gauge figure) {
 	count("fill_sources_lied_total", "Downloads whose content did not have the expected digest.", float64(d.SourcesLied))
 }
 
-func (p *parts) transfers(count figure) {
+func (p *componentCollector) collectTransfers(count emitFunc) {
 	b := p.n.blobs.Stats()
 	count("peer_fetches_served_total", "Requests for a blob that another node answered with the blob.", float64(b.FetchServed))
 	count("peer_fetches_denied_total", "Requests for a blob that another node answered with \"not found\".", float64(b.FetchDenied))
@@ -183,8 +186,9 @@ func (p *parts) transfers(count figure) {
 	count("uploads_forwarded_total", "Upload requests forwarded to the node that holds the upload.", float64(b.UploadsForwarded))
 }
 
-// zones counts the bytes on the link between this node's zone and each other. There are as many figures as there are zones, directions and causes.
-func (p *parts) zones(ch chan<- prometheus.Metric) {
+// collectZoneTraffic exports the traffic between this node's zone and the others, with one series
+// per zone, direction and cause.
+func (p *componentCollector) collectZoneTraffic(ch chan<- prometheus.Metric) {
 	received, sent := p.n.blobs.Traffic()
 	deltas, saved := p.n.blobs.Deltas()
 	for _, f := range []struct {
@@ -206,8 +210,8 @@ func (p *parts) zones(ch chan<- prometheus.Metric) {
 	}
 }
 
-// upstreams is what clients got of mirrored images, and what came from outside.
-func (p *parts) upstreams(ch chan<- prometheus.Metric) {
+// collectUpstreams exports the cache hits, misses and downloads of each upstream.
+func (p *componentCollector) collectUpstreams(ch chan<- prometheus.Metric) {
 	emit := func(name, help string, v int64, host string, more ...string) {
 		labels := []string{"upstream", "cause"}[:1+len(more)]
 		desc := prometheus.NewDesc("flotilla_upstream_"+name, help, labels, nil)
@@ -224,9 +228,9 @@ func (p *parts) upstreams(ch chan<- prometheus.Metric) {
 	}
 }
 
-// healing is what this node's passes saw and did. Each blob is counted at one
-// node, so that sums over the nodes are those of the mesh.
-func (p *parts) healing(count, gauge figure) {
+// collectReplication exports the results of this node's reconcile passes and scrubs. Each blob of
+// the mesh is counted on one node, so sums over all nodes give the mesh's totals.
+func (p *componentCollector) collectReplication(count, gauge emitFunc) {
 	h, b, d := p.n.blobs.Health(), p.n.blobs.Stats(), p.n.disk.Stats()
 	gauge("blobs", "Blobs that repositories need. Each blob is counted on one node, so the sum over all nodes is that of the mesh.", float64(h.Blobs))
 	gauge("blobs_short", "Blobs with fewer copies than they should have, among flotilla_blobs.", float64(h.Short))
@@ -252,7 +256,7 @@ func (p *parts) healing(count, gauge figure) {
 	gauge("quarantined", "Damaged files kept aside in quarantine.", float64(d.Quarantined))
 }
 
-func boolean(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -181,7 +181,7 @@ type refusingPort struct{}
 
 func (refusingPort) RoundTrip(*http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
-	refuse(w, oci.ErrDenied.Because("not a member"))
+	writePeerError(w, oci.ErrDenied.Because("not a member"))
 	return w.Result(), nil
 }
 

@@ -179,7 +179,7 @@ func (m *model) leave(p *modelPeer) bool {
 	p.hear(latest)
 	began := time.Now()
 	p.reconcile(context.Background())
-	// As Node.handedOver.
+	// As Node.areBlobsHandedOver.
 	h := p.blobs.Health()
 	if h.At.Before(began) || !h.Synced || !h.Leaves || h.Owns || h.OnlyHere > 0 || h.Membership != p.Ring().Fingerprint() {
 		return false

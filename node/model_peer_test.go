@@ -117,7 +117,7 @@ func (p *modelPeer) start() {
 	p.blobs = mesh.NewBlobs(mesh.BlobsConfig{
 		ID: p.id, Zone: p.zone, Local: watchedDisk{p.store, p}, Members: p, Client: client,
 		Patience: mesh.Patience{Pause: 10 * time.Millisecond}, Log: slog.New(slog.DiscardHandler),
-		Names: watchedNames{names{p.catalog, p}, p}, CacheSize: 1, Grace: m.grace, Settle: time.Nanosecond,
+		Names: watchedNames{catalogAdapter{p.catalog, p}, p}, CacheSize: 1, Grace: m.grace, Settle: time.Nanosecond,
 	})
 	p.serve(ready)
 	m.t.Cleanup(func() {

@@ -70,7 +70,7 @@ func (w watchedDisk) Remove(d digest.Digest, cutoff time.Time) (bool, error) {
 // watchedNames is a member's metadata as its passes see it. Time passes behind
 // each look at it.
 type watchedNames struct {
-	names
+	catalogAdapter
 	p *modelPeer
 }
 
@@ -91,7 +91,7 @@ func (w watchedNames) Sync(ctx context.Context) (time.Time, error) {
 }
 
 func (w watchedNames) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
-	list, err := w.names.Wanted(after, n)
+	list, err := w.catalogAdapter.Wanted(after, n)
 	w.p.m.mu.Lock()
 	for _, v := range list {
 		w.p.now.named[v.Digest] = true
@@ -102,7 +102,7 @@ func (w watchedNames) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) 
 }
 
 func (w watchedNames) Referenced(ds []digest.Digest) ([]bool, error) {
-	list, err := w.names.Referenced(ds)
+	list, err := w.catalogAdapter.Referenced(ds)
 	if err == nil {
 		w.p.m.mu.Lock()
 		for i, d := range ds {
@@ -120,7 +120,7 @@ func (w watchedNames) Lost(ctx context.Context, d digest.Digest, since time.Time
 	w.p.m.mu.Lock()
 	began := w.p.now.began
 	w.p.m.mu.Unlock()
-	err := w.names.Lost(ctx, d, since)
+	err := w.catalogAdapter.Lost(ctx, d, since)
 	if err == nil {
 		w.p.m.lost(w.p, d, began)
 	}

@@ -23,74 +23,81 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// ErrConfig marks an error in the configuration, as opposed to one of the machine or
-// the mesh.
+// ErrConfig marks an error in the configuration, as opposed to a failure of the machine or the mesh.
 var ErrConfig = errors.New("configuration")
 
-// Node is one running process of a mesh. Start makes it, Stop ends it.
+// Node is one running process of a mesh. Create it with Start and shut it down with Stop.
 type Node struct {
-	cfg          Config
-	log          *slog.Logger
-	folder       *folder
-	trust        *trust.Trust
-	peerAddr     string // host:port that others reach the peer port at
-	guessed      bool   // no route named its host
-	dialer       *trust.Dialer
-	memberClient *http.Client // for requests to members about blobs and garbage collection
-	joinClient   *http.Client // for the join requests, which need no membership
+	// Configuration and identity.
+	cfg      Config
+	log      *slog.Logger
+	logNames atomic.Pointer[map[string]string] // UUID -> name, for memberNameHandler
+	dataDir  *dataDir
+	trust    *trust.Trust
 
+	// Components, in the order in which startComponents opens them. Each is nil until then.
 	disk     *disk.Store
 	members  *mesh.Members
-	catalog  *metadata.Catalog
 	prefetch *prefetch.Service
+	catalog  *metadata.Catalog
 	mirror   *mirror.Mirror
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
-	metrics  *metrics
-	timings  *timings
 
-	metricsLn     net.Listener // nil: the public port has /metrics
+	// The peer port, and connections to other nodes.
+	peerPort      *trust.Port
+	peerServer    *http.Server
+	peerAddr      string   // host:port at which other nodes reach the peer port
+	isAddrGuessed bool     // the host of peerAddr did not come from a route
+	addrHints     sync.Map // UUID -> peer address from the Raft log or a join response
+	dialer        *trust.Dialer
+	memberClient  *http.Client // for requests to members about blobs and garbage collection
+	joinClient    *http.Client // for the join protocol, which needs no membership
+
+	// The public port.
+	publicLn     net.Listener
+	publicServer *http.Server
+	certs        *certReloader  // nil if the public port has no TLS
+	clientCAs    *x509.CertPool // nil if client certificates are not accepted
+	auth         *auth.Authority
+	audit        *auditWriter // nil without an audit log
+
+	// Metrics.
+	metrics       *metrics
+	latency       *latencyMetrics
+	metricsLn     net.Listener // nil if the public port serves /metrics
 	metricsServer *http.Server
 
-	publicLn  net.Listener
-	pair      *keyPair       // nil: no TLS on the public port
-	clientCAs *x509.CertPool // nil: no client shows a certificate
-	public    *http.Server
-	auth      *auth.Authority
-	audit     *auditWriter // nil: there is no audit log
-	port      *trust.Port
-	peers     *http.Server
+	// Joining and leaving the mesh.
+	joinErr      atomic.Pointer[error] // why this node has not joined its mesh yet
+	wasMember    bool                  // a member list has contained this node; only onMembersChanged uses it
+	isDrained    atomic.Bool           // this node has requested its own removal after a drain
+	drainRecheck *time.Timer           // triggers another reconcile pass while this node is draining
 
-	entered bool                  // it was among the members; used by onMembers only
-	hints   sync.Map              // UUID -> address that the log or an admission named
-	waiting atomic.Pointer[error] // why this node is not part of its mesh yet
+	// Detection of members that were started on an empty data directory.
+	fingerprint  string                  // result of machineFingerprint
+	displacedErr atomic.Pointer[error]   // why this node refuses clients; nil unless it is displaced
+	takeovers    sync.Map                // UUID -> warning that a node of another mesh has the member's address
+	probeDue     sync.Map                // UUID -> true for members whose connection ended or could not be opened
+	notices      chan displacementNotice // queue of processDisplacementNotices
 
-	machine   string                // see machineProof
-	displaced atomic.Pointer[error] // why this node serves no clients, if it displaced a member of another mesh
-	replaced  sync.Map              // UUID -> note of the status about a member whose address a node of another mesh has
-	doubted   sync.Map              // UUID -> true: a connection with it ended, or could not be opened
-	calls     chan call             // from nodes of other meshes, for heed
+	// Data for the status.
+	snapshots  snapshotCache
+	lastUp     lastUpTimes
+	clockAhead atomic.Int64 // nanoseconds by which this clock was last ahead of most voters' clocks
 
-	drained atomic.Bool // this node asked for its removal after a drain
-	notice  notice      // before a stop
-
-	clockAhead atomic.Int64 // of most voters' clocks, as last compared; nanoseconds
-
-	scrubDue  chan struct{} // an operator asked for a round
-	looked    meshLook
-	lastUp    lastUp
-	logNames  atomic.Pointer[map[string]string] // see lognames
-	lookAgain *time.Timer                       // makes a pass due while this node is being drained
-
-	fatal   chan error         // what ends the process
-	stop    context.CancelFunc // ends the goroutines below
-	running sync.WaitGroup     // the goroutines that this file starts
-	stopped func()             // the way down, once
-	grace   time.Duration      // how long the way down waits for clients
+	// Background work and shutdown.
+	scrubDue        chan struct{}      // signalled when an operator requests a scrub
+	running         sync.WaitGroup     // all goroutines that stopComponents waits for
+	cancel          context.CancelFunc // cancels the context of the goroutines in running
+	fatal           chan error         // holds the first error passed to fail
+	shutdownDelay   shutdownDelay
+	shutdownTimeout time.Duration // how long stopComponents waits for client requests
+	stopOnce        func()        // runs stopComponents once
 }
 
-// Run starts a node and returns when ctx has ended and everything has stopped,
-// or with what made the node end by itself.
+// Run starts a node and blocks until ctx has ended and the node has stopped, or returns the error
+// that made the node fail. It restarts the node when the machine's address changes.
 func Run(ctx context.Context, cfg Config) error {
 	for {
 		n, err := Start(ctx, cfg)
@@ -98,47 +105,47 @@ func Run(ctx context.Context, cfg Config) error {
 			return err
 		}
 		err = n.Wait(ctx)
-		var moved movedError
+		var moved addressChangedError
 		if !errors.As(err, &moved) {
 			return err
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
-		cfg.moved = moved
+		cfg.addressChange = moved
 	}
 }
 
-// Start brings a node up. It returns once the public port answers; the node
-// may still be joining its mesh then: AwaitReady waits for that, and /readyz reports
-// it. ctx bounds only the start.
+// Start starts a node and returns once the public port answers. The node may still be joining its
+// mesh; AwaitReady waits for that, and /readyz reports it. ctx limits only the startup.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	n := &Node{
-		cfg: cfg, grace: cfg.Drain, fatal: make(chan error, 1), scrubDue: make(chan struct{}, 1),
-		calls:   make(chan call, 1),
-		timings: newTimings(),
+		cfg: cfg, shutdownTimeout: cfg.Drain, fatal: make(chan error, 1), scrubDue: make(chan struct{}, 1),
+		notices: make(chan displacementNotice, 1),
+		latency: newLatencyMetrics(),
 	}
-	n.log = slog.New(lognames{cfg.Log.Handler(), &n.logNames})
-	n.machine = machineProof(cfg.Name)
-	n.stopped = sync.OnceFunc(n.down)
-	var life context.Context
-	life, n.stop = context.WithCancel(context.Background())
-	if err := n.up(ctx, life); err != nil {
-		n.stopped()
+	n.log = slog.New(memberNameHandler{cfg.Log.Handler(), &n.logNames})
+	n.fingerprint = machineFingerprint(cfg.Name)
+	n.stopOnce = sync.OnceFunc(n.stopComponents)
+	var lifetime context.Context
+	lifetime, n.cancel = context.WithCancel(context.Background())
+	if err := n.startComponents(ctx, lifetime); err != nil {
+		n.stopOnce()
 		return nil, err
 	}
 	return n, nil
 }
 
-// up is the order of start. Each step needs the ones above it. Ports come before
-// anything that writes, so that a port in use leaves nothing half-started. When a step
-// fails, down ends what was started.
-func (n *Node) up(ctx, life context.Context) (err error) {
-	if n.folder, err = openFolder(n.cfg.Data); err != nil {
+// startComponents defines the startup order: each step depends on those above it. Ports are opened
+// before any component that writes, so that a port in use leaves nothing half-started. If a step
+// fails, the caller runs stopComponents. ctx limits the startup, and lifetime the background
+// goroutines.
+func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
+	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
 		return err
 	}
 	if err := n.openTrust(); err != nil {
@@ -164,11 +171,11 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 	n.mirror.Use(n.blobs)
 	n.prefetch.Connect(n.prefetchConfig())
 	n.archiver = n.openArchiver()
-	n.lookAgain = time.AfterFunc(time.Hour, n.blobs.Wake)
-	n.lookAgain.Stop()
+	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
+	n.drainRecheck.Stop()
 	n.metrics = newMetrics(n)
-	n.timings.register(n)
-	if err := n.recallDisplaced(); err != nil {
+	n.latency.register(n)
+	if err := n.restoreDisplacedState(); err != nil {
 		return err
 	}
 	n.servePeers()
@@ -177,33 +184,33 @@ func (n *Node) up(ctx, life context.Context) (err error) {
 	}
 	n.serveMetrics()
 	n.running.Go(func() {
-		if err := n.enterMesh(life); err != nil && life.Err() == nil {
+		if err := n.createOrJoinMesh(lifetime); err != nil && lifetime.Err() == nil {
 			n.fail(err)
 			return
 		}
-		n.warnOfAccess(life)
-		if life.Err() == nil {
-			n.warnOfIgnored()
-			n.resealPasswords(life)
+		n.warnOfInsecureAccess(lifetime)
+		if lifetime.Err() == nil {
+			n.warnOfIgnoredFlags()
+			n.resealPasswords(lifetime)
 		}
 	})
-	if !n.cfg.Quick { // such a node takes few blobs, and its data folder is often removed soon
+	if !n.cfg.Quick { // a Quick node stores few blobs, and its data directory is often short-lived
 		n.running.Go(func() {
-			if err := n.disk.MakeShards(life); err != nil && life.Err() == nil {
+			if err := n.disk.MakeShards(lifetime); err != nil && lifetime.Err() == nil {
 				n.log.Warn("could not create all blob folders; pushes will create the rest", "error", err)
 			}
 		})
 	}
-	n.running.Go(func() { n.heed(life) })
-	n.running.Go(func() { n.callMissing(life) })
-	n.running.Go(func() { n.watchAddress(life) })
-	n.running.Go(func() { n.prefetch.Run(life) })
-	n.running.Go(func() { n.reloadWhenAsked(life) })
-	n.runPasses(life)
+	n.running.Go(func() { n.processDisplacementNotices(lifetime) })
+	n.running.Go(func() { n.probeMissingMembers(lifetime) })
+	n.running.Go(func() { n.watchAddress(lifetime) })
+	n.running.Go(func() { n.prefetch.Run(lifetime) })
+	n.running.Go(func() { n.reloadOnSignal(lifetime) })
+	n.startBackgroundTasks(lifetime)
 	return nil
 }
 
-// fail ends the process; the first reason is the one reported.
+// fail makes Wait stop the node and return err. Only the first error is kept.
 func (n *Node) fail(err error) {
 	select {
 	case n.fatal <- err:
@@ -211,71 +218,72 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// Wait returns when ctx has ended and the node has stopped, or with what made
-// it end by itself. One caller at a time.
+// Wait blocks until ctx ends or the node fails, and then stops the node. It returns the failure, if
+// any. It must not be called concurrently.
 func (n *Node) Wait(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
-		if err := n.giveNotice(); err != nil {
-			return n.end(err)
+		if err := n.delayShutdown(); err != nil {
+			return n.stopAfterFailure(err)
 		}
 		select {
-		case <-n.beginStop():
+		case <-n.stopInBackground():
 			return nil
-		case err := <-n.fatal: // a disk that hangs, most likely, and the stop with it
-			if n.abandon() {
+		case err := <-n.fatal: // most likely a hung disk, which also blocks the shutdown
+			if n.stopWithTimeout() {
 				return nil
 			}
 			return err
 		}
 	case err := <-n.fatal:
-		return n.end(err)
+		return n.stopAfterFailure(err)
 	}
 }
 
-// end stops a node that ends by itself, and returns the result of Wait.
-func (n *Node) end(err error) error {
-	if errors.Is(err, ErrRemoved) && n.drained.Load() {
+// stopAfterFailure stops the node after the fatal error err and returns the result for Wait, which
+// is nil if the error is the removal that completes a drain.
+func (n *Node) stopAfterFailure(err error) error {
+	if errors.Is(err, ErrRemoved) && n.isDrained.Load() {
 		n.log.Info("drained: this node has left the mesh")
-		n.stopped()
+		n.stopOnce()
 		return nil
 	}
-	if moved := (movedError{}); errors.As(err, &moved) {
+	if moved := (addressChangedError{}); errors.As(err, &moved) {
 		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.from, "new", moved.to)
-		n.grace = min(n.grace, lastGrace) // most connections broke with the old address
-		n.stopped()
+		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
+		n.stopOnce()
 		return err
 	}
-	n.abandon()
+	n.stopWithTimeout()
 	return err
 }
 
-// beginStop stops the node, and closes what it returns once all has stopped.
-func (n *Node) beginStop() <-chan struct{} {
-	over := make(chan struct{})
+// stopInBackground starts the shutdown and returns a channel that is closed when it is complete.
+func (n *Node) stopInBackground() <-chan struct{} {
+	done := make(chan struct{})
 	go func() {
-		defer close(over)
-		n.stopped()
+		defer close(done)
+		n.stopOnce()
 	}()
-	return over
+	return done
 }
 
-// lastGrace bounds the graceful shutdown of a node that has failed.
-const lastGrace = 5 * time.Second
+// failureShutdownTimeout limits the graceful shutdown of a node that has failed.
+const failureShutdownTimeout = 5 * time.Second
 
-// abandon stops the node, and reports whether it has stopped in time. Goroutines that
-// wait for a disk that hangs never end: they end with the process.
-func (n *Node) abandon() bool {
+// stopWithTimeout stops the node and reports whether that finished within failureShutdownTimeout.
+// Goroutines that are blocked on a hung disk are left to end with the process.
+func (n *Node) stopWithTimeout() bool {
 	select {
-	case <-n.beginStop():
+	case <-n.stopInBackground():
 		return true
-	case <-time.After(lastGrace):
+	case <-time.After(failureShutdownTimeout):
 		n.log.Error("graceful shutdown timed out; exiting")
 		return false
 	}
 }
 
-// AwaitReady returns when reads can be served.
+// AwaitReady blocks until the node can serve reads, the node fails, or ctx ends.
 func (n *Node) AwaitReady(ctx context.Context) error {
 	for {
 		if n.Ready() == nil {
@@ -291,28 +299,29 @@ func (n *Node) AwaitReady(ctx context.Context) error {
 	}
 }
 
-// Stop shuts the node down gracefully and returns when all of it has stopped.
-func (n *Node) Stop() { n.stopped() }
+// Stop shuts the node down gracefully and returns when all components have stopped.
+func (n *Node) Stop() { n.stopOnce() }
 
-// down is the order of stop, the reverse of up, for the part of up that was reached. It
-// refuses new clients, waits for requests in progress, hands leadership over, and
-// announces the shutdown in gossip, so that other nodes use other sources at once while
-// voters, ring and ownership stay. Last it closes what the rest depends on.
-func (n *Node) down() {
-	ctx, cancel := context.WithTimeout(context.Background(), n.grace)
+// stopComponents defines the shutdown order, the reverse of startComponents, and skips components
+// that were never started. It refuses new clients, waits for requests in progress, and hands over
+// leadership. It then announces the shutdown in gossip, so that other nodes switch to other sources
+// at once while voters, ring and ownership stay unchanged. Last it closes the components that the
+// others depend on.
+func (n *Node) stopComponents() {
+	ctx, cancel := context.WithTimeout(context.Background(), n.shutdownTimeout)
 	defer cancel()
 	n.log.Info("stopping")
 	switch {
-	case n.public != nil:
-		if err := n.public.Shutdown(ctx); err != nil {
-			n.log.Warn("requests still in progress were cancelled", "after", n.grace)
-			_ = n.public.Close()
+	case n.publicServer != nil:
+		if err := n.publicServer.Shutdown(ctx); err != nil {
+			n.log.Warn("requests still in progress were cancelled", "after", n.shutdownTimeout)
+			_ = n.publicServer.Close()
 		}
 	case n.publicLn != nil:
 		_ = n.publicLn.Close()
 	}
-	n.closeMetrics()
-	n.stop()
+	n.closeMetricsPort()
+	n.cancel()
 	if n.catalog != nil {
 		if err := n.catalog.StepDown(context.WithoutCancel(ctx)); err != nil {
 			n.log.Warn("could not hand over leadership", "error", err)
@@ -327,8 +336,8 @@ func (n *Node) down() {
 		n.mirror.Close()
 	}
 	if n.blobs != nil {
-		if n.lookAgain != nil {
-			n.lookAgain.Stop()
+		if n.drainRecheck != nil {
+			n.drainRecheck.Stop()
 		}
 		n.blobs.Close()
 	}
@@ -337,11 +346,11 @@ func (n *Node) down() {
 			n.log.Warn("could not close the metadata cleanly", "error", err)
 		}
 	}
-	if n.peers != nil {
-		_ = n.peers.Close()
+	if n.peerServer != nil {
+		_ = n.peerServer.Close()
 	}
-	if n.port != nil {
-		n.port.Close()
+	if n.peerPort != nil {
+		n.peerPort.Close()
 	}
 	n.running.Wait()
 	if n.members != nil {
@@ -353,41 +362,42 @@ func (n *Node) down() {
 	if n.audit != nil {
 		n.audit.close()
 	}
-	if n.folder != nil {
-		n.folder.close()
+	if n.dataDir != nil {
+		n.dataDir.close()
 	}
 	n.log.Info("stopped")
 }
 
-// Addr is the address of the public port.
+// Addr returns the address of the public port.
 func (n *Node) Addr() string { return n.publicLn.Addr().String() }
 
-// GossipAddr is the address to give to --join of another node.
+// GossipAddr returns the address that other nodes pass to --join.
 func (n *Node) GossipAddr() string { return n.members.Address() }
 
-// Ready implements api.Health: nil when reads can be served, else why not.
+// Ready implements api.Health. It returns nil if the node can serve reads, otherwise the reason.
 func (n *Node) Ready() error {
-	if n.notice.given.Load() {
+	if n.shutdownDelay.isActive.Load() {
 		return oci.ErrUnavailable.Because("this node is stopping")
 	}
-	if why := n.displaced.Load(); why != nil {
+	if why := n.displacedErr.Load(); why != nil {
 		return *why
 	}
-	if why := n.waiting.Load(); why != nil && !n.catalog.ServesAlone() {
+	if why := n.joinErr.Load(); why != nil && !n.catalog.ServesAlone() {
 		return oci.ErrUnavailable.Because("this node has not joined the mesh yet: %v", *why)
 	}
 	if err := n.catalog.Ready(); err != nil {
 		return err
 	}
-	if len(n.members.Ring().Nodes()) == 0 { // onMembers is called a moment after the entry was applied
+	if len(n.members.Ring().Nodes()) == 0 { // onMembersChanged fills the ring shortly after the entry is applied
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
 	return nil
 }
 
-// Writable implements api.Health: nil when pushes can be taken, else why not.
+// Writable implements api.Health. It returns nil if the node can accept pushes, otherwise the
+// reason.
 func (n *Node) Writable(ctx context.Context) error {
-	if why := n.displaced.Load(); why != nil {
+	if why := n.displacedErr.Load(); why != nil {
 		return *why
 	}
 	if err := n.disk.Full(); err != nil {

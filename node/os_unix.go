@@ -30,7 +30,7 @@ func lockFile(name string) (*os.File, error) {
 }
 
 // maxOpenFiles returns the process's limit on file descriptors.
-func descriptors() uint64 {
+func maxOpenFiles() uint64 {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		return 1 << 10 // the usual minimum

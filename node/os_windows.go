@@ -31,4 +31,4 @@ func lockFile(name string) (*os.File, error) {
 
 // maxOpenFiles returns the process's limit on open files and connections. On Windows only memory
 // limits them.
-func descriptors() uint64 { return math.MaxUint64 }
+func maxOpenFiles() uint64 { return math.MaxUint64 }

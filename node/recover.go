@@ -41,13 +41,13 @@ func Recover(r Recovery) (Recovered, error) {
 	if _, err := os.Stat(r.Data); err != nil {
 		return Recovered{}, fmt.Errorf("data folder: %w", err)
 	}
-	f, err := openFolder(r.Data)
+	f, err := openDataDir(r.Data)
 	if err != nil {
 		return Recovered{}, err
 	}
 	defer f.close()
-	state := f.known()
-	cfg := metadata.RecoverConfig{Dir: f.path(catalogFolder), ID: state.ID, DryRun: true, Log: r.Log}
+	state := f.currentState()
+	cfg := metadata.RecoverConfig{Dir: f.path(catalogDir), ID: state.ID, DryRun: true, Log: r.Log}
 	found, aside, err := inspectMetadata(cfg, state)
 	if err != nil {
 		return Recovered{}, err
@@ -72,7 +72,7 @@ func Recover(r Recovery) (Recovered, error) {
 	slices.Sort(out.Buried)
 	switch {
 	case out.First && aside != "":
-		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, move %s back to %s", aside, f.path(catalogFolder))
+		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, move %s back to %s", aside, f.path(catalogDir))
 	case out.First && !r.Yes:
 		cfg.Verify = true
 		_, err := metadata.Recover(cfg)

@@ -155,7 +155,7 @@ func TestRecoverTwo(t *testing.T) {
 	if out := c.mustRecover(first, voters...); out.Epoch != done.Epoch || !slices.Equal(out.Kept, voters) {
 		t.Errorf("repeated: %+v", out)
 	}
-	half := filepath.Join(c.cfgs[first].Data, catalogFolder, "recovering")
+	half := filepath.Join(c.cfgs[first].Data, catalogDir, "recovering")
 	if err := os.WriteFile(half, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

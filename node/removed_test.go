@@ -28,7 +28,7 @@ func TestRemovedNodeIsShutOut(t *testing.T) {
 	d := &trust.Dialer{Trust: as, Resolve: func(id string) (string, bool) {
 		for _, i := range rest {
 			if c.nodes[i].id() == id {
-				return c.nodes[i].port.Addr().String(), true
+				return c.nodes[i].peerPort.Addr().String(), true
 			}
 		}
 		return "", false

@@ -99,7 +99,7 @@ func TestTwoRecoveries(t *testing.T) {
 // TestReadyAlone: a site whose link is down after a power cut serves its clients.
 func TestReadyAlone(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, func(cfg *Config) { cfg.alone = time.Second })
+	c := newCluster(t, 3, func(cfg *Config) { cfg.aloneTimeout = time.Second })
 	img := newImage(1000)
 	c.push(0, "app", "v1", img)
 	for i := range c.nodes {

@@ -170,7 +170,7 @@ func (c *cluster) opensNothing(old string) {
 	gossip := outsider(c.t, as.ID(), as.GossipKeys())
 	for i, n := range c.nodes {
 		c.do(i, http.StatusUnauthorized, http.MethodGet, "/flotilla/v1/gc", nil, "Authorization", "Bearer "+token)
-		d := &trust.Dialer{Trust: as, Resolve: func(string) (string, bool) { return n.port.Addr().String(), true }}
+		d := &trust.Dialer{Trust: as, Resolve: func(string) (string, bool) { return n.peerPort.Addr().String(), true }}
 		if raftStream(c.t, d, n.id()) {
 			c.t.Errorf("%s takes a raft stream", n.cfg.Name)
 		}

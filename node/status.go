@@ -12,7 +12,7 @@ import (
 // statusReport is a Status together with the details of its warnings, which only the web pages show.
 type statusReport struct {
 	Status
-	notes []note
+	warnings []warning
 }
 
 // Status returns the state of the mesh as this node sees it.
@@ -25,7 +25,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Copies:         snapshot.copies,
 		Zones:          snapshot.zones,
 		Transfers:      snapshot.transfers,
-		TransfersTotal: snapshot.total,
+		TransfersTotal: snapshot.transferCount,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
 		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter},
@@ -45,16 +45,16 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	} else if raft.Leader == "" {
 		s.Health = "no leader: pulls are served, pushes are refused"
 	}
-	notes := n.notes(s, snapshot)
+	notes := n.collectWarnings(s, snapshot)
 	for _, one := range notes {
 		s.Notes = append(s.Notes, one.line)
 	}
-	return statusReport{Status: s, notes: notes}
+	return statusReport{Status: s, warnings: notes}
 }
 
 // statusForClient returns the status. Unless digests is set, it removes digests and the messages
 // that may contain them.
-func (n *Node) statusFor(ctx context.Context, digests bool) Status {
+func (n *Node) statusForClient(ctx context.Context, digests bool) Status {
 	s := n.Status(ctx)
 	if digests {
 		return s
@@ -82,12 +82,12 @@ func placementStanding(m metadata.Member) string {
 	return "in"
 }
 
-func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot seen) []MemberStatus {
+func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) []MemberStatus {
 	alive := n.members.Alive()
 	out := []MemberStatus{}
 	for _, m := range n.catalog.Members() {
 		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote}
-		if a, ok := snapshot.about[m.ID]; ok {
+		if a, ok := snapshot.reports[m.ID]; ok {
 			state.Version, state.Level, state.Disk, state.CertificateExpires = a.Version, a.Level, a.Disk, a.CertificateExpires
 			if len(a.Failures) > 0 {
 				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
@@ -104,7 +104,7 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot seen) []Member
 		if slices.Contains(alive, m.ID) {
 			state.State = "up"
 		} else {
-			state.LastUp = n.lastUp.of(m.ID)
+			state.LastUp = n.lastUp.get(m.ID)
 		}
 		out = append(out, state)
 	}

@@ -77,7 +77,7 @@ func TestPeerPortKnowsWhoAsks(t *testing.T) {
 		{"a node of another epoch", stranger(t, secret, trust.NewID(), older), false, false, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			d := &trust.Dialer{Trust: row.as, Resolve: func(string) (string, bool) { return c.nodes[0].port.Addr().String(), true }}
+			d := &trust.Dialer{Trust: row.as, Resolve: func(string) (string, bool) { return c.nodes[0].peerPort.Addr().String(), true }}
 			client := d.Client(false)
 			defer client.CloseIdleConnections()
 			get := func(path string) int {
@@ -145,7 +145,7 @@ func TestJoinRefused(t *testing.T) {
 		}, "belongs to mesh"},
 		{"a data folder in use", func(cfg *Config) { cfg.Data = c.cfgs[0].Data }, "another flotilla process"},
 		{"a port in use", func(cfg *Config) { cfg.Listen = c.nodes[0].Addr() }, "in use"},
-		{"a peer port in use", func(cfg *Config) { cfg.PeerListen = c.nodes[0].port.Addr().String() }, "in use"},
+		{"a peer port in use", func(cfg *Config) { cfg.PeerListen = c.nodes[0].peerPort.Addr().String() }, "in use"},
 		{"a gossip port in use", func(cfg *Config) { cfg.GossipListen = c.nodes[0].GossipAddr() }, "--gossip-listen"},
 	} {
 		t.Run(row.name, func(t *testing.T) {

@@ -53,7 +53,7 @@ func TestStatusShowsTransfers(t *testing.T) {
 		if got.Digest != img.layer() || got.From.Zone != "a" || got.To != (NodeName{Name: "n2", Zone: "b"}) || got.Size != 4<<20 || !got.Repair {
 			return fmt.Errorf("%+v", got)
 		}
-		for _, t := range c.nodes[0].statusFor(t.Context(), false).Transfers {
+		for _, t := range c.nodes[0].statusForClient(t.Context(), false).Transfers {
 			if t.Digest != "" || t.To != got.To {
 				return fmt.Errorf("without digests: %+v", t)
 			}

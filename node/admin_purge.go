@@ -1,0 +1,63 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+)
+
+// purgePath is the peer route that makes a member delete all unreferenced blobs, however recent they
+// are.
+const purgePath = "/node/purge"
+
+// purgeTimeout limits a purge on all members. It is below the minute that the command waits.
+const purgeTimeout = 45 * time.Second
+
+// DropUnneeded implements api.Dropper.
+func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
+	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
+		return done, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, m := range n.catalog.Members() {
+		wg.Go(func() {
+			freed, err := n.purgeBlobsOnMember(ctx, m.ID)
+			mu.Lock()
+			defer mu.Unlock()
+			done.Bytes += freed
+			if err != nil {
+				n.log.Info("a member did not delete all unused blobs", "member", m.ID, "error", err)
+				done.Unfinished = append(done.Unfinished, m.Name)
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(done.Unfinished)
+	return done, nil
+}
+
+// purgeBlobsOnMember deletes the unreferenced blobs of the member id, which may be this node, and
+// returns the bytes freed.
+func (n *Node) purgeBlobsOnMember(ctx context.Context, id string) (freed int64, err error) {
+	if id == n.id() {
+		return n.blobs.Purge(ctx, n.catalog.Fence)
+	}
+	err = callMember(ctx, n.memberClient, http.MethodPost, id, purgePath, nil, &freed)
+	return freed, err
+}
+
+// servePurge handles purgePath and responds with the bytes freed.
+func (n *Node) servePurge(w http.ResponseWriter, r *http.Request) {
+	freed, err := n.purgeBlobsOnMember(r.Context(), n.id())
+	if err != nil {
+		writePeerError(w, err)
+		return
+	}
+	_ = json.NewEncoder(w).Encode(freed) // fails only if the caller has disconnected
+}

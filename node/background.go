@@ -1,0 +1,73 @@
+package node
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// backgroundTask is a periodic job. Its run function is usually a plain method, so that tests can
+// call it directly.
+type backgroundTask struct {
+	name     string
+	interval time.Duration
+	trigger  <-chan struct{} // starts a run before the interval ends; may be nil
+	run      func(ctx context.Context)
+}
+
+// backgroundTasks lists the node's periodic jobs. The packages mesh and metadata run their own.
+func (n *Node) backgroundTasks() []backgroundTask {
+	return []backgroundTask{
+		{"reconcile", 10 * time.Minute, n.blobs.Due(), n.expireAndReconcile},
+		{"retry what did not fit", 10 * time.Second, nil, func(context.Context) { n.blobs.RetryWithRoom(n.disk.Fits) }},
+		{"scrub", 6 * time.Hour, n.scrubDue, n.scrubBlobs},
+		{"expire uploads", time.Minute, nil, func(context.Context) { n.disk.Sweep(time.Now()) }},
+		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
+		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
+		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
+		{"still a member", time.Minute, nil, n.failIfRemoved},
+		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
+		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
+	}
+}
+
+// startBackgroundTasks runs each task in its own goroutine until ctx ends. Intervals get up to 10%
+// jitter, so that nodes that started together do not work in step. Runs of a task are at least
+// minTaskInterval apart, however often it is triggered.
+func (n *Node) startBackgroundTasks(ctx context.Context) {
+	for _, p := range n.backgroundTasks() {
+		n.running.Go(func() {
+			for {
+				wait := p.interval + time.Duration(rand.Int64N(int64(p.interval/10)))
+				select {
+				case <-ctx.Done():
+					return
+				case <-p.trigger:
+				case <-time.After(wait):
+				}
+				p.run(ctx)
+				select {
+				case <-ctx.Done():
+					return
+				case <-time.After(n.minTaskInterval()):
+				}
+			}
+		})
+	}
+}
+
+// minTaskInterval returns the minimum delay between two runs of a background task.
+func (n *Node) minTaskInterval() time.Duration {
+	if n.cfg.Quick {
+		return 200 * time.Millisecond
+	}
+	return 5 * time.Second
+}
+
+// dropProvisionalKeys forgets the member keys from the join response once this node's own metadata
+// is current, so that a member that is removed later is rejected.
+func (n *Node) dropProvisionalKeys() {
+	if n.catalog.Proven() && n.Ready() == nil {
+		n.trust.SetProvisional(nil)
+	}
+}

@@ -1,0 +1,218 @@
+package node
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// dataDir is a node's data directory, locked for as long as the node runs. Besides the files of
+// other packages, it contains:
+//
+//   - node.json: this node's UUID and the mesh that it belongs to
+//   - node.key: its private key, generated once and never sent
+//   - mesh.secret: the join secret, unless --secret-file names another file
+//   - lock: locked by the running process
+//   - last-backup: the time of the last backup through this node
+//   - raft/: the metadata
+type dataDir struct {
+	dir  string
+	lock *os.File
+	key  ed25519.PrivateKey
+
+	mu    sync.Mutex // guards state
+	state nodeState
+}
+
+// catalogDir is the subdirectory of the data directory that holds the metadata.
+const catalogDir = "raft"
+
+// nodeState is the content of node.json.
+type nodeState struct {
+	ID      string         `json:"id"`
+	Cluster string         `json:"cluster,omitempty"`
+	Epoch   metadata.Epoch `json:"epoch,omitempty"`
+	// Founding is true from the decision to create Cluster until the metadata has stored it.
+	Founding bool `json:"founding,omitempty"`
+	// Returning is the ID of the mesh that this node must rejoin after a recovery, as a member
+	// without metadata.
+	Returning string `json:"returning,omitempty"`
+	// After is this node's epoch before the recovery. Peers that are still in that epoch missed the
+	// recovery.
+	After metadata.Epoch `json:"after,omitempty"`
+	// Displaced is the ID of another mesh whose member this node has displaced; see
+	// Node.refuseClientsIfDisplaced.
+	Displaced string `json:"displaced,omitempty"`
+	// Promised is the ID of the only node that this node allows to create a mesh. It is set only
+	// while this node has no mesh; see Node.bootstrapWithExpected.
+	Promised string `json:"promised,omitempty"`
+}
+
+// meshID returns the ID of the mesh that this node belongs to or must rejoin, or "".
+func (r nodeState) meshID() string { return cmp.Or(r.Cluster, r.Returning) }
+
+// openDataDir creates dir if necessary, locks it, and loads or generates the node's identity.
+func openDataDir(dir string) (*dataDir, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	lock, err := lockFile(filepath.Join(dir, "lock"))
+	if errors.Is(err, errLocked) {
+		return nil, fmt.Errorf("data folder %s: another flotilla process is using it", dir)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	f := &dataDir{dir: dir, lock: lock}
+	if err := f.loadIdentity(); err != nil {
+		f.close()
+		return nil, err
+	}
+	return f, nil
+}
+
+func (f *dataDir) close() { _ = f.lock.Close() } // closing the file releases the lock
+
+func (f *dataDir) path(name string) string { return filepath.Join(f.dir, name) }
+
+const lostIdentityAdvice = "put the file back, or run flotilla remove for this node on another one, and start it with an empty data folder and --join"
+
+// loadIdentity reads node.json and node.key, or creates them in an empty directory. The key is
+// written first, so node.json never exists without it.
+func (f *dataDir) loadIdentity() error {
+	b, err := os.ReadFile(f.path("node.json"))
+	if errors.Is(err, fs.ErrNotExist) {
+		if metadata.Exists(f.path(catalogDir)) {
+			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.dir, lostIdentityAdvice)
+		}
+		return f.createIdentity()
+	}
+	if err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	if err := json.Unmarshal(b, &f.state); err != nil || !trust.ValidID(f.state.ID) {
+		return fmt.Errorf("data folder %s: node.json is damaged; %s", f.dir, lostIdentityAdvice)
+	}
+	b, err = os.ReadFile(f.path("node.key"))
+	if err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	block, _ := pem.Decode(b)
+	if block == nil || len(block.Bytes) != ed25519.SeedSize {
+		return fmt.Errorf("data folder %s: node.key is damaged; %s", f.dir, lostIdentityAdvice)
+	}
+	f.key = ed25519.NewKeyFromSeed(block.Bytes)
+	return nil
+}
+
+func (f *dataDir) createIdentity() error {
+	if point := missingMountFor(f.dir); point != "" {
+		return fmt.Errorf("data folder %s: it is empty, and nothing is mounted at %s, which /etc/fstab names: mount the disk, or choose another folder with --data", f.dir, point)
+	}
+	seed := make([]byte, ed25519.SeedSize)
+	rand.Read(seed)
+	f.key = ed25519.NewKeyFromSeed(seed)
+	b := pem.EncodeToMemory(&pem.Block{Type: "FLOTILLA NODE SEED", Bytes: seed})
+	if err := durable.WriteFile(f.path("node.key"), b); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	return f.save(nodeState{ID: trust.NewID()})
+}
+
+// currentState returns a copy of the content of node.json.
+func (f *dataDir) currentState() nodeState {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state
+}
+
+// saveMembership records that this node belongs to c or, if founding is set, is creating it.
+func (f *dataDir) saveMembership(c metadata.Cluster, founding bool) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.saveIfChanged(nodeState{ID: f.state.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding})
+}
+
+// saveDisplaced records the mesh whose member this node has displaced. An empty ID clears the
+// record, when the operator keeps the new mesh.
+func (f *dataDir) saveDisplaced(mesh string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := f.state
+	next.Displaced = mesh
+	return f.saveIfChanged(next)
+}
+
+// age returns the time since the node's identity was generated.
+func (f *dataDir) age() (time.Duration, error) {
+	info, err := os.Stat(f.path("node.key"))
+	if err != nil {
+		return 0, err
+	}
+	return time.Since(info.ModTime()), nil
+}
+
+// isShadowed reports whether the path now leads to a different directory than the locked one, for
+// example because a disk was mounted over it.
+func (f *dataDir) isShadowed() bool {
+	ours, err := f.lock.Stat()
+	if err != nil {
+		return false
+	}
+	there, err := os.Stat(f.path("lock"))
+	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, there)
+}
+
+// savePendingRejoin records that this node must rejoin the mesh c without its metadata, in an epoch
+// other than c's.
+func (f *dataDir) savePendingRejoin(c metadata.Cluster) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.saveIfChanged(nodeState{ID: f.state.ID, Returning: c.ID, After: c.Epoch})
+}
+
+// promiseFounder durably allows the node id to create a mesh. It returns false if another node
+// already has the promise, or if this node belongs to a mesh.
+func (f *dataDir) promiseFounder(id string) (bool, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.state.meshID() != "" || f.state.Promised != "" && f.state.Promised != id {
+		return false, nil
+	}
+	return true, f.saveIfChanged(nodeState{ID: f.state.ID, Promised: id})
+}
+
+// saveIfChanged saves next unless it equals the current state. The caller holds f.mu.
+func (f *dataDir) saveIfChanged(next nodeState) error {
+	if f.state == next {
+		return nil
+	}
+	return f.save(next)
+}
+
+// save writes next to disk before making it the current state, so that whatever this node tells its
+// peers still holds after a crash.
+func (f *dataDir) save(next nodeState) error {
+	b, err := json.MarshalIndent(next, "", "  ")
+	if err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	if err := durable.WriteFile(f.path("node.json"), append(b, '\n')); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	f.state = next
+	return nil
+}

@@ -1,0 +1,202 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// Paths of the join protocol. Callers need the mesh secret, but not membership.
+const (
+	helloPath   = "/node/hello"
+	joinPath    = "/node/join"
+	promisePath = "/node/promise"
+)
+
+func isJoinPath(path string) bool {
+	return path == helloPath || path == joinPath || path == promisePath
+}
+
+// joinHandler serves the join protocol to nodes that have the mesh secret.
+func (n *Node) joinHandler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+helloPath, func(w http.ResponseWriter, r *http.Request) {
+		writeJSON(w, helloResponse{Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.currentState().Epoch, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context()))})
+	})
+	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
+		isPromised, err := n.dataDir.promiseFounder(callerFromContext(r.Context()).ID)
+		switch {
+		case err != nil:
+			writePeerError(w, err)
+		case !isPromised:
+			writePeerError(w, oci.ErrUnavailable.Because("%s has already agreed that another node creates the mesh", n.cfg.Name))
+		default:
+			writeJSON(w, helloResponse{Name: n.cfg.Name})
+		}
+	})
+	mux.HandleFunc("POST "+joinPath, func(w http.ResponseWriter, r *http.Request) {
+		admitted, err := n.admitMember(r)
+		if err != nil {
+			n.log.Warn("join request rejected", "id", oci.RequestID(r.Context()), "from", r.RemoteAddr, "reason", err)
+			writePeerError(w, err)
+			return
+		}
+		writeJSON(w, admitted)
+	})
+	return mux
+}
+
+// isFormerMember reports whether caller has a certificate of this mesh but has been removed from it.
+// It returns false when in doubt.
+func (n *Node) isFormerMember(ctx context.Context, caller trust.Identity) bool {
+	if caller.Member || caller.Cluster == "" || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
+		return false
+	}
+	return !slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == caller.ID })
+}
+
+func writeJSON(w http.ResponseWriter, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(v)
+}
+
+// admitMember validates a join request and adds the caller to the mesh. The ID and key come from the
+// TLS handshake. The address is verified by dialing back, so that the mesh never gains an
+// unreachable member.
+func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
+	if n.catalog.Cluster().ID == "" { // also true while this node creates a mesh whose first entry is not applied yet
+		return joinResponse{}, oci.ErrUnavailable.Because("%s is not part of a mesh yet", n.cfg.Name)
+	}
+	var req joinRequest
+	body := http.MaxBytesReader(nil, r.Body, maxJoinBody)
+	if b, err := io.ReadAll(body); err != nil || json.Unmarshal(b, &req) != nil {
+		return joinResponse{}, oci.ErrDenied.Because("invalid join request")
+	}
+	m, caller := req.Member, callerFromContext(r.Context())
+	m.ID, m.Key = caller.ID, caller.Key
+	if !namePattern.MatchString(m.Name) || !namePattern.MatchString(m.Zone) || m.Level == 0 {
+		return joinResponse{}, oci.ErrDenied.Because("invalid name, zone or feature level")
+	}
+	if req.Blank {
+		if err := n.rejectVoterWithoutLog(r.Context(), m.ID); err != nil {
+			return joinResponse{}, err
+		}
+	}
+	if err := n.checkNameUnused(m); err != nil {
+		return joinResponse{}, err
+	}
+	if err := n.checkMemberAddress(r.Context(), m); err != nil {
+		return joinResponse{}, err
+	}
+	if err := n.catalog.Join(r.Context(), m); err != nil {
+		return joinResponse{}, err
+	}
+	return joinResponse{Cluster: n.catalog.Cluster(), Members: n.catalog.Members()}, nil
+}
+
+// rejectVoterWithoutLog returns an error if id, which has no Raft log, is a voter. It may have
+// acknowledged entries that it has lost, and its vote could elect a node that never had them. Only a
+// leader that has confirmed its leadership knows the voters for certain.
+func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
+	known := slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == id })
+	if !known {
+		return nil
+	}
+	raft := n.catalog.Status()
+	if raft.State != "leader" {
+		return oci.ErrUnavailable.Because("%s is not the leader, and only the leader admits a member that has lost its log", n.cfg.Name)
+	}
+	if err := n.catalog.Writable(ctx); err != nil {
+		return err
+	}
+	if slices.Contains(raft.Voters, id) {
+		return oci.ErrDenied.Because("this node is a voter but has lost its metadata: start it with an empty data folder and another --name")
+	}
+	return nil
+}
+
+// checkNameUnused rejects a name that another member has. The metadata would reject it too, but this
+// error tells the operator what to do: the other member may be this machine with its old disk.
+func (n *Node) checkNameUnused(m metadata.Member) error {
+	for _, other := range n.catalog.Members() {
+		if other.Name == m.Name && other.ID != m.ID {
+			return oci.ErrDenied.Because("another member is called %s: if this machine is %[1]s and its disk is not mounted, mount it; if that disk is lost, run flotilla remove %[1]s; else choose another --name", m.Name)
+		}
+	}
+	return nil
+}
+
+// checkMemberAddress verifies that m's address is well-formed, unused by other members, and answered
+// by m itself.
+func (n *Node) checkMemberAddress(ctx context.Context, m metadata.Member) error {
+	if _, _, err := net.SplitHostPort(m.Address); err != nil {
+		return oci.ErrDenied.Because("%q is not an address", m.Address)
+	}
+	for _, other := range n.catalog.Members() {
+		if other.ID == m.ID {
+			continue
+		}
+		if other.Address == m.Address {
+			return oci.ErrDenied.Because("%s is the address of %s: set --advertise, or, if that node is gone, run flotilla remove %[2]s", m.Address, other.Name)
+		}
+	}
+	if err := rejectUnreachableLoopback(m, n.catalog.Members()); err != nil {
+		return err
+	}
+	conn, err := n.dialer.DialAddr(ctx, m.Address, trust.ProtoHTTP, func(who trust.Identity, _ string) error {
+		if who.ID != m.ID {
+			return trust.ErrOtherNode
+		}
+		return nil
+	})
+	if err != nil {
+		return oci.ErrUnavailable.Because("%s cannot reach your peer port at %s (%v): open it, or set --advertise", n.cfg.Name, m.Address, err)
+	}
+	_ = conn.Close()
+	return nil
+}
+
+// rejectUnreachableLoopback returns an error if m has a loopback address while another member runs
+// on a different machine.
+func rejectUnreachableLoopback(m metadata.Member, members []metadata.Member) error {
+	if !isLoopbackAddr(m.Address) {
+		return nil
+	}
+	for _, other := range members {
+		if other.ID != m.ID && !isLoopbackAddr(other.Address) {
+			return oci.ErrDenied.Because("%s is loopback, which %s at %s cannot reach: set --advertise", m.Address, other.Name, other.Address)
+		}
+	}
+	return nil
+}
+
+// isLoopbackAddr reports whether the host of addr (host:port) is localhost or a loopback IP.
+func isLoopbackAddr(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	ip := net.ParseIP(host)
+	return host == "localhost" || ip != nil && ip.IsLoopback()
+}
+
+// selfMember returns the member record that this node announces to the mesh.
+func (n *Node) selfMember() metadata.Member {
+	return metadata.Member{
+		ID:      n.id(),
+		Name:    n.cfg.Name,
+		Key:     n.trust.Public(),
+		Zone:    n.cfg.Zone,
+		Weight:  uint32(n.cfg.Weight),
+		Level:   metadata.FeatureLevel,
+		Address: n.peerAddr,
+	}
+}
+
+func (n *Node) id() string { return n.trust.ID() }
+
+func (n *Node) clusterID() string { return n.trust.ClusterID() }

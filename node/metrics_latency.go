@@ -1,0 +1,72 @@
+package node
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/flotilla-registry/flotilla/api"
+)
+
+// latencyMetrics holds the histograms that reveal a slow disk, link or node before pushes fail. It
+// is created before the components, which report their durations to it.
+type latencyMetrics struct {
+	responses *prometheus.HistogramVec
+	commits   prometheus.Histogram
+	logWrites prometheus.Histogram
+}
+
+func newLatencyMetrics() *latencyMetrics {
+	// The buckets span 0.5 ms (a good disk) to 8 s (an election).
+	buckets := prometheus.ExponentialBuckets(0.0005, 2, 15)
+	histogram := func(name, help string) prometheus.HistogramOpts {
+		return prometheus.HistogramOpts{Name: "flotilla_" + name, Help: help, Buckets: buckets}
+	}
+	return &latencyMetrics{
+		responses: prometheus.NewHistogramVec(histogram("http_response_start_seconds",
+			"Time from receiving the request header to the first byte of the response, in seconds. Unlike flotilla_http_request_seconds, it leaves out how long clients take to receive the response."), []string{"route"}),
+		commits: prometheus.NewHistogram(histogram("raft_commit_seconds",
+			"Time until a change of the metadata that this node proposed as leader was agreed on and applied, in seconds.")),
+		logWrites: prometheus.NewHistogram(histogram("raft_log_write_seconds",
+			"Time to write entries to the Raft log on this node's disk, including the file sync (fsync), in seconds.")),
+	}
+}
+
+func (t *latencyMetrics) observeResponse(s api.Served) {
+	t.responses.WithLabelValues(s.Route).Observe(s.Start.Seconds())
+}
+
+func (t *latencyMetrics) observeCommit(d time.Duration)   { t.commits.Observe(d.Seconds()) }
+func (t *latencyMetrics) observeLogWrite(d time.Duration) { t.logWrites.Observe(d.Seconds()) }
+
+// register adds the histograms and an operationsCollector to the node's registry.
+func (t *latencyMetrics) register(n *Node) {
+	n.metrics.registry.MustRegister(t.responses, t.commits, t.logWrites, operationsCollector{n})
+}
+
+// operationsCollector exports the metrics about elections, backups, the audit log and refused logins
+// at scrape time.
+type operationsCollector struct{ n *Node }
+
+// Describe implements prometheus.Collector. It describes nothing, because some metrics appear later
+// and n.auth is not yet set at registration.
+func (w operationsCollector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
+	emit := func(kind prometheus.ValueType, name, help string, v float64) {
+		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
+	}
+	emit(prometheus.CounterValue, "raft_elections_total", "Raft elections that this node has won. The sum over all nodes is that of the mesh.", float64(w.n.catalog.Status().Elections))
+	if at := w.n.archiver.LastTime(); at != 0 {
+		emit(prometheus.GaugeValue, "backup_last_timestamp_seconds", "Unix time of the last complete backup that was taken through this node. The highest value of all nodes is that of the mesh.", float64(at))
+	}
+	if w.n.audit != nil {
+		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
+	}
+	refused := w.n.auth.Refusals()
+	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, or too many attempts.", []string{"reason"}, nil)
+	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit} {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), reason)
+	}
+}

@@ -1,0 +1,49 @@
+package node
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// redactedSyncName is the label under which all syncs are summed up for clients that may
+// not see their names.
+const redactedSyncName = "(private)"
+
+// syncCollector exports the result of each sync's last run. Every node reports all syncs.
+type syncCollector struct {
+	lastRuns   func() []SyncStatus
+	isRedacted bool // export one summary of all syncs, which names no repository
+}
+
+// Describe implements prometheus.Collector. It describes nothing, because syncs come and go.
+func (syncCollector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c syncCollector) Collect(ch chan<- prometheus.Metric) {
+	runs := c.lastRuns()
+	if c.isRedacted && len(runs) > 0 {
+		runs = []SyncStatus{summarizeSyncs(runs)}
+	}
+	for _, s := range runs {
+		emit := func(name, help string, v float64) {
+			desc := prometheus.NewDesc("flotilla_sync_"+name, help, []string{"sync"}, nil)
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, s.Repo)
+		}
+		if !s.Succeeded.IsZero() {
+			emit("last_success_timestamp_seconds", "Unix time at which the last run of a sync ended that copied all that matched. Every node knows it of all syncs.", float64(s.Succeeded.Unix()))
+		}
+		emit("failed_tags", "Tags and repositories that the last run of a sync could not copy. Every node knows it of all syncs.", float64(s.Failed))
+	}
+}
+
+// summarizeSyncs returns the oldest success and the total of failures, so that an alert on
+// the summary fires whenever it would fire for one of the syncs.
+func summarizeSyncs(runs []SyncStatus) SyncStatus {
+	sum := SyncStatus{Sync: Sync{Repo: redactedSyncName}}
+	for _, s := range runs {
+		sum.Failed += s.Failed
+		if !s.Succeeded.IsZero() && (sum.Succeeded.IsZero() || s.Succeeded.Before(sum.Succeeded)) {
+			sum.Succeeded = s.Succeeded
+		}
+	}
+	return sum
+}

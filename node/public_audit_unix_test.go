@@ -1,0 +1,95 @@
+//go:build unix
+
+package node
+
+import (
+	"bufio"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestAuditLogIntoAPipe: a reader that stops reading holds up no requests, and
+// has whole lines again once it goes on.
+func TestAuditLogIntoAPipe(t *testing.T) {
+	t.Parallel()
+	out, in, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+	defer in.Close()
+	var log logRecord
+	w := &auditWriter{out: in, log: slog.New(slog.NewTextHandler(&log, nil))}
+	line := []byte(strings.Repeat("x", 999) + "\n")
+	for range 1000 { // far more than a pipe holds
+		_, _ = w.Write(line)
+	}
+	if got := log.with("level=ERROR", "audit log"); len(got) != 1 {
+		t.Errorf("told %q", got)
+	}
+	last := make(chan string, 1)
+	go func() {
+		lines := bufio.NewScanner(out)
+		for lines.Scan() && lines.Text() != "last" {
+			continue
+		}
+		last <- lines.Text()
+	}()
+	for deadline := time.Now().Add(20 * time.Second); ; {
+		if _, err := w.Write([]byte("last\n")); err == nil {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatal(err)
+		}
+	}
+	if got := <-last; got != "last" {
+		t.Errorf("read %q", got)
+	}
+}
+
+// TestAuditLogRotation: after the file was renamed, as log rotation does, a
+// reload has the lines go into a new one, and none is lost before or after.
+func TestAuditLogRotation(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	c := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = path })
+	img := newImage(100)
+	c.push(0, "before", "v1", img)
+	if err := os.Rename(path, path+".1"); err != nil {
+		t.Fatal(err)
+	}
+	c.push(0, "between", "v1", img)
+	c.nodes[0].Reload()
+	c.push(0, "after", "v1", img)
+	for _, row := range []struct{ file, has, lacks string }{
+		{path + ".1", `"repository":"between"`, `"repository":"after"`},
+		{path, `"repository":"after"`, `"repository":"between"`},
+	} {
+		text, err := os.ReadFile(row.file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(text), row.has) || strings.Contains(string(text), row.lacks) {
+			t.Errorf("%s: want %s and not %s in\n%s", row.file, row.has, row.lacks, text)
+		}
+	}
+}
+
+// TestAuditLogNotReopened: the status says so until a reload works.
+func TestAuditLogNotReopened(t *testing.T) {
+	dir := t.TempDir()
+	n := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = filepath.Join(dir, "audit.log") }).nodes[0]
+	for _, move := range [][2]string{{dir, dir + ".away"}, {dir + ".away", dir}} {
+		if err := os.Rename(move[0], move[1]); err != nil {
+			t.Fatal(err)
+		}
+		n.Reload()
+		notes := strings.Join(n.Status(t.Context()).Notes, "\n")
+		if strings.Contains(notes, "old audit log") != (move[1] != dir) {
+			t.Errorf("with the folder at %s: %q", move[1], notes)
+		}
+	}
+}

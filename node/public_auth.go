@@ -1,0 +1,69 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/textfile"
+)
+
+func (n *Node) openAuth() (*auth.Authority, error) {
+	a, err := auth.New(auth.Config{
+		Settings:     api.Settings(n.catalog),
+		Mesh:         func() string { return n.catalog.Cluster().ID },
+		Htpasswd:     n.cfg.Htpasswd,
+		Certificates: n.cfg.TLSClientCA != "",
+		PublicURL:    n.cfg.PublicURL,
+		Log:          n.log,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	return a, nil
+}
+
+// Authorities reads a PEM file of CA certificates into a pool.
+func Authorities(file string) (*x509.CertPool, error) {
+	pem, err := textfile.ReadCertificates(file)
+	if err != nil {
+		return nil, err
+	}
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM(pem)
+	return pool, nil
+}
+
+// publicTLSConfig returns the TLS configuration of the public port. With --tls-client-ca, client
+// certificates are verified but optional.
+func (n *Node) publicTLSConfig() *tls.Config {
+	c := n.certs.tlsConfig()
+	if n.clientCAs != nil {
+		c.ClientCAs, c.ClientAuth = n.clientCAs, tls.VerifyClientCertIfGiven
+	}
+	return c
+}
+
+// warnOfInsecureAccess logs a warning if other machines can reach the public port and it has no
+// accounts, or takes passwords without TLS. It first waits until this node has the mesh's accounts.
+func (n *Node) warnOfInsecureAccess(ctx context.Context) {
+	for n.auth.Prove(ctx, true) != nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(joinRetryInterval):
+		}
+	}
+	if n.auth.Open() && isReachableFromNetwork(n.publicLn.Addr()) {
+		n.log.Warn("the public port is reachable from other machines and there are no accounts: every client that reaches it can pull, push and delete; create an account with flotilla user add",
+			"listen", n.publicLn.Addr().String())
+	}
+	if !n.auth.Open() && n.certs == nil && isReachableFromNetwork(n.publicLn.Addr()) {
+		n.log.Warn("the public port accepts passwords over plain HTTP: set --tls-cert and --tls-key, or let only a TLS proxy reach it",
+			"listen", n.publicLn.Addr().String())
+	}
+}

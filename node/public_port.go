@@ -1,0 +1,221 @@
+package node
+
+import (
+	"container/list"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/textfile"
+)
+
+// Limits that protect the HTTP servers from slow or idle connections. Package api sets rolling
+// deadlines for request bodies.
+const (
+	readHeaderTimeout = 10 * time.Second
+	idleConnTimeout   = 2 * time.Minute
+	maxHeaderBytes    = 64 << 10
+)
+
+// http2ReceiveWindow is the HTTP/2 flow-control window of each connection and stream, in bytes: the
+// maximum that net/http allows, instead of its default of 1 MiB. All uploads of a client share one
+// connection, so on a slow link the window limits their total per round trip.
+const http2ReceiveWindow = 4<<20 - 1
+
+// listen opens a TCP listener on addr. Its errors name the flag that the operator must change.
+func listen(flag, addr string) (net.Listener, error) {
+	ln, err := net.Listen("tcp", addr)
+	if err == nil {
+		return ln, nil
+	}
+	if errors.Is(err, syscall.EADDRINUSE) {
+		_, port, _ := net.SplitHostPort(addr)
+		hint := ""
+		if port == "5000" && runtime.GOOS == "darwin" {
+			hint = " (AirPlay Receiver uses port 5000 of a Mac)"
+		}
+		return nil, fmt.Errorf("--%s %s: the port is in use%s; choose another with --%s", flag, addr, hint, flag)
+	}
+	if errors.Is(err, syscall.EACCES) {
+		return nil, fmt.Errorf("--%s %s: only root may listen on this port; run the node with the capability CAP_NET_BIND_SERVICE, as the systemd unit does, or choose a port above 1023", flag, addr)
+	}
+	return nil, fmt.Errorf("--%s %s: %w", flag, addr, err)
+}
+
+// newServer returns an HTTP server with the limits that all ports share. It works with and without
+// TLS.
+func newServer(h http.Handler, log *slog.Logger) *http.Server {
+	return &http.Server{
+		Handler:           h,
+		ReadHeaderTimeout: readHeaderTimeout,
+		IdleTimeout:       idleConnTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: http2ReceiveWindow, MaxReceiveBufferPerStream: http2ReceiveWindow},
+		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}
+}
+
+// maxClients limits both the connections and the concurrent requests of the public port. Each uses
+// memory and a few file descriptors, so the limit is lowered to one client per filesPerClient
+// descriptors.
+const (
+	maxClients     = 16 << 10
+	filesPerClient = 4
+)
+
+// connLimiter keeps clients from exhausting the file descriptors that the node needs to write blobs
+// and the Raft log. At the limit, a new connection evicts the one that has been idle longest, whose
+// client can reconnect. There is no limit per address, because all clients behind a proxy share one.
+type connLimiter struct {
+	limit int
+
+	mu   sync.Mutex                 // guards the fields below
+	open map[net.Conn]*list.Element // each connection's element in idle; nil during a request
+	idle list.List                  // idle connections (net.Conn), longest idle first
+}
+
+func newConnLimiter(limit int) *connLimiter {
+	return &connLimiter{limit: limit, open: map[net.Conn]*list.Element{}}
+}
+
+// trackConnState is the http.Server.ConnState hook. At the limit, it closes a new connection if no
+// idle one can be evicted.
+func (c *connLimiter) trackConnState(conn net.Conn, state http.ConnState) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.open[conn]; e != nil {
+		c.idle.Remove(e)
+	}
+	switch state {
+	case http.StateNew:
+		if len(c.open) >= c.limit && !c.evictIdleConn() {
+			closeWithoutTLSAlert(conn)
+			return
+		}
+		c.open[conn] = c.idle.PushBack(conn)
+	case http.StateIdle:
+		c.open[conn] = c.idle.PushBack(conn)
+	case http.StateActive:
+		c.open[conn] = nil
+	default:
+		delete(c.open, conn)
+	}
+}
+
+// evictIdleConn closes the connection that has been idle longest, and reports whether there was one.
+// The caller holds c.mu.
+func (c *connLimiter) evictIdleConn() bool {
+	e := c.idle.Front()
+	if e == nil {
+		return false
+	}
+	conn := c.idle.Remove(e).(net.Conn)
+	delete(c.open, conn)
+	closeWithoutTLSAlert(conn)
+	return true
+}
+
+// closeWithoutTLSAlert closes conn without sending the TLS close_notify alert, which could block.
+func closeWithoutTLSAlert(conn net.Conn) {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	_ = conn.Close()
+}
+
+// limitRequests wraps h so that requests wait while c.limit of them are in progress. Limiting
+// connections is not enough, because one HTTP/2 connection can carry hundreds of requests.
+func (c *connLimiter) limitRequests(h http.Handler) http.Handler {
+	slots := make(chan struct{}, c.limit)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			h.ServeHTTP(w, r)
+		case <-r.Context().Done():
+		}
+	})
+}
+
+// certReloader serves the public port's certificate and reloads it when its files change, so that a
+// renewal needs no restart. If the new files are incomplete or do not match, it logs that and keeps
+// the old pair.
+type certReloader struct {
+	certFile, keyFile string
+	log               *slog.Logger
+
+	mu        sync.Mutex // guards the fields below
+	pair      *tls.Certificate
+	modTimes  [2]time.Time
+	checkedAt time.Time
+}
+
+// newCertReloader loads the certificate and key. Its error is a configuration error.
+func newCertReloader(cert, key string, log *slog.Logger) (*certReloader, error) {
+	k := &certReloader{certFile: cert, keyFile: key, log: log}
+	if err := k.load(); err != nil {
+		return nil, fmt.Errorf("--tls-cert, --tls-key: %w", err)
+	}
+	return k, nil
+}
+
+func (k *certReloader) load() error {
+	stamp, err := k.statModTimes()
+	if err != nil {
+		return err
+	}
+	pair, err := textfile.ReadKeyPair(k.certFile, k.keyFile)
+	if err != nil {
+		return err
+	}
+	k.pair, k.modTimes = &pair, stamp
+	return nil
+}
+
+func (k *certReloader) statModTimes() (s [2]time.Time, err error) {
+	for i, name := range []string{k.certFile, k.keyFile} {
+		info, err := os.Stat(name)
+		if err != nil {
+			return s, err
+		}
+		s[i] = info.ModTime()
+	}
+	return s, nil
+}
+
+// getCertificate is the tls.Config.GetCertificate hook. It checks the files for changes at most once
+// a second.
+func (k *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if now := time.Now(); now.Sub(k.checkedAt) > time.Second {
+		k.checkedAt = now
+		if stamp, err := k.statModTimes(); err == nil && stamp != k.modTimes {
+			if err := k.load(); err != nil {
+				k.log.Warn("the new TLS certificate is invalid; the old one stays in use", "error", err)
+			} else {
+				k.log.Info("TLS certificate reloaded", "file", k.certFile)
+			}
+		}
+	}
+	return k.pair, nil
+}
+
+// isReachableFromNetwork reports whether a listener on addr accepts connections from other machines.
+func isReachableFromNetwork(addr net.Addr) bool {
+	tcp, ok := addr.(*net.TCPAddr)
+	return !ok || !tcp.IP.IsLoopback()
+}
+
+// tlsConfig returns a server configuration that uses the current certificate.
+func (k *certReloader) tlsConfig() *tls.Config {
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: k.getCertificate, NextProtos: []string{"h2", "http/1.1"}}
+}

@@ -1,0 +1,45 @@
+package node
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+)
+
+// shutdownDelay is the state of the delay that lets clients move to other nodes before this one
+// stops. Load balancers and Kubernetes learn of a stop only when it begins, or from /readyz, and
+// keep sending new clients until then.
+type shutdownDelay struct {
+	isActive    atomic.Bool  // the delay has begun, and /readyz reports that the node is stopping
+	lastRequest atomic.Int64 // time of the last client request, in Unix nanoseconds
+}
+
+// recentClientWindow is how long after the last client request a stop is still delayed.
+const recentClientWindow = time.Minute
+
+// observeRequest records the time of a client request. Probes and operator requests do not count.
+func (n *shutdownDelay) observeRequest(s api.Served) {
+	switch s.Route {
+	case "none", "health", "ready", "metrics", "status", "where", "admin":
+	default:
+		n.lastRequest.Store(time.Now().UnixNano())
+	}
+}
+
+// delayShutdown keeps serving for Config.StopDelay while /readyz answers 503. It skips the delay if
+// there were no recent clients or the mesh has no other node. A fatal error ends the delay and is
+// returned.
+func (n *Node) delayShutdown() error {
+	if n.cfg.StopDelay == 0 || time.Since(time.Unix(0, n.shutdownDelay.lastRequest.Load())) > recentClientWindow || len(n.catalog.Members()) < 2 {
+		return nil
+	}
+	n.shutdownDelay.isActive.Store(true)
+	n.log.Info("stopping soon: /readyz answers 503, new clients are still served", "for", n.cfg.StopDelay)
+	select {
+	case <-time.After(n.cfg.StopDelay):
+		return nil
+	case err := <-n.fatal:
+		return err
+	}
+}

@@ -1,0 +1,138 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh"
+)
+
+// snapshotTTL is how long a meshSnapshot is reused, so that the load on the members does not grow
+// with the number of status requests.
+const snapshotTTL = time.Second
+
+// snapshotCache holds the latest meshSnapshot. mu is held during a refresh, so concurrent requests
+// wait and share the result; package mesh limits how long that takes.
+type snapshotCache struct {
+	mu          sync.Mutex
+	collectedAt time.Time
+	last        meshSnapshot
+}
+
+// meshSnapshot is the part of the status that is collected from all members.
+type meshSnapshot struct {
+	copies        CopiesStatus
+	backlog       repairBacklog
+	zones         []ZoneTraffic
+	transfers     []TransferStatus
+	transferCount int                      // number of transfers in the mesh, which may exceed len(transfers)
+	clockSkews    map[string]time.Duration // by member ID; see Catalog.Clocks
+	reports       map[string]selfReport
+}
+
+// repairBacklog is the copying that remains until no blob has too few copies; see mesh.Health.ShortBytes.
+type repairBacklog struct {
+	bytes    int64
+	timeLeft time.Duration
+}
+
+func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
+	cache := &n.snapshots
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	if cache.collectedAt.IsZero() || time.Since(cache.collectedAt) >= snapshotTTL {
+		// Other requests share the snapshot, so this request must not cancel its collection.
+		ctx := context.WithoutCancel(ctx)
+		var wg sync.WaitGroup
+		wg.Go(func() { cache.last.copies, cache.last.backlog, cache.last.zones = n.collectReplicationStatus(ctx) })
+		wg.Go(func() { cache.last.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
+		wg.Go(func() { cache.last.reports = n.fetchSelfReports(ctx, n.members.Alive()) })
+		wg.Go(func() { cache.last.transfers, cache.last.transferCount = n.collectTransfers(ctx) })
+		wg.Wait()
+		cache.collectedAt = time.Now()
+	}
+	return cache.last
+}
+
+func (n *Node) collectReplicationStatus(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {
+	h, silent := n.blobs.MeshHealth(ctx)
+	c := CopiesStatus{
+		At: h.At, Blobs: h.Blobs, Short: h.Short, OneZone: h.OneZone, Lost: h.Lost, Unkept: h.Unkept,
+		BytesToMove: h.BytesToMove, TimeToGo: h.TimeToGo, Recent: h.Short == int64(len(h.ShortOnes)),
+	}
+	for _, m := range n.catalog.Members() {
+		if slices.Contains(h.UnkeptAt, m.ID) {
+			c.UnkeptAt = append(c.UnkeptAt, m.Name)
+		}
+		if slices.Contains(silent, m.ID) {
+			c.Silent = append(c.Silent, m.Name)
+		}
+	}
+	slices.Sort(c.UnkeptAt)
+	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}, sumZoneTraffic(h)
+}
+
+// sumZoneTraffic returns one row for each direction between two zones. It relies on h.Received being
+// sorted by zones.
+func sumZoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
+	for _, t := range h.Received {
+		if n := len(rows); n == 0 || rows[n-1].From != t.From || rows[n-1].To != t.To {
+			rows = append(rows, ZoneTraffic{From: t.From, To: t.To})
+		}
+		row := &rows[len(rows)-1]
+		switch t.Cause {
+		case mesh.CausePull:
+			row.Pull += t.Bytes
+		case mesh.CausePush:
+			row.Push += t.Bytes
+		case mesh.CauseRepair:
+			row.Repair += t.Bytes
+		case mesh.CauseRebalance:
+			row.Rebalance += t.Bytes
+		}
+	}
+	for i := range rows { // a link with savings has also received bytes, so its row exists
+		row := &rows[i]
+		for _, t := range h.Saved {
+			if t.From == row.From && t.To == row.To {
+				row.Saved += t.Bytes
+			}
+		}
+		for _, d := range h.Deltas {
+			if d.From == row.From && d.To == row.To {
+				if row.Deltas == nil {
+					row.Deltas = map[string]int64{}
+				}
+				row.Deltas[d.Result] += d.Layers
+			}
+		}
+	}
+	return rows
+}
+
+func (n *Node) collectTransfers(ctx context.Context) ([]TransferStatus, int) {
+	names := n.nodeNames()
+	name := func(id string) NodeName {
+		if known, ok := names[id]; ok {
+			return known
+		}
+		return NodeName{Name: id}
+	}
+	all := n.blobs.MeshTransfers(ctx)
+	list := make([]TransferStatus, len(all.List))
+	for i, t := range all.List {
+		list[i] = TransferStatus{Digest: t.Digest, From: name(t.From), To: name(t.To), Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair}
+	}
+	return list, all.Total
+}
+
+// nodeNames returns the name and zone of each member, by ID.
+func (n *Node) nodeNames() map[string]NodeName {
+	names := map[string]NodeName{}
+	for _, m := range n.catalog.Members() {
+		names[m.ID] = NodeName{Name: m.Name, Zone: m.Zone}
+	}
+	return names
+}

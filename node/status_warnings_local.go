@@ -1,0 +1,114 @@
+package node
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"time"
+)
+
+// healthCheckInterval is how often a node runs its health checks to log their changes.
+const healthCheckInterval = 10 * time.Second
+
+// certExpiryWarningPeriod is the longest time before the public certificate's expiry at which a
+// warning appears.
+const certExpiryWarningPeriod = 14 * 24 * time.Hour
+
+// healthCheck detects a local problem that an operator must fix. The node logs failMessage when the
+// problem begins and recoverMessage when it ends. The status shows it in between.
+type healthCheck struct {
+	failMessage, recoverMessage string
+	problem                     func() string // describes the problem and its remedy; "" while the check passes
+}
+
+func (n *Node) healthChecks() []healthCheck {
+	return []healthCheck{
+		{"pushes are refused", "pushes are accepted again", n.diskFullProblem},
+		{"the certificate of the public port must be renewed", "the certificate of the public port was renewed", func() string {
+			return certExpiryProblem(n.publicCertificate(), time.Now())
+		}},
+		{"no other member answers", "other members answer again", n.isolationProblem},
+	}
+}
+
+// localProblemWarnings returns a warning for each failing health check, except one that s.Health
+// already reports.
+func (n *Node) localProblemWarnings(s Status) (notes []warning) {
+	for _, t := range n.healthChecks() {
+		if line := t.problem(); line != "" && line != s.Health {
+			notes = append(notes, warning{line: line, problem: t.failMessage, more: seeStatus})
+		}
+	}
+	return notes
+}
+
+// newHealthChangeLogger returns a background task that runs the checks and logs those that have
+// failed or recovered since its last run.
+func newHealthChangeLogger(checks []healthCheck, log *slog.Logger) func(context.Context) {
+	wasFailing := make([]bool, len(checks))
+	return func(context.Context) {
+		for i, t := range checks {
+			line := t.problem()
+			switch {
+			case line != "" && !wasFailing[i]:
+				log.Warn(t.failMessage, "reason", line)
+			case line == "" && wasFailing[i]:
+				log.Info(t.recoverMessage)
+			}
+			wasFailing[i] = line != ""
+		}
+	}
+}
+
+func (n *Node) diskFullProblem() string {
+	if err := n.disk.Full(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// publicCertificate returns the certificate of the public port, or nil without TLS.
+func (n *Node) publicCertificate() *x509.Certificate {
+	if n.certs == nil {
+		return nil
+	}
+	pair, err := n.certs.getCertificate(nil)
+	if err != nil {
+		return nil
+	}
+	return pair.Leaf
+}
+
+// certExpiryProblem returns a message if c has expired or expires soon, otherwise "". Automatic
+// renewal happens when a third of the lifetime is left, so the message appears only in the last
+// sixth, when renewal is overdue.
+func certExpiryProblem(c *x509.Certificate, now time.Time) string {
+	if c == nil {
+		return ""
+	}
+	warnPeriod := min(certExpiryWarningPeriod, c.NotAfter.Sub(c.NotBefore)/6)
+	expires := "expires"
+	switch left := c.NotAfter.Sub(now); {
+	case left > warnPeriod:
+		return ""
+	case left <= 0:
+		expires = "expired"
+	}
+	return fmt.Sprintf("the certificate of the public port %s at %s UTC: renew the files of --tls-cert and --tls-key; the node reads them again by itself",
+		expires, c.NotAfter.UTC().Format(time.DateTime))
+}
+
+// isolationProblem returns a message if this member reaches no other member, for example after all
+// machines moved to another network at once. Otherwise it returns "".
+func (n *Node) isolationProblem() string {
+	silence := leaderSilenceTimeout
+	if n.cfg.Quick {
+		silence = time.Second
+	}
+	raft := n.catalog.Status()
+	if len(n.catalog.Members()) < 2 || len(n.members.Alive()) > 1 || raft.State == "leader" || raft.LastContact < silence {
+		return ""
+	}
+	return "no other member answers at its last address: if the machines have new addresses, restart this node with --join and the address of another member, such as --join 10.0.0.2:5002; if the secret was changed, compare the secret files"
+}

@@ -1,0 +1,103 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// webMeshProvider returns the function that supplies the mesh status to the web pages, or nil if the
+// pages are disabled.
+func (n *Node) webMeshProvider() func(context.Context) web.Mesh {
+	if n.cfg.NoWeb {
+		return nil
+	}
+	return func(ctx context.Context) web.Mesh { return toWebMesh(n.buildStatusReport(ctx)) }
+}
+
+// formatTimeOfDay formats t as hours and minutes, with the date unless it is the same day as now.
+func formatTimeOfDay(t, now time.Time) string {
+	if t.YearDay() == now.YearDay() && t.Year() == now.Year() {
+		return t.Format("15:04 MST")
+	}
+	return t.Format("2 January 15:04 MST")
+}
+
+// webWarnings converts the warnings for the web pages. Those that require an operator's action come
+// first.
+func webWarnings(s statusReport) (notes []web.Note) {
+	for _, one := range s.warnings {
+		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.pageText, one.line), s.Members), Wrong: one.problem, More: one.more})
+	}
+	for _, m := range s.Members {
+		if m.Failing != nil { // the reason is omitted, because it may contain digests
+			text := m.Name + " could not copy " + pluralize(int64(m.Failing.Blobs), "blob", "blobs") + ", and tries again"
+			notes = append(notes, web.Note{Text: text, More: seeStatus})
+		}
+	}
+	slices.SortStableFunc(notes, func(a, b web.Note) int {
+		switch {
+		case (a.Wrong == "") == (b.Wrong == ""):
+			return 0
+		case a.Wrong != "":
+			return -1
+		}
+		return 1
+	})
+	return notes
+}
+
+// capitalizeUnlessName capitalizes line unless it begins with a member's name.
+func capitalizeUnlessName(line string, members []MemberStatus) string {
+	first, _, _ := strings.Cut(line, " ")
+	named := func(m MemberStatus) bool { return m.Name == strings.TrimSuffix(first, ":") }
+	if line == "" || slices.ContainsFunc(members, named) {
+		return line
+	}
+	return strings.ToUpper(line[:1]) + line[1:]
+}
+
+// toWebMesh converts a status for the web pages, which use the glossary's terms instead of the
+// API's.
+func toWebMesh(s statusReport) web.Mesh {
+	m := web.Mesh{Notes: webWarnings(s), MoreTransfers: s.TransfersTotal - len(s.Transfers)}
+	for _, t := range s.Transfers {
+		m.Transfers = append(m.Transfers, web.Transfer{
+			From: t.From.Name, FromZone: t.From.Zone, To: t.To.Name, ToZone: t.To.Zone,
+			Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair,
+		})
+	}
+	for _, z := range s.Zones {
+		whole, why := z.Whole()
+		m.Traffic = append(m.Traffic, web.Traffic{
+			From: z.From, To: z.To, Bytes: z.Pull + z.Push + z.Repair + z.Rebalance, Saved: z.Saved, Whole: int(whole), Why: why,
+		})
+	}
+	for _, one := range s.Members {
+		row := web.Member{
+			Name: one.Name, Zone: one.Zone, Role: one.Role, State: one.State, Up: one.State == "up", Leads: one.Role == "leader",
+			Version: one.Version, Address: one.Address,
+		}
+		if d := one.Disk; d.Total > 0 {
+			row.Disk, row.Used = int64(d.Total), int((d.Total-min(d.Free, d.Total))*100/d.Total)
+		}
+		if row.Role == "replica" {
+			row.Role = "non-voter"
+		}
+		switch {
+		case !row.Up:
+			row.State = "unreachable"
+			if !one.LastUp.IsZero() {
+				row.State += " since " + formatTimeOfDay(one.LastUp.UTC(), time.Now().UTC())
+			}
+		case one.Standing == "draining":
+			row.State = "up, draining"
+		}
+		m.Members = append(m.Members, row)
+	}
+	return m
+}

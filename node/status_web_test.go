@@ -1,0 +1,60 @@
+package node
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// TestNotesOfPages: what needs an operator comes first, and only that is in the title.
+func TestNotesOfPages(t *testing.T) {
+	up := func(name string) MemberStatus { return MemberStatus{Name: name, Role: "voter", State: "up"} }
+	down := func(name, role string) MemberStatus {
+		return MemberStatus{Name: name, Role: role, State: "down", LastUp: time.Date(2026, 3, 4, 9, 12, 0, 0, time.UTC)}
+	}
+	for _, c := range []struct {
+		name    string
+		members []MemberStatus
+		copies  CopiesStatus
+		worst   string
+		texts   []string
+	}{
+		{name: "healthy", members: []MemberStatus{up("a"), up("b"), up("c")}},
+		{
+			name: "one voter more than needed", members: []MemberStatus{up("a"), up("b"), down("c", "voter")}, worst: "c is unreachable",
+			texts: []string{"c is unreachable since 4 March 09:12 UTC: pushes stop if one more is lost"},
+		},
+		{
+			name: "no voter is down", members: []MemberStatus{up("a"), up("b"), up("c"), down("d", "replica")}, copies: CopiesStatus{Blobs: 9, Short: 2, Recent: true, Lost: 1},
+			worst: "1 blob is lost",
+			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 of 9 blobs have too few copies"},
+		},
+		{
+			name: "two are down", members: []MemberStatus{up("a"), down("b", "voter"), down("c", "voter")}, worst: "2 nodes are unreachable",
+			texts: []string{"2 nodes are unreachable: pushes are refused until one of them is back"},
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := Status{Members: c.members, Copies: c.copies, Votes: summarizeVoters(c.members)}
+			m := web.Mesh{Notes: webWarnings(statusReport{Status: s, warnings: memberAndReplicationWarnings(s, repairBacklog{})})}
+			var texts []string
+			for _, one := range m.Notes {
+				texts = append(texts, one.Text)
+				if one.Wrong != "" && one.More == (web.More{}) {
+					t.Errorf("nothing shows more of %q", one.Text)
+				}
+			}
+			if m.Worst() != c.worst || !slices.Equal(texts, c.texts) {
+				t.Errorf("got %q and %q, want %q and %q", m.Worst(), texts, c.worst, c.texts)
+			}
+		})
+	}
+	members := []MemberStatus{up("the")}
+	for line, want := range map[string]string{"the: disk": "the: disk", "pushes stop": "Pushes stop", "": ""} {
+		if got := capitalizeUnlessName(line, members); got != want {
+			t.Errorf("%q became %q", line, got)
+		}
+	}
+}

@@ -1,0 +1,345 @@
+package node
+
+// This file constructs the components of a node and connects them. Components use each other only
+// through small interfaces that they declare.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+func (n *Node) openBlobs() (*mesh.Blobs, error) {
+	_, total, err := n.disk.Free()
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	var settle time.Duration // zero selects the default
+	var patience mesh.Patience
+	if n.cfg.Quick {
+		settle = 200 * time.Millisecond
+		patience.Delta = time.Minute // many nodes share the machine, so a slow delta does not mean that deltas are not worthwhile
+	}
+	cfg := mesh.BlobsConfig{
+		ID:       n.id(),
+		Zone:     n.cfg.Zone,
+		Local:    n.disk,
+		Members:  n.members,
+		Client:   n.memberClient,
+		Log:      n.log,
+		Patience: patience,
+		ZoneRate: n.cfg.sizes.zoneRate,
+		Outside:  n.mirror,
+
+		Names:      catalogAdapter{n.catalog, n.members},
+		Pins:       n.prefetch,
+		CacheSize:  max(n.cfg.sizes.cache.bytesFor(total), 1), // 0 would mean no limit
+		RepairRate: n.cfg.sizes.repairRate,
+		Grace:      n.cfg.Unused,
+		Settle:     settle,
+	}
+	if n.cfg.Deltas != "never" {
+		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
+	}
+	return mesh.NewBlobs(cfg), nil
+}
+
+func (n *Node) openArchiver() *backup.Archiver {
+	return backup.New(backup.Config{
+		Catalog:   n.catalog,
+		Blobs:     n.blobs,
+		Disk:      n.disk,
+		IsOpen:    func() bool { return n.auth.Open() },
+		UnusedTTL: cmp.Or(n.cfg.Unused, 24*time.Hour),
+		TimeFile:  n.dataDir.path("last-backup"),
+		Log:       n.log,
+	})
+}
+
+// openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
+// mesh may generate a secret.
+func (n *Node) openTrust() error {
+	createsMesh := len(n.cfg.Join) == 0 && len(n.cfg.Expect) == 0 && n.dataDir.currentState().meshID() == ""
+	n.warnOfSecretFile(createsMesh)
+	secrets, err := trust.ReadSecrets(n.cfg.SecretFile, createsMesh)
+	if err != nil {
+		return err
+	}
+	if len(secrets) > 1 {
+		n.log.Info("two secrets are accepted, the first is used: remove the old one once every member has the new one", "file", n.cfg.SecretFile)
+	}
+	if n.trust, err = trust.New(secrets, n.dataDir.currentState().ID, n.dataDir.key); err != nil {
+		return err
+	}
+	n.trust.Outlived, n.trust.Left = n.failOnNewerEpoch, n.markForProbe
+	state := n.dataDir.currentState()
+	return n.trust.Enter(metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch})
+}
+
+func (n *Node) openPorts(ctx context.Context) (err error) {
+	if n.cfg.TLSCert != "" {
+		if n.certs, err = newCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
+			return fmt.Errorf("%w: %w", ErrConfig, err)
+		}
+	}
+	if n.cfg.TLSClientCA != "" {
+		if n.clientCAs, err = Authorities(n.cfg.TLSClientCA); err != nil {
+			return fmt.Errorf("%w: --tls-client-ca: %w", ErrConfig, err)
+		}
+	}
+	if n.publicLn, err = listen("listen", n.cfg.Listen); err != nil {
+		return err
+	}
+	if err = n.openMetricsPort(); err != nil {
+		return err
+	}
+	ln, err := listen("peer-listen", n.cfg.PeerListen)
+	if err != nil {
+		return err
+	}
+	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
+	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
+	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, port), guessed
+	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe}
+	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
+	return nil
+}
+
+// metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
+// snapshots need space even while pushes are refused.
+const metadataReserve = 1 << 30
+
+func (n *Node) openDisk() (*disk.Store, error) {
+	size, err := disk.Size(n.cfg.Data)
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	reserve := int64(min(metadataReserve, size/4))
+	store, err := disk.Open(disk.Config{
+		Dir: n.cfg.Data, Reserve: reserve, ScrubRate: n.cfg.sizes.scrubRate, Log: n.log, Fatal: n.fail, Bad: n.onDamagedBlob,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	// With most of the reserve used up, the metadata could not be opened.
+	if free, _, err := store.Free(); err == nil && int64(free) < reserve/8 {
+		return store, fmt.Errorf("data folder %s: the disk is full, with %d MiB left: the node needs %d MiB to start", n.cfg.Data, free>>20, reserve/8>>20)
+	}
+	if n.cfg.Weight == OfDisk {
+		_, total, err := store.Free()
+		if err != nil {
+			return store, fmt.Errorf("data folder: %w", err)
+		}
+		n.cfg.Weight = int64(max(1, total>>30))
+	}
+	return store, nil
+}
+
+func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
+	host, _, _ := net.SplitHostPort(n.peerAddr)
+	timing := mesh.LAN()
+	switch {
+	case n.cfg.Quick:
+		timing = mesh.Fast()
+		timing.Suspicion = max(timing.Suspicion, n.cfg.suspicionMult)
+		if n.cfg.toleratesSlowNodes {
+			timing.Probe, timing.ProbeWait, timing.PushPull = time.Minute, time.Minute/2, 5*time.Second
+		}
+	case n.cfg.Zone != defaultZone: // a named zone implies that there are other zones
+		timing = mesh.WAN()
+	}
+	m, err := mesh.Start(ctx, mesh.Config{
+		ID:        n.id(),
+		Meta:      n.gossipMeta(n.dataDir.currentState().Cluster),
+		Bind:      n.cfg.GossipListen,
+		Advertise: host,
+		Keys:      n.trust.GossipKeys(),
+		Seeds:     n.cfg.Join,
+		StatePath: n.dataDir.path("peers.json"),
+		Timing:    timing,
+		Log:       n.log,
+	})
+	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {
+		return nil, fmt.Errorf("--advertise %s: %w", n.cfg.Advertise, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("--gossip-listen %s: %w", n.cfg.GossipListen, err)
+	}
+	return m, nil
+}
+
+// gossipMeta returns the node metadata that this node announces in gossip.
+func (n *Node) gossipMeta(cluster string) mesh.Meta {
+	return mesh.Meta{Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: metadata.FeatureLevel, Machine: n.fingerprint}
+}
+
+func (n *Node) openCatalog() (*metadata.Catalog, error) {
+	var timing metadata.Timing // zero selects the defaults
+	if n.cfg.Quick {
+		timing = metadata.Timing{Election: 500 * time.Millisecond, Stable: 200 * time.Millisecond, Tick: 100 * time.Millisecond}
+	}
+	if n.cfg.toleratesSlowNodes {
+		timing.Election, timing.Proof = 5*time.Second, 30*time.Second
+	}
+	timing.LinkAge, timing.Alone = n.cfg.Unused, n.cfg.aloneTimeout
+	return metadata.Open(metadata.Config{
+		Dir:      n.dataDir.path(catalogDir),
+		ID:       n.id(),
+		Epoch:    n.dataDir.currentState().Epoch,
+		Listener: n.peerPort.Raft(),
+		Dial: func(ctx context.Context, id string) (net.Conn, error) {
+			proto := trust.ProtoRaft
+			if to, ok := n.members.Ring().Node(id); ok && to.Zone != n.cfg.Zone {
+				proto = trust.ProtoRaftDeflated
+			}
+			return n.dialer.Dial(ctx, id, proto, true)
+		},
+		Client:    n.dialer.Client(true),
+		Body:      n.readManifest,
+		Alive:     n.members.Alive,
+		OnMembers: n.onMembersChanged,
+		OnNamed:   n.prefetch.OnNamed,
+		OnCommit:  n.latency.observeCommit,
+		OnLogged:  n.latency.observeLogWrite,
+		Fatal:     n.fail,
+		OutAfter:  n.cfg.OutAfter,
+		NoVote:    n.cfg.NoVote,
+		TagReads:  metadata.TagReads(n.cfg.TagReads),
+		Timing:    timing,
+		Log:       n.log,
+	})
+}
+
+// onMembersChanged passes the member list from Raft to the other components: keys to trust,
+// addresses to the dialer, and weights to the ring that places blobs. It fails the node if the node
+// has been removed.
+func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
+	if len(members) == 0 {
+		return
+	}
+	n.trust.SetMembers(members)
+	n.setLogNames(members)
+	n.storeAddrHints(members)
+	roster := make([]mesh.RosterMember, len(members))
+	for i, m := range members {
+		roster[i] = mesh.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining}
+		n.wasMember = n.wasMember || m.ID == n.id()
+	}
+	if n.wasMember && !slices.ContainsFunc(members, func(m metadata.Member) bool { return m.ID == n.id() }) {
+		n.fail(ErrRemoved)
+		return
+	}
+	n.members.SetRoster(roster, c.Replicas)
+}
+
+func (n *Node) storeAddrHints(members []metadata.Member) {
+	for _, m := range members {
+		n.addrHints.Store(m.ID, m.Address)
+	}
+}
+
+// resolvePeerAddr returns the address of a node's peer port, from gossip or else from its member
+// record. A stale address is harmless, because the TLS handshake verifies the node's identity.
+func (n *Node) resolvePeerAddr(id string) (string, bool) {
+	if id == n.id() {
+		return n.peerPort.Addr().String(), true
+	}
+	if addr, ok := n.members.Addr(id); ok {
+		return addr, true
+	}
+	addr, ok := n.addrHints.Load(id)
+	if !ok {
+		return "", false
+	}
+	return addr.(string), true
+}
+
+// peerRoutes returns the router for all requests between members.
+func (n *Node) peerRoutes() *http.ServeMux {
+	mux := http.NewServeMux()
+	mux.Handle("/metadata/", n.catalog.PeerHandler())
+	blobs := n.blobs.PeerHandler()
+	mux.Handle("/blobs/", blobs)
+	mux.Handle("/uploads/", blobs)
+	mux.Handle("/node/", n.memberHandler())
+	return mux
+}
+
+func (n *Node) servePeers() {
+	n.peerServer = newServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
+	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
+}
+
+func (n *Node) servePublic() (err error) {
+	if n.auth, err = n.openAuth(); err != nil {
+		return err
+	}
+	audit, err := n.openAuditLog()
+	if err != nil {
+		return err
+	}
+	h, err := api.New(api.Config{
+		Node:    n.cfg.Name,
+		Blobs:   n.blobs,
+		Uploads: n.blobs,
+		Catalog: n.catalog,
+		Health:  n,
+		Room:    n.disk.Full,
+		Status:  func(ctx context.Context, digests bool) any { return n.statusForClient(ctx, digests) },
+		Where:   n.prefetch.Where,
+		Sites:   n.prefetch,
+		Web:     n.webMeshProvider(),
+		Latest:  n.prefetch.Holdings,
+		Admin: api.Admin{
+			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
+			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
+			Sections: append(n.mirror.Sections(), n.prefetch.Section()),
+		},
+		Auth:       n.auth,
+		Mirror:     n.mirror,
+		Deltas:     n.blobs.ServeDelta,
+		Audit:      audit,
+		AuditPulls: n.cfg.AuditPulls,
+		Metrics:    n.publicMetricsHandler(),
+
+		RedactedMetrics: n.metrics.redactedHandler(),
+		TrustedProxies:  n.cfg.trustedProxies,
+		Observe: func(s api.Served) {
+			n.shutdownDelay.observeRequest(s)
+			n.metrics.observe(s)
+			n.latency.observeResponse(s)
+		},
+		Log: n.log,
+	})
+	if err != nil {
+		return fmt.Errorf("public port: %w", err)
+	}
+	clients := newConnLimiter(int(min(maxClients, maxOpenFiles()/filesPerClient)))
+	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(h)), n.log)
+	n.publicServer.ConnState = clients.trackConnState
+	serve := func() error { return n.publicServer.Serve(n.publicLn) }
+	if n.certs != nil {
+		n.publicServer.TLSConfig = n.publicTLSConfig()
+		serve = func() error { return n.publicServer.ServeTLS(n.publicLn, "", "") }
+	}
+	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
+	n.running.Go(func() {
+		if err := serve(); !errors.Is(err, http.ErrServerClosed) {
+			n.fail(fmt.Errorf("public port: %w", err))
+		}
+	})
+	return nil
+}

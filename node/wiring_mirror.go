@@ -1,0 +1,96 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+func (n *Node) openMirror() *mirror.Mirror {
+	var pause time.Duration // zero selects the default
+	if n.cfg.Quick {
+		pause = 100 * time.Millisecond
+	}
+	return mirror.New(mirror.Config{
+		ID:        n.id(),
+		Zone:      n.cfg.Zone,
+		Outside:   !n.cfg.NoOutside,
+		Version:   n.cfg.Version,
+		Catalog:   n.catalog,
+		Ring:      n.members.Ring,
+		Held:      n.disk.Has,
+		Client:    n.memberClient,
+		Seal:      n.trust.Seal,
+		Unseal:    n.trust.Unseal,
+		Immutable: func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
+		Pinned:    n.prefetch.AnyZonePins,
+		Pause:     pause,
+		Rate:      n.cfg.sizes.repairRate,
+		Log:       n.log,
+
+		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
+		AdviseOnUpstream:   n.upstreamAccessAdvice,
+		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
+		Linking:            n.catalog.Linking,
+		ProvenanceDir:      n.dataDir.path("provenance"),
+	})
+}
+
+// Upstreams implements api.UpstreamKeeper. It replaces the coordinators' IDs by names.
+func (n *Node) Upstreams(ctx context.Context) ([]UpstreamStatus, error) {
+	all, err := n.mirror.Upstreams(ctx)
+	names := n.nodeNames()
+	for i := range all {
+		all[i].Coordinator = names[all[i].Coordinator].Name
+	}
+	return all, err
+}
+
+// SyncStatus implements api.Syncer. It replaces node IDs by names.
+func (n *Node) SyncStatus(ctx context.Context) (SyncsStatus, error) {
+	status, err := n.mirror.SyncStatus(ctx)
+	names := n.nodeNames()
+	for i := range status.Syncs {
+		status.Syncs[i].Node = names[status.Syncs[i].Node].Name
+	}
+	return status, err
+}
+
+// upstreamAccessAdvice returns notes for the operator on who can pull the images mirrored from u.
+func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
+	repo, _ := n.mirror.Resolve(u.Host, "any/any")
+	folder, _, _ := strings.Cut(repo, "/")
+	names := folder + "/**"
+	if u.Host == "*" {
+		repo, names = "any/any", "**"
+	}
+	isPublic := n.auth.Open() || n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil
+	if !isPublic {
+		notes = append(notes, fmt.Sprintf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}`, names))
+	}
+	if u.Username != "" || u.Helper != "" {
+		who := "who may pull %s here"
+		if isPublic {
+			who = "anybody who reaches this registry"
+		}
+		notes = append(notes, fmt.Sprintf("%s can pull what the mesh's account may read there, private images too", strings.ReplaceAll(who, "%s", names)))
+	}
+	return notes
+}
+
+// resealPasswords encrypts the upstreams' passwords again with this node's first secret. It retries
+// until the mesh has a quorum or ctx ends.
+func (n *Node) resealPasswords(ctx context.Context) {
+	for n.mirror.ResealPasswords(ctx) != nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(joinRetryInterval):
+		}
+	}
+}
