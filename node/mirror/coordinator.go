@@ -97,7 +97,7 @@ type upstreamClient struct {
 	deniedSince   ttlCache[string, time.Time] // when the upstream began to refuse the account, by repository
 	accessResults ttlCache[string, error]     // result of the last access check, by repository
 	untagged      untaggedCount
-	moves         moves
+	moves         tagMoveState
 
 	mu           sync.Mutex // guards the fields below
 	backoff      time.Duration
@@ -187,7 +187,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if err := o.cachedFailure(ctx, key); err != nil {
 		return f, err
 	}
-	stored, _ := o.m.tagged(ctx, key) // an error is harmless: the tag is read again before it moves
+	stored, _ := o.m.storedTagDigest(ctx, key) // an error is harmless: the tag is read again before it moves
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
 	if o.recordResult(err); err != nil {
@@ -195,7 +195,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	}
 	isMoveDeferred := false
 	if stored != head.Digest {
-		if f.Fetched, isMoveDeferred, err = o.advance(ctx, q, stored, head.Digest); err != nil {
+		if f.Fetched, isMoveDeferred, err = o.moveOrDeferTag(ctx, q, stored, head.Digest); err != nil {
 			return f, err
 		}
 	}
@@ -203,9 +203,9 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if isMoveDeferred { // check again soon: if the upstream fails, clients need the old, complete image
 		f.Good = min(f.Good, o.m.Pause)
 	}
-	o.confirm(key, confirmation{f.Digest, now, f.Good})
+	o.cacheTagAnswer(key, confirmation{f.Digest, now, f.Good})
 	if isMoveDeferred {
-		o.catchUp(ctx, q, f.Digest)
+		o.startPendingMove(ctx, q, f.Digest)
 	}
 	return f, nil
 }

@@ -13,27 +13,27 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// share limits all background copies from one upstream at one node, so that they neither
+// copyLimits limits all background copies from one upstream at one node, so that they neither
 // delay clients nor need much memory, however many tags there are. Each channel is a semaphore.
-type share struct {
-	questions chan struct{} // requests to the registry
+type copyLimits struct {
+	requests  chan struct{} // requests to the registry
 	pulls     chan struct{} // manifest downloads that count against the registry's pull limit
 	images    chan struct{} // tags being copied
 	blobs     chan struct{} // blobs being copied by any node
 	downloads chan struct{} // blobs that this node downloads; fewer than upstream.Registry allows
 
-	client atomic.Int64 // Unix time in nanoseconds at which blob bytes last arrived for a client
+	lastClientRead atomic.Int64 // Unix time in nanoseconds at which blob bytes last arrived for a client
 }
 
-func newShare() *share {
-	return &share{
-		questions: make(chan struct{}, 2), pulls: make(chan struct{}, 1), images: make(chan struct{}, 6),
+func newCopyLimits() *copyLimits {
+	return &copyLimits{
+		requests: make(chan struct{}, 2), pulls: make(chan struct{}, 1), images: make(chan struct{}, 6),
 		blobs: make(chan struct{}, 8), downloads: make(chan struct{}, 2),
 	}
 }
 
-// take waits for a slot of the semaphore, and returns the function that frees it.
-func take(ctx context.Context, semaphore chan struct{}) (release func(), err error) {
+// acquireSlot waits for a slot of the semaphore, and returns the function that frees it.
+func acquireSlot(ctx context.Context, semaphore chan struct{}) (release func(), err error) {
 	select {
 	case semaphore <- struct{}{}:
 		return func() { <-semaphore }, nil
@@ -63,7 +63,7 @@ type copySession struct {
 	m      *Mirror
 	u      *upstreamConfig
 	client *upstreamClient
-	limits *share
+	limits *copyLimits
 
 	// checkCurrent returns an error once the work is no longer wanted. It is called before each
 	// request, blob copy and metadata operation, and reads only local state.
@@ -79,7 +79,7 @@ type copySession struct {
 
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
 	return &copySession{
-		m: client.m, u: u, client: client, limits: client.m.syncs.shareOf(u.Folder),
+		m: client.m, u: u, client: client, limits: client.m.syncs.limitsFor(u.Folder),
 		checkCurrent: func() error { return nil }, abort: func(error) {},
 	}
 }
@@ -112,7 +112,7 @@ func (s *copySession) callUpstream(ctx context.Context, request func() error) er
 		if err := s.waitForBackoff(ctx); err != nil {
 			return err
 		}
-		release, err := take(ctx, s.limits.questions)
+		release, err := acquireSlot(ctx, s.limits.requests)
 		if err != nil {
 			return err
 		}

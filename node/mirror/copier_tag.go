@@ -115,7 +115,7 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 	key := reference{c.repo, tag}
 	var from digest.Digest
 	err = c.callMetadata(ctx, func() (err error) {
-		from, err = c.m.tagged(ctx, key)
+		from, err = c.m.storedTagDigest(ctx, key)
 		return err
 	})
 	if err != nil {
@@ -145,11 +145,11 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		if err != nil {
 			return false, err
 		}
-		if err := c.callMetadata(ctx, func() error { return c.client.move(ctx, key, from, parsed, body) }); err != nil {
+		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, parsed, body) }); err != nil {
 			return false, err
 		}
 	}
-	if !resolvedAt.IsZero() && c.client.confirm(key, confirmation{to, resolvedAt, c.u.CheckAfter}) != to {
+	if !resolvedAt.IsZero() && c.client.cacheTagAnswer(key, confirmation{to, resolvedAt, c.u.CheckAfter}) != to {
 		return to != from, errOvertaken
 	}
 	return to != from, nil
@@ -265,7 +265,7 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 		}
 	}
 	if hasPullLimit := !c.client.registry.Budget().Told.IsZero(); hasPullLimit {
-		release, err := take(ctx, c.limits.pulls)
+		release, err := acquireSlot(ctx, c.limits.pulls)
 		if err != nil {
 			return parsed, nil, err
 		}
@@ -295,7 +295,7 @@ func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
 
 // copyBlobViaFetcher has the blob's fetcher node download and place it, and then links it.
 func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) error {
-	release, err := take(ctx, c.limits.blobs)
+	release, err := acquireSlot(ctx, c.limits.blobs)
 	if err != nil {
 		return err
 	}

@@ -14,18 +14,18 @@ func (m *Mirror) replicateBlob(ctx context.Context, u *upstreamConfig, req fetch
 }
 
 // copyLimitsFor returns the limits that background copies from repo's upstream share on this node.
-func (m *Mirror) copyLimitsFor(repo string) *share {
+func (m *Mirror) copyLimitsFor(repo string) *copyLimits {
 	if u := m.upstreamSet().Lookup(repo); u != nil {
-		return m.syncs.shareOf(u.Folder)
+		return m.syncs.limitsFor(u.Folder)
 	}
-	return newShare() // the upstream has just been removed
+	return newCopyLimits() // the upstream has just been removed
 }
 
 // fetchAndReplicate runs a Hold request on this node. It downloads the blob unless the mesh has it,
 // and stores durable copies at its owners.
 func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 	if !m.Held(j.Digest) {
-		release, err := take(ctx, m.copyLimitsFor(j.Repo).downloads)
+		release, err := acquireSlot(ctx, m.copyLimitsFor(j.Repo).downloads)
 		if err != nil {
 			return err
 		}

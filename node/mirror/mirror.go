@@ -116,7 +116,7 @@ type Mirror struct {
 	requestedFetches  jobGroup // downloads that this node has requested from a fetcher
 	localFetches      jobGroup // downloads that this node runs as the fetcher
 	replications      jobGroup // Hold requests that this node runs
-	syncs             syncer
+	syncs             syncScheduler
 	backgroundLimiter *rate.Limiter // limits background downloads; nil for no limit
 
 	tagCache       ttlCache[reference, cachedTag] // the coordinator's last result for each tag

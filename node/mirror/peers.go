@@ -314,7 +314,7 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 		_ = json.NewEncoder(w).Encode(f) // fails only if the peer has disconnected
 	})
 	mux.HandleFunc("POST "+reportPath, m.serveReports)
-	mux.HandleFunc("POST "+syncsPath, m.serveSyncs(refuse))
+	mux.HandleFunc("POST "+syncsPath, m.syncsHandler(refuse))
 	mux.HandleFunc("POST "+provenancePath, m.serveProvenance(refuse))
 	mux.HandleFunc("POST "+fetchPath, m.serveFetch(refuse))
 	mux.HandleFunc("POST "+verifyPath, m.serveFetch(refuse))

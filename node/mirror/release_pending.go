@@ -163,7 +163,7 @@ func (m *Mirror) checkTagSettled(ctx context.Context, p PendingRelease) error {
 		return nil // the tag cannot move
 	}
 	tag := reference{p.Repo, p.Tag}
-	if current, err := m.tagged(ctx, tag); err != nil || current == "" {
+	if current, err := m.storedTagDigest(ctx, tag); err != nil || current == "" {
 		return err // a lookup would bring back a deleted tag
 	}
 	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: p.Repo, Name: name, Reference: p.Tag, Cause: CauseKeep})
@@ -173,7 +173,7 @@ func (m *Mirror) checkTagSettled(ctx context.Context, p PendingRelease) error {
 	if err != nil {
 		return err
 	}
-	current, err := m.tagged(ctx, tag)
+	current, err := m.storedTagDigest(ctx, tag)
 	if err == nil && current != f.Digest && (p.Digest == current || p.Digest == f.Digest) {
 		return ErrReleaseNotDue
 	}

@@ -228,7 +228,7 @@ func (r *syncRun) startRepository(ctx context.Context, c *tagCopier, workers *sy
 	r.updateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
 	var copies sync.WaitGroup
 	for _, tag := range tags {
-		release, err := take(ctx, r.limits.images)
+		release, err := acquireSlot(ctx, r.limits.images)
 		if err != nil {
 			break
 		}

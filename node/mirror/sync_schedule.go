@@ -20,52 +20,53 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// syncsPath is where members ask each other, by POST, about the syncs that one runs.
+// syncsPath is the peer route that starts a sync at a node, and lists the syncs running there.
 const syncsPath = "/node/mirror/syncs"
 
-// syncsQuestion asks a coordinator what it runs; the answer is a SyncStatus by key.
-type syncsQuestion struct {
-	Run string `json:"run,omitempty"` // key of a sync to begin first
+// syncsRequest is the body of a POST to syncsPath. The response maps sync keys to their live status.
+type syncsRequest struct {
+	Run string `json:"run,omitempty"` // key of a sync to start before responding
 }
 
-// repeatEarly is when a sync is run again that gave up before its end.
-const repeatEarly = 10 * time.Minute
+// failedSyncRetryDelay replaces a sync's interval, if that is longer, after a run that was aborted
+// or had a temporary failure.
+const failedSyncRetryDelay = 10 * time.Minute
 
-// syncer has the syncs that run here.
-type syncer struct {
+// syncScheduler tracks the syncs that run on this node.
+type syncScheduler struct {
 	mu     sync.Mutex
-	runs   map[string]*syncRun // by key
-	shares map[string]*share   // by folder
+	runs   map[string]*syncRun    // by the sync's key
+	limits map[string]*copyLimits // by the upstream's folder
 }
 
-// next is when a sync is due.
-func (p *syncPlan) next() time.Time {
+// nextRunTime returns when the sync is due.
+func (p *syncPlan) nextRunTime() time.Time {
 	if p.last.Of != p.revision {
-		return time.Time{} // it has not been run as it is
+		return time.Time{} // this revision of the sync has never run
 	}
 	if p.last.Early {
-		return p.last.Ended.Add(min(p.Every, repeatEarly))
+		return p.last.Ended.Add(min(p.Every, failedSyncRetryDelay))
 	}
 	return p.last.Ended.Add(p.Every)
 }
 
-func (p *syncPlan) due() bool { return !time.Now().Before(p.next()) }
+func (p *syncPlan) isDue() bool { return !time.Now().Before(p.nextRunTime()) }
 
-// StartSyncs begins the syncs that are due and whose upstream this node coordinates, and
-// ends those that it should not run any more. It is to be called now and then.
+// StartSyncs starts the syncs that are due and whose upstream this node coordinates, and stops the
+// runs that have become obsolete. Call it periodically.
 func (m *Mirror) StartSyncs(ctx context.Context) {
 	m.deleteOrphanedOutcomes(ctx)
 	plans, err := m.syncPlans()
-	runs := m.syncs.all()
-	busy := len(runs) > 0
+	runs := m.syncs.snapshotRuns()
+	hasWork := len(runs) > 0
 	for _, p := range plans {
-		busy = busy || p.due()
+		hasWork = hasWork || p.isDue()
 	}
-	if err == nil && !busy {
+	if err == nil && !hasWork {
 		return
 	}
 	if err == nil {
-		err = m.Catalog.Sync(ctx) // another node may have run them just now
+		err = m.Catalog.Sync(ctx) // another node may have just finished a run
 	}
 	if err == nil {
 		plans, err = m.syncPlans()
@@ -79,17 +80,17 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 		byKey[p.key] = p
 	}
 	for key, r := range runs {
-		if why := m.obsolete(ctx, r, byKey[key]); why != nil {
+		if why := m.reasonToStopRun(ctx, r, byKey[key]); why != nil {
 			r.stop(why)
 		}
 	}
 	for _, p := range plans {
 		u := m.syncUpstream(p)
-		if !p.due() || u == nil || !u.IsOnline() {
+		if !p.isDue() || u == nil || !u.IsOnline() {
 			continue
 		}
-		if mine, _ := m.coordinates(ctx, u); mine {
-			if err := m.begin(ctx, p, u); err != nil {
+		if isCoordinator, _ := m.isCoordinatorOf(ctx, u); isCoordinator {
+			if err := m.startSyncRun(ctx, p, u); err != nil {
 				m.Log.Warn("a sync could not begin", "repositories", p.Repo, "error", err)
 			}
 		}
@@ -98,24 +99,25 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 
 var errSyncChanged = errors.New("the sync has changed")
 
-// obsolete says why a run is to end before its time, p being its sync by now.
-func (m *Mirror) obsolete(ctx context.Context, r *syncRun, p *syncPlan) error {
+// reasonToStopRun returns why a run is obsolete, or nil. current is the sync as it is stored now, or
+// nil if it was removed.
+func (m *Mirror) reasonToStopRun(ctx context.Context, r *syncRun, current *syncPlan) error {
 	u := m.syncUpstream(r.plan)
 	switch {
-	case p == nil || p.revision != r.plan.revision:
+	case current == nil || current.revision != r.plan.revision:
 		return errSyncChanged
 	case u == nil || u.Revision != r.u.Revision:
 		return errors.New("the upstream has changed")
 	}
-	if mine, sure := m.coordinates(ctx, u); sure && !mine {
+	if isCoordinator, isCertain := m.isCoordinatorOf(ctx, u); isCertain && !isCoordinator {
 		return errors.New("another node coordinates the upstream")
 	}
 	return nil
 }
 
-// coordinates reports whether this node is the coordinator of u. It is sure of that
-// unless a node that comes first does not answer.
-func (m *Mirror) coordinates(ctx context.Context, u *upstreamConfig) (mine, sure bool) {
+// isCoordinatorOf reports whether this node is the coordinator of u. isCertain is false if a node
+// that ranks before it does not respond.
+func (m *Mirror) isCoordinatorOf(ctx context.Context, u *upstreamConfig) (isCoordinator, isCertain bool) {
 	if !m.Outside {
 		return false, true
 	}
@@ -123,21 +125,21 @@ func (m *Mirror) coordinates(ctx context.Context, u *upstreamConfig) (mine, sure
 		if id == m.ID {
 			return true, true
 		}
-		if _, err := m.syncsAt(ctx, id, syncsQuestion{}); !errors.Is(err, errNoEgress) {
+		if _, err := m.queryPeerSyncs(ctx, id, syncsRequest{}); !errors.Is(err, errNoEgress) {
 			return false, err == nil
 		}
 	}
 	return false, true
 }
 
-// begin runs a sync in the background, unless it runs. One that has changed since it
-// began is begun anew.
-func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) error {
-	o, err := m.clientFor(u)
+// startSyncRun runs a sync in the background, unless this revision of it is running. A run of an
+// earlier revision is stopped.
+func (m *Mirror) startSyncRun(ctx context.Context, p *syncPlan, u *upstreamConfig) error {
+	client, err := m.clientFor(u)
 	if err != nil {
 		return err
 	}
-	s, r := &m.syncs, newSyncRun(p, u, o)
+	s, r := &m.syncs, newSyncRun(p, u, client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
@@ -147,7 +149,7 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 	if s.runs == nil {
 		s.runs = map[string]*syncRun{}
 	}
-	begun := m.goBackground(ctx, func(ctx context.Context) {
+	isStarted := m.goBackground(ctx, func(ctx context.Context) {
 		m.Log.Info("a sync begins", "repositories", p.Repo)
 		if err := r.execute(ctx); ctx.Err() == nil {
 			m.storeOutcome(ctx, r, err)
@@ -158,7 +160,7 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 			delete(s.runs, p.key)
 		}
 	})
-	if !begun {
+	if !isStarted {
 		return errStopping
 	}
 	if old != nil {
@@ -168,24 +170,24 @@ func (m *Mirror) begin(ctx context.Context, p *syncPlan, u *upstreamConfig) erro
 	return nil
 }
 
-// all returns the runs by key.
-func (s *syncer) all() map[string]*syncRun {
+// snapshotRuns returns a copy of the map of running syncs.
+func (s *syncScheduler) snapshotRuns() map[string]*syncRun {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.runs)
 }
 
-// shareOf returns what all syncs from one upstream share at this node.
-func (s *syncer) shareOf(folder string) *share {
+// limitsFor returns the limits that all background copies from one upstream share on this node.
+func (s *syncScheduler) limitsFor(folder string) *copyLimits {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.shares == nil {
-		s.shares = map[string]*share{}
+	if s.limits == nil {
+		s.limits = map[string]*copyLimits{}
 	}
-	if s.shares[folder] == nil {
-		s.shares[folder] = newShare()
+	if s.limits[folder] == nil {
+		s.limits[folder] = newCopyLimits()
 	}
-	return s.shares[folder]
+	return s.limits[folder]
 }
 
 // storeOutcome records how a run ended, so that any node can report it and the next coordinator
@@ -232,7 +234,8 @@ func (m *Mirror) deleteOrphanedOutcomes(ctx context.Context) {
 	}
 }
 
-// RunSync implements api.Syncer: the coordinator begins the sync, wherever it is asked for.
+// RunSync implements api.Syncer. Any node accepts the request, and the upstream's coordinator starts
+// the run.
 func (m *Mirror) RunSync(ctx context.Context, repo string) error {
 	p, err := m.findSync(ctx, repo)
 	if err != nil {
@@ -244,23 +247,23 @@ func (m *Mirror) RunSync(ctx context.Context, repo string) error {
 	}
 	for _, id := range m.rankCoordinators(u) {
 		if id == m.ID && m.Outside {
-			return m.begin(ctx, p, u)
+			return m.startSyncRun(ctx, p, u)
 		}
 		if id == m.ID {
 			continue
 		}
-		if _, err := m.syncsAt(ctx, id, syncsQuestion{Run: p.key}); !errors.Is(err, errNoEgress) {
+		if _, err := m.queryPeerSyncs(ctx, id, syncsRequest{Run: p.key}); !errors.Is(err, errNoEgress) {
 			return err
 		}
 	}
 	return errNoNodeReachable
 }
 
-// syncsAt asks another node about the syncs that it runs.
-func (m *Mirror) syncsAt(ctx context.Context, id string, q syncsQuestion) (running map[string]api.SyncStatus, err error) {
+// queryPeerSyncs sends a request to another node, and returns the status of the syncs running there.
+func (m *Mirror) queryPeerSyncs(ctx context.Context, id string, request syncsRequest) (running map[string]api.SyncStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*staleTimeout)
 	defer cancel()
-	body, err := m.postToPeer(ctx, id, syncsPath, q)
+	body, err := m.postToPeer(ctx, id, syncsPath, request)
 	if err != nil {
 		return nil, err
 	}
@@ -271,27 +274,29 @@ func (m *Mirror) syncsAt(ctx context.Context, id string, q syncsQuestion) (runni
 	return running, nil
 }
 
-// serveSyncs answers syncsAt.
-func (m *Mirror) serveSyncs(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
+// syncsHandler serves syncsPath. A node that may not contact upstreams responds with 421.
+func (m *Mirror) syncsHandler(writeError func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		var q syncsQuestion
-		err := decodeRequest(r, &q)
+		var request syncsRequest
+		err := decodeRequest(r, &request)
 		if err == nil && !m.Outside {
 			w.WriteHeader(http.StatusMisdirectedRequest)
 			return
 		}
-		if err == nil && q.Run != "" {
-			err = m.runHere(r.Context(), q.Run)
+		if err == nil && request.Run != "" {
+			err = m.startSyncByKey(r.Context(), request.Run)
 		}
 		if err != nil {
-			refuse(w, err)
+			writeError(w, err)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(m.runsHere()) // who does not read it has gone
+		_ = json.NewEncoder(w).Encode(m.localRunStatuses()) // a write fails only if the peer has disconnected
 	}
 }
 
-func (m *Mirror) runHere(ctx context.Context, key string) error {
+// startSyncByKey starts a sync on this node at a peer's request. It first catches up with the
+// leader, because the sync may have just been added.
+func (m *Mirror) startSyncByKey(ctx context.Context, key string) error {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
@@ -301,16 +306,16 @@ func (m *Mirror) runHere(ctx context.Context, key string) error {
 	}
 	for _, p := range plans {
 		if u := m.syncUpstream(p); p.key == key && u != nil {
-			return m.begin(ctx, p, u)
+			return m.startSyncRun(ctx, p, u)
 		}
 	}
 	return oci.ErrNotFound.Because("the sync has been removed")
 }
 
-// runsHere returns how far the runs at this node are, by key.
-func (m *Mirror) runsHere() map[string]api.SyncStatus {
+// localRunStatuses returns the live status of each sync that runs on this node, by key.
+func (m *Mirror) localRunStatuses() map[string]api.SyncStatus {
 	all := map[string]api.SyncStatus{}
-	for key, r := range m.syncs.all() {
+	for key, r := range m.syncs.snapshotRuns() {
 		all[key] = r.liveStatus()
 	}
 	return all
@@ -325,25 +330,25 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 	if err != nil || len(plans) == 0 {
 		return status, err
 	}
-	running := m.runningAnywhere(ctx)
-	if plans, err = m.syncPlans(); err != nil { // again: a run that ended meanwhile is told of in one of the two
+	running := m.collectRunStatuses(ctx)
+	if plans, err = m.syncPlans(); err != nil { // read again, so that a run that ended during the query shows its stored outcome
 		return status, err
 	}
 	for _, p := range plans {
 		s := p.last.SyncStatus
-		s.Sync, s.Next = p.Sync, p.next()
-		if now, runs := running[p.key]; runs {
-			now.Succeeded = s.Succeeded
-			s = now
-		} else if p.due() {
-			s.State, s.Why = api.SyncDue, m.waits(p)
+		s.Sync, s.Next = p.Sync, p.nextRunTime()
+		if live, isRunning := running[p.key]; isRunning {
+			live.Succeeded = s.Succeeded
+			s = live
+		} else if p.isDue() {
+			s.State, s.Why = api.SyncDue, m.whySyncCannotStart(p)
 		}
 		status.Syncs = append(status.Syncs, s)
 	}
 	return status, nil
 }
 
-// LastSyncs returns how the last run of each sync ended, as this node knows it.
+// LastSyncs returns the outcome of each sync's last run, from this node's replica.
 func (m *Mirror) LastSyncs() (all []api.SyncStatus) {
 	plans, err := m.syncPlans()
 	if err != nil {
@@ -357,8 +362,8 @@ func (m *Mirror) LastSyncs() (all []api.SyncStatus) {
 	return all
 }
 
-// waits says what keeps a sync from beginning that is due, if anything does.
-func (m *Mirror) waits(p *syncPlan) string {
+// whySyncCannotStart explains what blocks a sync that is due, or returns "" if nothing does.
+func (m *Mirror) whySyncCannotStart(p *syncPlan) string {
 	u := m.syncUpstream(p)
 	switch {
 	case u == nil || u.Removed:
@@ -371,28 +376,30 @@ func (m *Mirror) waits(p *syncPlan) string {
 	return ""
 }
 
-func (m *Mirror) runningAnywhere(ctx context.Context) map[string]api.SyncStatus {
+// collectRunStatuses returns the live status of the syncs running on any node that responds in time,
+// by key.
+func (m *Mirror) collectRunStatuses(ctx context.Context) map[string]api.SyncStatus {
 	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
 	defer cancel()
-	all := m.runsHere()
+	all := m.localRunStatuses()
 	var mu sync.Mutex
-	var asking errgroup.Group
-	asking.SetLimit(8)
+	var queries errgroup.Group
+	queries.SetLimit(8)
 	for _, n := range m.Ring().Nodes() {
 		if n.ID == m.ID || n.Down {
 			continue
 		}
-		asking.Go(func() error {
-			there, err := m.syncsAt(ctx, n.ID, syncsQuestion{})
+		queries.Go(func() error {
+			remote, err := m.queryPeerSyncs(ctx, n.ID, syncsRequest{})
 			if err != nil {
-				return nil // the last outcome is told
+				return nil // the status then shows the last stored outcome
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			maps.Copy(all, there)
+			maps.Copy(all, remote)
 			return nil
 		})
 	}
-	_ = asking.Wait() // always nil
+	_ = queries.Wait() // the goroutines return no errors
 	return all
 }

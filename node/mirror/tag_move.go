@@ -19,8 +19,8 @@ import (
 // errOvertaken means that a tag moved again while its image was being copied.
 var errOvertaken = errors.New("the tag moved while its image was copied")
 
-// moves serializes the pulls and syncs that move the same tag at one coordinator.
-type moves struct {
+// tagMoveState serializes the pulls and syncs that move the same tag at one coordinator.
+type tagMoveState struct {
 	tagLocks  [64]sync.Mutex // striped by hash; held from reading a tag until it is written
 	confirmMu sync.Mutex     // held from reading a cached upstream answer until it is replaced
 	copying   sync.Map       // set of the pendingMoves that have a background copy
@@ -32,8 +32,8 @@ type pendingMove struct {
 	to  digest.Digest
 }
 
-// tagged returns the digest that a tag names in the mesh, or "" if the tag does not exist.
-func (m *Mirror) tagged(ctx context.Context, tag reference) (digest.Digest, error) {
+// storedTagDigest returns the digest that a tag names in the mesh, or "" if the tag does not exist.
+func (m *Mirror) storedTagDigest(ctx context.Context, tag reference) (digest.Digest, error) {
 	stored, err := m.Catalog.Manifest(ctx, tag.repo, oci.Reference{Tag: tag.name})
 	if isManifestUnknown(err) {
 		return "", nil
@@ -41,13 +41,13 @@ func (m *Mirror) tagged(ctx context.Context, tag reference) (digest.Digest, erro
 	return stored.Digest, err
 }
 
-// move points a tag at the manifest to, if the tag still names from, as it did before the
+// moveTag points a tag at the manifest to, if the tag still names from, as it did before the
 // upstream was asked. Otherwise it may name a newer image, and the result is errOvertaken.
-func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
+func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
 	mu := &o.moves.tagLocks[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tagLocks))]
 	mu.Lock()
 	defer mu.Unlock()
-	switch current, err := o.m.tagged(ctx, tag); {
+	switch current, err := o.m.storedTagDigest(ctx, tag); {
 	case err != nil || current == to.Digest:
 		return err
 	case current != from:
@@ -61,9 +61,9 @@ func (o *upstreamClient) move(ctx context.Context, tag reference, from digest.Di
 	return o.m.storeManifest(ctx, tag.repo, to, body, []string{tag.name})
 }
 
-// confirm caches the upstream's answer for a tag, unless a later answer is cached. It returns
+// cacheTagAnswer caches the upstream's answer for a tag, unless a later answer is cached. It returns
 // the digest of whichever is later.
-func (o *upstreamClient) confirm(tag reference, answer confirmation) digest.Digest {
+func (o *upstreamClient) cacheTagAnswer(tag reference, answer confirmation) digest.Digest {
 	o.moves.confirmMu.Lock()
 	defer o.moves.confirmMu.Unlock()
 	if last, _ := o.confirmedTags.get(tag); last.at.After(answer.at) {
@@ -73,9 +73,9 @@ func (o *upstreamClient) confirm(tag reference, answer confirmation) digest.Dige
 	return answer.digest
 }
 
-// advance stores the manifest that a pulled tag now names at the upstream. It moves the tag
+// moveOrDeferTag stores the manifest that a pulled tag now names at the upstream. It moves the tag
 // there, unless the tag must lag until the image is copied.
-func (o *upstreamClient) advance(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched, lags bool, err error) {
+func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched, lags bool, err error) {
 	tag := reference{q.Repo, q.Reference}
 	rule, err := o.m.copyRuleForMove(ctx, tag, from)
 	if err != nil {
@@ -86,7 +86,7 @@ func (o *upstreamClient) advance(ctx context.Context, q lookupRequest, from, to 
 		return fetched, false, err
 	}
 	if rule == nil {
-		if err := o.move(ctx, tag, from, parsed, body); !errors.Is(err, errOvertaken) {
+		if err := o.moveTag(ctx, tag, from, parsed, body); !errors.Is(err, errOvertaken) {
 			return fetched, false, err
 		}
 	}
@@ -143,9 +143,9 @@ func (m *Mirror) syncsOfRepo(repo string) ([]*syncPlan, error) {
 // copiesTag reports whether the sync may copy a tag: for its own sake, or as an attachment.
 func (p *syncPlan) copiesTag(tag string) bool { return p.matchesTag(tag) || isAttachmentTag(tag) }
 
-// catchUp copies the new image of a lagging tag in the background, and then moves the tag. It
+// startPendingMove copies the new image of a lagging tag in the background, and then moves the tag. It
 // gives up after about an hour; the next pull or sync starts it again.
-func (o *upstreamClient) catchUp(ctx context.Context, q lookupRequest, to digest.Digest) {
+func (o *upstreamClient) startPendingMove(ctx context.Context, q lookupRequest, to digest.Digest) {
 	pending := pendingMove{reference{q.Repo, q.Reference}, to}
 	if _, isRunning := o.moves.copying.LoadOrStore(pending, nil); isRunning {
 		return
@@ -161,7 +161,7 @@ func (o *upstreamClient) catchUp(ctx context.Context, q lookupRequest, to digest
 // obsolete.
 func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMove, upstreamRepo string) error {
 	session := newCopySession(o, o.u)
-	release, err := take(ctx, session.limits.images)
+	release, err := acquireSlot(ctx, session.limits.images)
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 	if u := o.m.upstreamSet().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
 		return nil
 	}
-	from, err := o.m.tagged(ctx, pending.tag)
+	from, err := o.m.storedTagDigest(ctx, pending.tag)
 	if err != nil || from == pending.to {
 		return err
 	}

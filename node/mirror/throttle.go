@@ -28,7 +28,7 @@ type throttledBody struct {
 
 // throttle wraps the body of j's download in a throttledBody.
 func (m *Mirror) throttle(ctx context.Context, j *fetchJob, body io.ReadCloser) io.ReadCloser {
-	return &throttledBody{body, ctx, j, &m.copyLimitsFor(j.Repo).client, m.backgroundLimiter}
+	return &throttledBody{body, ctx, j, &m.copyLimitsFor(j.Repo).lastClientRead, m.backgroundLimiter}
 }
 
 // Read implements io.Reader.
