@@ -24,7 +24,7 @@ func TestUpstreamCommands(t *testing.T) {
 		{"list --json", 0, `"host":"registry.example:5000"`, ""},
 		{"add registry.example --url ftp://registry.example", exitFailed, "", "http"},
 		{"add registry.example --deny App", exitFailed, "", "lower-case"},
-		{"add registry", exitFailed, "", "no host of a registry"},
+		{"add registry", exitFailed, "", "is not the host of a registry"},
 		{"add", exitUsage, "", "host"},
 		{"add *", exitFailed, "", "needs the URL"},
 		{"add * --url https://head.example --deny local/**", 0, "", ""},
