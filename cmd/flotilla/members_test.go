@@ -114,7 +114,7 @@ func TestDrainAndRemove(t *testing.T) {
 		t.Errorf("node3 was removed without --yes:\n%s", out)
 	}
 	d.want(t, 0, "node3 was removed", 0, "remove", "node3", "--yes")
-	d.until(t, "node3 ended: this node was removed")
+	d.until(t, "node3 stopped: this node was removed")
 	d.want(t, 1, "no member named node3", 0, "remove", "node3", "--yes")
 	d.want(t, 1, "only member", 0, "remove", "node1", "--yes")
 	push(t, d.addrs[0], []byte("pushed after"))
