@@ -17,7 +17,6 @@ compare_meshes() {
   local size=$1 build node urls pids targets=()
   for build in "${!labels[@]}"; do
     mapfile -t nodes < <(seq $((build * size + 1)) $((build * size + size)))
-    # shellcheck disable=SC2119 # the meshes have default settings
     flotilla=${binaries[build]} mesh_start
     urls='' pids=''
     for node in "${nodes[@]}"; do urls+=,http://${public[node]} pids+=,${pid[node$node]}; done

@@ -122,6 +122,7 @@ free_port() {
 }
 
 # mesh_start FLAGS...: starts $nodes with empty folders. The first founds the mesh, with the flags; the others join it.
+# shellcheck disable=SC2120 # the flags are optional
 mesh_start() {
   local i
   founder=("$@")
