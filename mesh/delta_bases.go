@@ -56,9 +56,9 @@ func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo strin
 	return nil
 }
 
-// mostSimilarBase returns the base whose uncompressed content is most similar to that of d, which
-// must be stored here. The metadata's ranking is unreliable while d is being pushed, or if an
-// image's layers were reordered. When ctx ends, it returns the best base so far.
+// mostSimilarBase returns the base whose uncompressed content best matches that of d. The blob d
+// must be stored locally. The order of bases, which comes from image metadata, is unreliable during
+// a push or after layers were reordered. When ctx ends, it returns the best base so far.
 func (b *Blobs) mostSimilarBase(ctx context.Context, d digest.Digest, bases []deltaBase) deltaBase {
 	best := bases[0]
 	if len(bases) == 1 {

@@ -112,7 +112,7 @@ func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
 	find := dl.openFromMembers
 	if dl.isImport {
-		find = dl.openPartialCopy
+		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
 	if err == nil || dl.b.upstreams == nil {
@@ -121,9 +121,9 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 	return dl.openUpstream(ctx, off)
 }
 
-// openPartialCopy opens a live member's copy that has more than off bytes. It tries only if this
+// resumeFromPeer opens a live member's copy that has more than off bytes. It tries only if this
 // download resumes another node's import.
-func (dl *download) openPartialCopy(ctx context.Context, off int64) (io.ReadCloser, error) {
+func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if !dl.resumesImport {
 		return nil, errNoSource
 	}

@@ -194,9 +194,9 @@ func (l *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
 	return l.fallback
 }
 
-// grantFromBucket takes up to req.Bytes from a bucket, which is nil if there is no limit. It returns 0
-// after a short wait, before a remote requester would time out. The requester then asks again,
-// possibly with another priority.
+// grantFromBucket takes up to req.Bytes from a bucket; a nil bucket grants everything. If nothing
+// becomes available within a short wait, it returns 0, so that a remote requester asks again,
+// possibly with another priority, instead of timing out.
 func (b *Blobs) grantFromBucket(ctx context.Context, bucket *priorityBucket, req allowanceRequest) (int64, error) {
 	if bucket == nil {
 		return req.Bytes, nil

@@ -151,7 +151,7 @@ func (p *reconcilePass) refreshRing() bool {
 func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 	for batch, err := range p.b.blobBatches(ctx) {
 		if err == nil {
-			err = p.classifyUnwanted(batch)
+			err = p.resolveRefStates(batch)
 		}
 		if err != nil {
 			return err
@@ -189,9 +189,9 @@ func (p *reconcilePass) resetFutureUseTime(v *blobState) {
 	}
 }
 
-// classifyUnwanted sets the refState of the blobs in batch that are stored here, but that the
-// metadata does not require.
-func (p *reconcilePass) classifyUnwanted(batch []blobState) error {
+// resolveRefStates sets the refState of each blob in batch that is stored here although no link
+// requires a copy. A manifest may still reference such a blob, for example a mirrored one.
+func (p *reconcilePass) resolveRefStates(batch []blobState) error {
 	var ds []digest.Digest
 	var indexes []int // index in batch of each element of ds
 	for i, v := range batch {

@@ -44,7 +44,7 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	list := []Candidate{}
 	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
-			err = p.classifyUnwanted(batch)
+			err = p.resolveRefStates(batch)
 		}
 		if err != nil {
 			return nil, err
@@ -77,7 +77,7 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 	p := &reconcilePass{b: b}
 	for batch, err := range b.blobBatches(ctx) {
 		if err == nil {
-			err = p.classifyUnwanted(batch)
+			err = p.resolveRefStates(batch)
 		}
 		if err != nil {
 			return freed, err

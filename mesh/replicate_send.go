@@ -124,8 +124,8 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 	return p.startAndWait(ctx, copies, required)
 }
 
-// startAndWait starts the lanes and waits until required copies are durable. copies is the number
-// that exist already.
+// startAndWait starts the transfers to the target nodes, and blocks until the number of durable
+// copies reaches required. copies is the number that exist already.
 func (p *placement) startAndWait(ctx context.Context, copies, required int) error {
 	localLanes := p.countLocalLanes()
 	if localLanes > 0 {

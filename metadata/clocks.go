@@ -124,9 +124,9 @@ func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 	return oci.ErrUnavailable.Because("the clocks of most voters differ from this node's").Wrap(errors.Join(errs...))
 }
 
-// checkMemberClock returns nil if the clock of member id is within maxClockSkew of this node's. The
-// member reads its clock between now, from which ages will be measured, and the arrival of its
-// answer, so each bound is checked against one of those.
+// checkMemberClock returns an error if the clock of member id differs from this node's by more than
+// maxClockSkew. To allow for latency, the lower bound is relative to the parameter now, which expiry
+// uses, and the upper bound to the arrival of the response.
 func (c *Catalog) checkMemberClock(ctx context.Context, id string, now time.Time) error {
 	theirs, err := c.fetchMemberTime(ctx, id)
 	answered := c.cfg.Now()

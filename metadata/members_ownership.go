@@ -96,8 +96,8 @@ func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, mem
 	return true, wrapWrite(what, err)
 }
 
-// announceNoVoteLoop writes Config.NoVote to this node's member record: at startup, or once every
-// member has the required feature level.
+// announceNoVoteLoop stores Config.NoVote in this node's member record. It retries until the write
+// succeeds, which requires all members to have the feature level for NoVote.
 func (c *Catalog) announceNoVoteLoop(ctx context.Context) {
 	for {
 		select {

@@ -200,8 +200,8 @@ func (st *raftConn) extendDeadline(sent int) error {
 	return st.Conn.SetDeadline(end)
 }
 
-// abortStalledCalls fails the RPCs to member id that have sent nothing since the given time, when
-// the link was down. Now that it is back, a new RPC is faster than waiting for TCP to retransmit.
+// abortStalledCalls fails the RPCs to member id that have made no progress since the given time.
+// Call it when the link has recovered: a new RPC is faster than waiting for TCP to retransmit.
 func (s *streamLayer) abortStalledCalls(id string, since time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

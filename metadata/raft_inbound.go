@@ -70,7 +70,7 @@ func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 // rejectDivergentAppend rejects entries from a log that has diverged from this node's in a way that
 // Raft would not notice, and reports whether it did.
 func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesRequest) bool {
-	index, term := c.logs.findDivergentEntry(a)
+	index, term := c.logs.findSameTermConflict(a)
 	first, err := c.logs.FirstIndex()
 	switch {
 	case err != nil:
@@ -94,9 +94,10 @@ func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesReque
 	return true
 }
 
-// findDivergentEntry returns the index and term of the first entry in a that this node has from a
-// different leader of the same term, or 0 and 0.
-func (s *logStore) findDivergentEntry(a *raft.AppendEntriesRequest) (index, term uint64) {
+// findSameTermConflict returns the first entry in the request that matches a local entry in index and
+// term but not in append time, or 0 and 0. Two leaders can use one term after members were restored
+// from old copies of their disks, and Raft cannot detect that.
+func (s *logStore) findSameTermConflict(a *raft.AppendEntriesRequest) (index, term uint64) {
 	if appendedAt, ok := prevEntryTime(a); ok {
 		if t, here := s.termAndAppendTime(a.PrevLogEntry); t == a.PrevLogTerm && here != appendedAt {
 			return a.PrevLogEntry, t
@@ -150,9 +151,9 @@ func (c *Catalog) lastDispatchedCommand() uint64 {
 	return index
 }
 
-// checkSnapshotCoversApplied returns nil if the leader's snapshot, which ends at end, contains
-// everything applied on this node. After a shorter snapshot the state would be ahead, with no way to
-// check that the leader's next entries are the ones already applied.
+// checkSnapshotCoversApplied returns an error if the leader's snapshot lacks a command that this
+// node has applied. Installing it would leave the state ahead of the log, with no way to check that
+// the leader's next entries match the applied ones.
 func (c *Catalog) checkSnapshotCoversApplied(end state.Position) error {
 	dispatched := c.lastDispatchedCommand()
 	term := c.logs.termAt(dispatched)

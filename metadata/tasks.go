@@ -50,8 +50,8 @@ func (t *taskGroup) enter(ctx context.Context) (_ context.Context, leave func(),
 	return ctx, func() { cancel(); t.release() }, nil
 }
 
-// acquire is a cheaper enter for callers that rarely block; they use withShutdown when they do.
-// close waits until release is called.
+// acquire registers a task, or returns errClosed. close waits until release is called. Unlike enter,
+// acquire creates no context, so the caller wraps blocking calls in withShutdown.
 func (t *taskGroup) acquire() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

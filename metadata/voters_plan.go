@@ -34,8 +34,8 @@ type voterPlan struct {
 	maxPerZone     int             // voter limit per zone, exceeded only if other zones lack members
 }
 
-// newVoterPlan computes the plan from the members and the current voters, leader first. Among zones
-// of equal size, the one that has the votes keeps them.
+// newVoterPlan decides how to distribute the voters across zones. voters lists the current ones,
+// with the leader first. Larger zones are preferred, and ties go to the zone with more voters.
 func newVoterPlan(members []Member, voters []string) voterPlan {
 	e := voterPlan{members: slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.NoVote })}
 	if len(e.members) == 0 { // all members have NoVote, but the mesh needs a voter

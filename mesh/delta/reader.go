@@ -114,8 +114,8 @@ func (d *Reader) startNextEntry() error {
 	return nil
 }
 
-// copyFromBase fills p from the current copy, up to the end of the current equal or differing
-// stretch.
+// copyFromBase fills p from the base for the delta's current copy instruction, up to the end of the
+// current run. In a run that differs from the base, it adds the stored difference to each byte.
 func (d *Reader) copyFromBase(p []byte) (int, error) {
 	run := &d.equalLeft
 	if d.equalLeft == 0 {

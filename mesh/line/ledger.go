@@ -127,7 +127,7 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	if s.Node != l.self {
 		n.recordStep(head, cmp.Or(head.Place, l.headPlace), now)
 	}
-	f := n.recordStep(s, l.assignPlace(s, now), now)
+	f := n.recordStep(s, l.chainPositionFor(s, now), now)
 	t := Turn{Place: f.place}
 	f.isWaiting = false
 	switch {
@@ -149,8 +149,8 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	return t
 }
 
-// assignPlace returns the chain position of the node that sent s. A new node goes last.
-func (l *Ledger) assignPlace(s Step, now time.Time) int64 {
+// chainPositionFor returns the chain position of the node that sent s. A new node goes last.
+func (l *Ledger) chainPositionFor(s Step, now time.Time) int64 {
 	switch {
 	case s.Place != 0:
 		return s.Place

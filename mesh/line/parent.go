@@ -127,8 +127,8 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 
 // findBetterParent returns a better parent for f, or nil:
 //   - If f fetches from outside the zone: any node that is ahead of it.
-//   - If f shares its parent: a node without children, or one whose children are behind f
-//     and can move to f next. This pushes a slow node to the end of the chain.
+//   - If f's parent has other children: a node without children, or one whose children all lag
+//     behind f and could download from f. Over time, slow nodes end up last in the chain.
 //   - If f's parent is slow: see bypassSlowParent and bypassSlowLink.
 func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follower {
 	if f.parent == "" {

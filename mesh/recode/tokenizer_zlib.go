@@ -239,7 +239,7 @@ func (z *zlibTokenizer) stepLazy() {
 	z.pos++
 }
 
-// insertHash makes position at the head of its hash chain. It returns the previous head, or 0 if
+// insertHash puts a position at the head of its hash chain. It returns the previous head, or 0 if
 // there is none within maxDistance.
 func (z *zlibTokenizer) insertHash(at int) int {
 	if len(z.data)-at < minMatch {

@@ -50,8 +50,9 @@ func listWanted(at pebble.Reader, last digest.Digest, n int) (all []Want, err er
 	return all, errors.Join(err, it.Close())
 }
 
-// readNextWant reads the keys of the digest at the iterator's position, and advances to the next
-// digest; more reports whether there is one. A digest's keys sort in the order 'l', 'm', 'p', 'x'.
+// readNextWant returns the Want of the digest at the iterator, and advances to the next digest.
+// wanted reports whether the blob is linked or is a manifest's body, and more whether another digest
+// follows. It relies on the order of a digest's keys: 'l', 'm', 'p', 'x' (see keys.go).
 func readNextWant(r pebble.Reader, it *pebble.Iterator) (w Want, wanted, more bool, err error) {
 	key := it.Key()
 	end := 1 + rawDigestLen(key[1:])

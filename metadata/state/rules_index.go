@@ -88,7 +88,8 @@ func (t *tx) advanceUntaggedSince(repo string, d rawDigest, since int64) error {
 	return t.batch.Set(untaggedKey(repo, d), encodeTime(since), nil)
 }
 
-// unindexManifest removes a deleted manifest from the level 2 indexes.
+// unindexManifest removes a deleted manifest from the indexes that exist from feature level
+// LevelHealing on.
 func (t *tx) unindexManifest(repo string, d rawDigest, old manifestInfo) error {
 	if t.level < LevelHealing {
 		return nil
