@@ -28,8 +28,8 @@ const (
 	maxManifestsPerResponse = 5000
 )
 
-// listImages handles GET /flotilla/v1/images?repo=PATTERN&n=&last=.
-func (s *server) listImages(w http.ResponseWriter, r *http.Request) error {
+// listRepositorySummaries handles GET /flotilla/v1/images?repo=PATTERN&n=&last=.
+func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request) error {
 	// Set these headers even on a refusal, so that the CLI can tell without credentials whether two
 	// hosts are the same mesh.
 	w.Header().Set("Flotilla-Mesh-Id", s.Catalog.Cluster().ID)

@@ -163,7 +163,7 @@ func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, r
 // the path of a mirror's URL before /v2.
 func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u, ok := s.rewriteHostPrefix(r.URL); ok {
+		if u, ok := s.moveHostIntoRepoName(r.URL); ok {
 			moved := *r
 			moved.URL = u
 			r = &moved
@@ -172,8 +172,8 @@ func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
 	})
 }
 
-// rewriteHostPrefix converts /HOST/v2/... to /v2/HOST/..., and reports false for any other URL.
-func (s *server) rewriteHostPrefix(u *url.URL) (*url.URL, bool) {
+// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and reports false for any other URL.
+func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
 	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
 	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT

@@ -96,8 +96,8 @@ func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, mem
 	return true, wrapWrite(what, err)
 }
 
-// announceNoVoteLoop stores Config.NoVote in this node's member record. It retries until the write
-// succeeds, which requires all members to have the feature level for NoVote.
+// announceNoVoteLoop keeps this node's member record in line with Config.NoVote, and retries failed
+// writes. It checks at startup, and again when all members reach the feature level for NoVote.
 func (c *Catalog) announceNoVoteLoop(ctx context.Context) {
 	for {
 		select {

@@ -317,9 +317,9 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 	})
 }
 
-// accountAndRosterChanges returns the changes that store rec as the account, or delete the account
-// if rec is nil. They also rewrite the roster key, so that concurrent changes to different accounts
-// conflict. As a result, exactly one account is the first and one is the last.
+// accountAndRosterChanges returns the changes that store rec, or delete the account if rec is nil.
+// They include a compare-and-set of rosterKey, so that concurrent additions and removals conflict.
+// That keeps the checks for the first account and for the last one free of races.
 func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *accountRecord) ([]settings.Change, error) {
 	account := settings.Change{Key: accountPrefix + name, If: &revision}
 	if rec != nil {

@@ -228,9 +228,9 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 	return Principal{name: name, generation: acc.generation}, nil
 }
 
-// checkPasswordRateLimited checks a password, unless the client's address has sent too many wrong
-// ones. Checks in progress are not counted yet. Each one that fails takes a token afterwards, even
-// if the bucket goes negative; otherwise many parallel guesses would cost no more than one.
+// checkPasswordRateLimited verifies a password, unless the client's address has used up its
+// allowance of wrong ones. A failure is charged only when the check ends, so parallel guesses may
+// all start. The allowance can become negative, so each of them is still charged.
 func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) error {
 	bucket := a.wrongPasswordLimiter(r, s)
 	if bucket.TokensAt(a.now()) < 1 {

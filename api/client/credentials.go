@@ -33,8 +33,9 @@ func (c *Client) addToken(req *http.Request) error {
 	return nil
 }
 
-// addAccount sets basic authentication, if there is an account. net/http does that itself
-// for an account in the URL.
+// addAccount sets basic authentication from the configured account, unless the URL has userinfo,
+// which net/http sends by itself. It returns ErrPlaintext if credentials must not be sent to the
+// URL.
 func (c *Client) addAccount(req *http.Request) error {
 	inURL := req.URL.User != nil
 	switch {

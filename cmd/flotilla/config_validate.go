@@ -94,8 +94,8 @@ only warns about them. The command does not start a node, and reads no other fil
 // trailingComment matches a value with a # after whitespace, outside quotes.
 var trailingComment = regexp.MustCompile(`^([^"']|"[^"]*"|'[^']*')*\s#`)
 
-// loadEnvFile sets the environment variables of a file as systemd or "docker run --env-file" reads
-// it. It refuses lines that these would skip or misread.
+// loadEnvFile reads KEY=VALUE lines from a file into the process environment. It rejects lines that
+// systemd or "docker run --env-file" would skip or misread.
 func loadEnvFile(path string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -75,7 +75,7 @@ func (d devMesh) run(ctx context.Context, out io.Writer) error {
 		}
 	}
 	d.printWelcome(out, started)
-	return waitForNodes(ctx, out, started)
+	return waitForNodesToStop(ctx, out, started)
 }
 
 // nodeConfig returns the configuration of node i. Later nodes join the first one, with its secret.
@@ -111,9 +111,9 @@ func (d devMesh) nodeConfig(i int, started []*node.Node) (node.Config, error) {
 // secretFile returns the file in which the first node stores the mesh's secret.
 func (d devMesh) secretFile() string { return filepath.Join(d.data, "node1", "mesh.secret") }
 
-// waitForNodes returns when ctx ends or all nodes have stopped. A node that stops by itself, for
+// waitForNodesToStop returns when ctx ends or all nodes have stopped. A node that stops by itself, for
 // example after a drain, does not stop the others.
-func waitForNodes(ctx context.Context, out io.Writer, nodes []*node.Node) error {
+func waitForNodesToStop(ctx context.Context, out io.Writer, nodes []*node.Node) error {
 	type end struct {
 		node string
 		err  error

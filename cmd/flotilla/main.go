@@ -45,7 +45,7 @@ func rootCommand() *cobra.Command {
 		{"Configuration as a document:", []*cobra.Command{policyGetCommand("Print the access policy and other mesh-wide configuration"),
 			policyApplyCommand("Apply a document with the access policy and other mesh-wide configuration")}},
 		{"Backup and recovery:", []*cobra.Command{backupCommand(), restoreCommand(), recoverCommand()}},
-		{"Names of earlier releases:", []*cobra.Command{revokeTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
+		{"Names of earlier releases:", []*cobra.Command{revokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {

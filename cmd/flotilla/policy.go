@@ -172,11 +172,11 @@ func tokenCommand() *cobra.Command {
 		Args:  noArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(revokeTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
+	c.AddCommand(revokeAllTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
 	return c
 }
 
-func revokeTokensCommand(name, short string) *cobra.Command {
+func revokeAllTokensCommand(name, short string) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{

@@ -181,7 +181,8 @@ func (g removalSet) countSurvivors(one removal) (n int) {
 	return n
 }
 
-// resolveRemoval looks up one argument of rm, and refuses immutable tags.
+// resolveRemoval resolves one NAME:TAG or NAME@DIGEST argument to the digest and tags that rm would
+// remove. It fails if one of those tags is immutable.
 func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error) {
 	i, err := r.parseImageToChange(ctx, arg)
 	if err != nil {

@@ -81,9 +81,10 @@ type Remains struct {
 
 func (r *Remains) isEmpty() bool { return r.Uploads+r.Tags+r.Manifests+r.Blobs == 0 }
 
-// cleanUp deletes the objects in the ledger, references before their targets, so that no registry
-// refuses. Tags also go before manifests because some registries scan all tags of the repository for
-// each manifest that they delete.
+// cleanUp deletes what this run created in the registry, except in repositories for which keep
+// returns true. The order is uploads, tags, manifests, blobs, because a registry may refuse to
+// delete an object that is still referenced. Deleting tags first is also faster in registries that
+// scan all tags for each deleted manifest.
 func (st *targetState) cleanUp(ctx context.Context, keep func(repo string) bool) {
 	st.disconnect()
 	for name, h := range st.ledger.drain(keep) {
