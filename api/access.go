@@ -87,8 +87,8 @@ func (s *server) checkMirrorAllowsPush(repo string, act auth.Action) error {
 	return nil
 }
 
-// requireLogin allows every account and every token, including an anonymous token, regardless of
-// permissions.
+// requireLogin syncs the accounts, and rejects a request without valid credentials. Any account or
+// token passes, even a token that was issued to an anonymous client. Permissions are not checked.
 func (s *server) requireLogin(h handler) handler {
 	login := s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {

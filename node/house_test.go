@@ -18,45 +18,66 @@ import (
 
 const module = "github.com/flotilla-registry/flotilla"
 
-// mayImport is the whole table of who may import whom in this module, and
-// homes says in which package alone a library may be used.
+// mayImport lists the packages of this module that each package may import, and homes the only
+// packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"cmd/flotilla":       {"node", "node/durable", "api/auth", "api/oci", "cmd/flotilla/bench", "cmd/flotilla/progress", "api/textfile"},
-		"cmd/flotilla/bench": {"cmd/flotilla/progress"},
-		"cmd/balancer":       {},
-		"cmd/packer":         {"mesh/recode"},
-		"cmd/puller":         {},
-		"cmd/upstreams":      {"mesh/upstream/registrytest", "api/oci"},
-		"cmd/faults":         {"node", "cmd/faults/rig", "cmd/faults/check", "mesh/upstream/registrytest"},
-		"cmd/faults/leap":    {"cmd/faults/rig"},
-		"cmd/faults/rig":     {},
-		"cmd/faults/check":   {},
-		"node":               {"api", "api/auth", "api/web", "mesh", "metadata", "node/disk", "node/durable", "node/mirror", "node/trust", "api/oci", "api/textfile"},
-		"api":                {"metadata", "api/auth", "api/oci", "api/web"},
-		"api/auth":           {"api/oci", "api/textfile"},
-		"api/web":            {},
-		"mesh":               {"mesh/delta", "mesh/gossip", "mesh/recode", "mesh/ring", "mesh/line", "api/oci"},
-		"mesh/gossip":        {"mesh/ring", "node/durable", "node/loglimit"},
-		"metadata":           {"metadata/state", "node/durable", "node/loglimit", "api/oci", "metadata/wire"},
-		"metadata/state":     {"node/durable", "node/loglimit", "api/oci", "metadata/wire"},
-		"node/disk":          {"node/durable", "api/oci"},
-		"node/mirror":        {"api", "mesh/ring", "mesh/upstream", "metadata", "api/oci", "api/textfile"},
-		"node/trust":         {"metadata", "node/durable", "node/loglimit", "api/oci", "api/textfile"},
-		"node/durable":       {},
-		"node/loglimit":      {},
-		"mesh/ring":          {},
-		"mesh/line":          {},
-		"mesh/recode":        {"mesh/arith"},
-		"mesh/delta":         {"mesh/arith"},
-		"mesh/arith":         {},
-		"mesh/upstream":      {"api/oci"},
-		"metadata/wire":      {},
-		"api/oci":            {},
-		"api/textfile":       {},
+		"api":          {"api/admin", "api/auth", "api/oci", "api/settings", "api/web", "metadata"},
+		"api/admin":    {"api/oci"},
+		"api/auth":     {"api/admin", "api/oci", "api/settings", "api/textfile"},
+		"api/client":   {"api/admin", "api/auth"},
+		"api/oci":      {},
+		"api/peer":     {"api/oci"},
+		"api/settings": {"api/oci", "api/textfile"},
+		"api/textfile": {},
+		"api/web":      {},
 
+		"cmd/flotilla": {
+			"api/admin", "api/auth", "api/client", "api/oci", "api/textfile", "node", "node/durable",
+			"cmd/flotilla/bench", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
+		},
+		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
+		"cmd/flotilla/internal/runtimeconfig": {},
+		"cmd/flotilla/progress":               {},
+
+		"cmd/balancer":     {},
+		"cmd/faults":       {"cmd/faults/check", "cmd/faults/rig", "mesh/upstream/registrytest", "node"},
+		"cmd/faults/check": {},
+		"cmd/faults/leap":  {"cmd/faults/rig"},
+		"cmd/faults/rig":   {},
+		"cmd/packer":       {"mesh/recode"},
+		"cmd/puller":       {},
+		"cmd/upstreams":    {"api/oci", "mesh/upstream/registrytest"},
+
+		"mesh":                       {"api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring"},
+		"mesh/arith":                 {},
+		"mesh/delta":                 {"mesh/arith"},
+		"mesh/gossip":                {"mesh/ring", "node/durable", "node/loglimit"},
+		"mesh/line":                  {},
+		"mesh/recode":                {"mesh/arith"},
+		"mesh/ring":                  {},
+		"mesh/upstream":              {"api/oci"},
 		"mesh/upstream/registrytest": {"api/oci"},
-		"cmd/flotilla/progress":      {},
+
+		"metadata":       {"api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit"},
+		"metadata/state": {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
+		"metadata/wire":  {},
+
+		"node": {
+			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
+			"node/disk", "node/durable", "node/internal/backup", "node/internal/prefetch", "node/mirror", "node/trust",
+		},
+		"node/disk":               {"api/oci", "node/durable"},
+		"node/durable":            {},
+		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable"},
+		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
+		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
+		"node/loglimit":           {},
+		"node/mirror": {
+			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/ring", "mesh/upstream", "metadata",
+			"node/durable", "node/internal/upstreams",
+		},
+		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
@@ -67,8 +88,8 @@ var (
 		"github.com/gorilla/mux":              {"api"},
 		"github.com/klauspost/compress":       {"mesh/delta", "mesh/recode"},
 		"github.com/golang-jwt/jwt":           {"api/auth"},
-		"go.yaml.in/yaml":                     {"api/auth", "cmd/flotilla"},
-		"github.com/pelletier/go-toml":        {"cmd/flotilla"},
+		"go.yaml.in/yaml":                     {"api/settings", "cmd/flotilla", "cmd/flotilla/internal/runtimeconfig"},
+		"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 		"golang.org/x/crypto":                 {"api/auth"},
 		"github.com/prometheus/client_golang": {"node"},
 		"github.com/spf13/cobra":              {"cmd/flotilla"},
@@ -148,6 +169,7 @@ func TestPinnedCore(t *testing.T) {
 		"github.com/cockroachdb/pebble/v2 v2.1.7",
 		"github.com/opencontainers/go-digest v1.0.0",
 		"github.com/gorilla/mux v1.8.1",
+		"github.com/moby/buildkit v0.35.2", // deltas need the exact output of its deflate encoder
 	} {
 		if !regexp.MustCompile(`(?m)^\s*` + regexp.QuoteMeta(pin) + `\b`).Match(b) {
 			t.Errorf("go.mod does not pin %s", pin)

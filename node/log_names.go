@@ -28,15 +28,26 @@ func (n *Node) setLogNames(members []metadata.Member) {
 // Handle implements slog.Handler.
 func (l memberNameHandler) Handle(ctx context.Context, r slog.Record) error {
 	names := l.names.Load()
-	if names == nil {
+	if names == nil || !hasMemberID(r, *names) {
 		return l.Handler.Handle(ctx, r)
 	}
 	named := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		named.AddAttrs(replaceIDsWithNames(a, *names))
+		a, _ = replaceIDsWithNames(a, *names)
+		named.AddAttrs(a)
 		return true
 	})
 	return l.Handler.Handle(ctx, named)
+}
+
+// hasMemberID reports whether r has an attribute to rewrite. Most records have none, among them
+// those of requests, and are passed on without a copy.
+func hasMemberID(r slog.Record, names map[string]string) (found bool) {
+	r.Attrs(func(a slog.Attr) bool {
+		_, found = replaceIDsWithNames(a, names)
+		return !found
+	})
+	return found
 }
 
 // WithAttrs implements slog.Handler.
@@ -53,23 +64,23 @@ var uuidPattern = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`
 
 // replaceIDsWithNames returns a with member UUIDs replaced by names. Errors and reasons are searched
 // throughout, because they may contain several UUIDs in URLs. The attribute "id" keeps its UUID.
-func replaceIDsWithNames(a slog.Attr, names map[string]string) slog.Attr {
+func replaceIDsWithNames(a slog.Attr, names map[string]string) (_ slog.Attr, hasID bool) {
 	switch {
 	case a.Key == "error" || a.Key == "reason":
 		text := a.Value.String()
 		if !uuidPattern.MatchString(text) {
-			return a
+			return a, false
 		}
 		return slog.String(a.Key, uuidPattern.ReplaceAllStringFunc(text, func(id string) string {
 			if name, known := names[id]; known {
 				return name
 			}
 			return id
-		}))
+		})), true
 	case a.Key != "id" && a.Value.Kind() == slog.KindString:
 		if name, known := names[a.Value.String()]; known {
-			return slog.String(a.Key, name)
+			return slog.String(a.Key, name), true
 		}
 	}
-	return a
+	return a, false
 }

@@ -117,7 +117,7 @@ type confirmation struct {
 func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	switch {
 	case q.Token:
-		return o.token(ctx, q)
+		return o.grantToken(ctx, q)
 	case q.List != "":
 		return o.lookupList(ctx, q)
 	}

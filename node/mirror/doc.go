@@ -1,7 +1,6 @@
-// Package mirror has repositories of outside registries as repositories of this
-// mesh, called HOST/NAME. It sits above the names (package metadata) and the bytes
-// (package mesh) and asks both through small interfaces; package mesh/upstream
-// knows how to talk to a registry.
+// Package mirror serves repositories of upstream registries as repositories of this mesh, named
+// HOST/NAME. It uses the metadata and the mesh's blobs through small interfaces. Package upstreams
+// stores which registries are mirrored, and package mesh/upstream is the registry client.
 //
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
 // to fetcher.go. For syncs, begin with sync_schedule.go.
@@ -22,7 +21,7 @@
 //	sync_settings.go      adding and removing syncs
 //	untagged.go           limits on content that is pulled by digest alone
 //	stats.go              statistics and the status of upstreams
-//	syncs.go              what is copied by the clock: settings of the mesh too
+//	syncs.go              the stored syncs and their outcomes
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
@@ -37,41 +36,39 @@
 //	singleflight.go       sharing one lookup among concurrent callers; background goroutines
 //	ttlcache.go           a bounded cache with expiry
 //
-// # Who asks outside
+// # Which node contacts an upstream
 //
-// For each upstream one node is the coordinator: the first, by rendezvous hashing
-// over the upstream's host, of those that are up and may go out. The others ask it
-// what a tag names, and for manifests that the mesh lacks. It alone knows when each
-// tag was last checked and until when the upstream must not be asked, so that many
-// nodes which want one tag cause one request. Nothing of that is agreed on or kept:
-// the next coordinator begins with one request more. Only a tag that moved, or is
-// new, becomes an entry of the log. A coordinator that gives no answer, or gets none from
-// the upstream, is passed by for a while.
+// Each upstream has one coordinator: the first node, by rendezvous hashing of the upstream's host,
+// that is up and may contact other registries. The other nodes ask it to resolve tags and to fetch
+// manifests. Only the coordinator knows when each tag was last checked and how long the upstream
+// must be left alone, so many nodes that need one tag cause one request. That state is neither
+// replicated nor stored: a new coordinator makes one extra request. Only a new or moved tag is
+// written to the Raft log. A coordinator that does not respond, or cannot reach the upstream, is
+// skipped for a while.
 //
-// For each blob one node is the fetcher: the first in the order of the ring that is
-// up and may go out. The node that a client asks has it begin, and then opens the
-// blob in the mesh as any other: to that the fetcher's copy is one that grows. Where
-// the fetcher goes, the next one is asked, and goes on from what others have. Who waits
-// for a blob of one repository learns nothing of how another one fares with the same blob:
-// that may have another upstream, or rules of its own there.
+// Each blob has one fetcher: the first node in ring order that is up and may contact other
+// registries. The node that serves the client tells the fetcher to start, and then opens the blob
+// in the mesh like any other; the fetcher's copy is readable while it grows. If the fetcher fails,
+// the next one resumes from the bytes that other nodes have. A download for one repository never
+// shares its result with another repository, which may have a different upstream or different
+// permissions there.
 //
-// Whether a node may go out only it knows (--outside). One that may not says so when
-// it is asked, and is passed by for a while.
+// Only a node itself knows whether it may contact other registries (--outside). One that may not
+// says so when it is asked, and is skipped for a while.
 //
 // # Syncs
 //
-// The coordinator of an upstream runs its syncs. A run compares what each tag names there
-// and here, and copies what is missing; so one that was interrupted is simply run again.
-// How it ended is a setting, which the next coordinator reads. Requests for syncs are few
-// at a time, and blobs that clients wait for go first. A tag moves when its new image is
-// whole, with its signatures.
+// An upstream's coordinator runs its syncs. A run compares each tag at the upstream with the
+// mesh's, and copies what is missing, so an interrupted run is simply repeated. Its outcome is
+// stored as a setting, which the next coordinator reads. Syncs make few requests at a time, and
+// yield to blobs that clients are waiting for. A tag moves only when its new image and its
+// signatures are complete.
 //
-// # Names without links
+// # Referenced and linked blobs
 //
-// A mirrored manifest is stored with all that it names among what may be absent. So
-// its blobs are named, but not linked: they may be read in this repository, nobody is
-// promised a copy of them, and they go when room is needed. Only what is pinned or synced
-// is linked, or was pushed while the upstream was offline. A blob that an image needs
-// and that its repository does not link can only have come here this way, since a push
-// would have been refused.
+// A mirrored manifest is stored with all its blobs marked as possibly absent. They are referenced
+// but not linked: clients may read them in this repository, no copies are guaranteed, and they are
+// evicted when space is needed. A blob is linked only if it is pinned or synced, or was pushed while
+// the upstream was offline. A referenced blob without a link therefore always comes from an
+// upstream, because a push of such a manifest would have been refused.
 package mirror

@@ -47,7 +47,7 @@ func (k syncKind) Normalize(p *settings.Plan, s admin.Sync) (admin.Sync, error) 
 	} else if _, notStored := k.findPlan(p, s.Repo); notStored != nil {
 		return s, err
 	}
-	plan, err := newPlan(s)
+	plan, err := compileSync(s)
 	if err != nil {
 		return s, err
 	}
@@ -75,7 +75,7 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if err != nil {
 		return err
 	}
-	plan, err := newPlan(s)
+	plan, err := compileSync(s)
 	if err != nil {
 		return err
 	}

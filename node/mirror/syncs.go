@@ -17,35 +17,35 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-// Both settings of a sync end with the same hash of its repositories.
+// Key prefixes, limits and defaults of syncs.
 const (
-	syncPrefix   = "sync/"   // an api.Sync in JSON
-	syncedPrefix = "synced/" // an outcome in JSON: how its last run ended
+	syncPrefix   = "sync/"
+	syncedPrefix = "synced/"
 
-	maxSyncs     = 256
-	maxPatterns  = 100 // of tags
-	maxPlatforms = 20
-	usualEvery   = 6 * time.Hour
-	leastEvery   = 5 * time.Minute
-	mostEvery    = 366 * 24 * time.Hour
+	maxSyncs            = 256
+	maxTagPatterns      = 100
+	maxPlatforms        = 20
+	defaultSyncInterval = 6 * time.Hour
+	minSyncInterval     = 5 * time.Minute
+	maxSyncInterval     = 366 * 24 * time.Hour
 )
 
-// syncPlan is a sync made ready to be run.
+// syncPlan is a validated sync with its compiled patterns and the outcome of its last run.
 type syncPlan struct {
 	api.Sync
-	key       string // what follows the prefix
-	folder    string // the first component of the repositories
+	key       string // ID in syncTable and outcomeTable
+	folder    string // first component of the repository pattern
 	revision  uint64
 	repos     oci.Pattern
 	platforms []v1.Platform
 	last      syncOutcome
 }
 
-// syncOutcome is how the last run of a sync ended, as the mesh keeps it.
+// syncOutcome is the stored result of a sync's last run.
 type syncOutcome struct {
-	Of uint64 `json:"of"` // revision of the sync
+	Of uint64 `json:"of"` // revision of the sync that ran
 	api.SyncStatus
-	Early bool `json:"early,omitempty"` // it gave up before its end, and is to be repeated soon
+	Early bool `json:"early,omitempty"` // the run was aborted, and is retried soon
 }
 
 func syncKey(repo string) string {
@@ -81,7 +81,7 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 		outcomes[row.ID] = row.Value
 	}
 	plans, err := settings.Compile(m.syncTable(), from, func(row settings.Row[api.Sync]) (*syncPlan, error) {
-		p, err := newPlan(row.Value)
+		p, err := compileSync(row.Value)
 		if err == nil {
 			p.revision, p.last = row.Revision, outcomes[p.key]
 		}
@@ -91,12 +91,12 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 	return plans, err
 }
 
-// newPlan checks a sync whose repositories Resolve has seen.
-func newPlan(s api.Sync) (*syncPlan, error) {
+// compileSync validates a sync whose pattern is already resolved to the mesh's names.
+func compileSync(s api.Sync) (*syncPlan, error) {
 	bad := func(format string, args ...any) error { return oci.ErrUnsupported.Because(format, args...) }
-	s.Every = cmp.Or(s.Every, usualEvery)
-	if s.Every < leastEvery || s.Every > mostEvery {
-		return nil, bad("a sync runs every %s at most, and once a year at least; clients get new images at once all the same", leastEvery)
+	s.Every = cmp.Or(s.Every, defaultSyncInterval)
+	if s.Every < minSyncInterval || s.Every > maxSyncInterval {
+		return nil, bad("a sync runs every %s at most, and once a year at least; clients get new images at once all the same", minSyncInterval)
 	}
 	p := &syncPlan{Sync: s, key: syncKey(s.Repo)}
 	folder, _, _ := strings.Cut(s.Repo, "/")
@@ -107,8 +107,8 @@ func newPlan(s api.Sync) (*syncPlan, error) {
 	if p.repos, err = oci.ParsePattern(s.Repo); err != nil {
 		return nil, bad("repositories %.80q: %v", s.Repo, err)
 	}
-	if len(s.Tags) > maxPatterns {
-		return nil, bad("more than %d patterns of tags", maxPatterns)
+	if len(s.Tags) > maxTagPatterns {
+		return nil, bad("more than %d patterns of tags", maxTagPatterns)
 	}
 	for _, tag := range s.Tags {
 		if err := oci.CheckTagPattern(tag); err != nil {
@@ -128,7 +128,7 @@ func newPlan(s api.Sync) (*syncPlan, error) {
 	return p, nil
 }
 
-// isSingleRepo reports whether the sync has only one repository.
+// isSingleRepo reports whether the sync's pattern has no wildcard.
 func (p *syncPlan) isSingleRepo() bool { return !strings.Contains(p.Repo, "*") }
 
 // syncUpstream returns the upstream of a sync, or nil.
@@ -143,7 +143,8 @@ func (p *syncPlan) upstreamIn(set upstreams.Set) *upstreamConfig {
 	return cmp.Or(set.ByFolder(p.folder), set.ByFolder(upstreams.Wildcard))
 }
 
-// matchesTag reports whether a tag is copied for its own sake.
+// matchesTag reports whether the sync's tag patterns select tag. Signatures are copied with their
+// images, whatever their tags.
 func (p *syncPlan) matchesTag(tag string) bool {
 	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
 }

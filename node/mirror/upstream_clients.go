@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
-// clientPool are the upstreams that this node has asked, each as its settings are.
+// clientPool holds a client for each upstream that this node has contacted.
 type clientPool struct {
 	mu       sync.Mutex
 	byFolder map[string]*upstreamClient
 }
 
-// clientFor returns what this node knows of u. Where the settings have changed, it
-// begins anew.
+// clientFor returns the client for u. If the upstream's settings have changed, it replaces the
+// client, and with it all cached results and back-off.
 func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	m.clients.mu.Lock()
 	defer m.clients.mu.Unlock()
@@ -43,10 +43,10 @@ func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, CA: []byte(u.CA), Version: m.Version}
-	if u.URL != "" { // which may be another mesh
+	if u.URL != "" { // an upstream with a URL may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}
-	cfg.Tokens = tokens{o}
+	cfg.Tokens = coordinatorTokens{o}
 	if o.storage, err = upstream.New(cfg); err != nil {
 		return nil, err
 	}
@@ -73,15 +73,15 @@ func (s *clientPool) close() {
 	}
 }
 
-// errNoToken marks a refusal that the coordinator got. Only that node knows whether it was
-// the account that the upstream refused, so only that one reports it.
+// errNoToken marks a refusal that the coordinator received. Only the coordinator knows whether the
+// upstream refused the account, so only it reports that.
 var errNoToken = errors.New("the coordinator got no token")
 
-// tokens takes the tokens for an upstream from its coordinator.
-type tokens struct{ o *upstreamClient }
+// coordinatorTokens gets the tokens for an upstream from its coordinator.
+type coordinatorTokens struct{ o *upstreamClient }
 
 // Token implements upstream.Tokens.
-func (t tokens) Token(ctx context.Context, repository, refused string) (upstream.Token, error) {
+func (t coordinatorTokens) Token(ctx context.Context, repository, refused string) (upstream.Token, error) {
 	f, err := t.o.m.askCoordinator(ctx, t.o.u, lookupRequest{Repo: t.o.u.LocalName(repository), Token: true, Refused: refused})
 	if errors.Is(err, oci.ErrDenied) {
 		err = fmt.Errorf("%w: %w", errNoToken, err)
@@ -93,8 +93,8 @@ func (t tokens) Token(ctx context.Context, repository, refused string) (upstream
 	return f.Granted, nil
 }
 
-// token answers a fetcher.
-func (o *upstreamClient) token(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
+// grantToken answers a fetcher's request for a token, at the coordinator.
+func (o *upstreamClient) grantToken(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if f.Granted, err = o.registry.Token(ctx, q.Name, q.Refused); err != nil {
 		o.recordResult(err)
 	}
