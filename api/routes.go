@@ -64,7 +64,7 @@ func (s *server) newRouter() http.Handler {
 		{"where", "/flotilla/v1/where?repo={name}&ref={reference}", methodHandlers{
 			"GET": s.requireActionOrOperator(auth.Pull, s.getImageLocation), "POST": s.requireAccount(s.requireActionOrOperator(auth.Pull, s.prefetchImage)),
 		}},
-		{"images", "/flotilla/v1/images", methodHandlers{"GET": s.branchOnOperatorToken(s.listRepositorySummaries, s.withOptionalLogin(s.listImages))}},
+		{"images", "/flotilla/v1/images", methodHandlers{"GET": s.branchOnOperatorToken(s.listRepositorySummaries, s.withOptionalLogin(s.listRepositorySummaries))}},
 		{"history", "/flotilla/v1/history", methodHandlers{"GET": s.branchOnOperatorToken(s.listHistory, s.withOptionalLogin(s.listHistory))}},
 		{"tags", "/flotilla/v1/tags?repo={name}&ref={reference}", methodHandlers{
 			"GET": s.requireActionOrOperator(auth.List, s.listTagDetails), "PUT": s.requireActionOrOperator(auth.Push, s.setTags),
