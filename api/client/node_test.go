@@ -211,6 +211,9 @@ func TestAccessCalls(t *testing.T) {
 	accounts, err := client.New(client.Config{Server: server, Account: "ci", Password: rotated.Secret}).Accounts(ctx)
 	expect(t, accounts, err, len(accounts.Accounts) == 1)
 
+	_, err = c.SetAdmin(ctx, "ci", false) // the last administrator
+	expectStatus(t, err, http.StatusConflict)
+
 	before, err := c.Policy(ctx, false)
 	check(t, err)
 	for _, dryRun := range []bool{true, false} {

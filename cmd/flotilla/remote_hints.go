@@ -17,7 +17,7 @@ var (
 )
 
 func plaintextError(exposed string) error {
-	return usageError{fmt.Errorf("--server uses plain HTTP to another machine, so anyone on the network could read %s; use https, run the command on that machine, or add --plaintext", exposed)}
+	return usageError{fmt.Errorf("--server is plain HTTP on another machine, so anyone on the network could read %s; use https, run the command on that machine, or add --plaintext", exposed)}
 }
 
 // addHint adds advice in terms of the command's flags to an error of the API client, and

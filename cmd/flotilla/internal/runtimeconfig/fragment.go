@@ -159,7 +159,8 @@ func insertMarkedBlock(old []byte, place int, text string) []byte {
 	if bytes.Contains(old, []byte("\r\n")) {
 		end = "\r\n"
 	}
-	block := beginMarker + " (flotilla mirror config --remove deletes this block)\n" + text + endMarker + "\n"
+	// The remark keeps its released wording, so that an upgrade does not rewrite installed files.
+	block := beginMarker + " (flotilla mirror config --remove takes this part back)\n" + text + endMarker + "\n"
 	block = strings.ReplaceAll(block, "\n", end)
 	if place > 0 && old[place-1] != '\n' { // the file has no final newline; removeFragments restores that
 		block = end + strings.TrimSuffix(block, end)
