@@ -109,6 +109,23 @@ func TestDocumentLeavesAbsentPolicyAlone(t *testing.T) {
 	}
 }
 
+// An exported document always has the policy's section, so that it can take a grant back.
+func TestExportedDocumentReplacesPolicy(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.applyDocument("upstreams: [{host: docker.io}]")
+	withoutPolicy := c.getDocument("")
+	const grant = "anonymous:\n  pull: [public/**]\n"
+	c.applyDocument(grant)
+	grantDeleted := strings.Replace(c.getDocument(""), grant, "", 1)
+	for _, text := range []string{withoutPolicy, grantDeleted} {
+		c.applyDocument(grant)
+		if changes := c.applyDocument(text).Changes; changes != "- anonymous: pull public/**\n" {
+			t.Errorf("%s changes %q", text, changes)
+		}
+	}
+}
+
 func TestDocumentIsAtomic(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

@@ -29,7 +29,11 @@ type policySection struct {
 // Export implements settings.Section.
 func (policySection) Export(p *settings.Plan) (settings.Content, error) {
 	d, revision, err := loadPolicy(p)
-	return settings.Content{Value: d, Lines: d.diffLines(), Revision: strconv.FormatUint(revision, 10)}, err
+	content := settings.Content{Value: d, Lines: d.diffLines(), Revision: strconv.FormatUint(revision, 10)}
+	if len(d.Rules) == 0 {
+		content.Marker = "rules: []\n"
+	}
+	return content, err
 }
 
 // NewDraft implements settings.Section.

@@ -26,6 +26,10 @@ type Content struct {
 	Value    any      // encodes as a YAML mapping of the section's fields; nil if there are none
 	Lines    []string // one line for each entry, for Diff
 	Revision string   // changes with the content; has no hyphens or quotes
+
+	// Marker is an empty field in YAML, which an export with other sections gets. It keeps this
+	// section present, and so replaced, if an operator deletes all its other fields.
+	Marker string
 }
 
 // Draft is a Section as a submitted document gives it.
@@ -49,6 +53,8 @@ type Document struct {
 func (d Document) Export() (text []byte, etag string, err error) {
 	p := NewPlan(d.Store)
 	var revisions []string
+	var markers []byte
+	sections := 0
 	for _, section := range d.Sections {
 		content, err := section.Export(p)
 		if err != nil {
@@ -65,6 +71,11 @@ func (d Document) Export() (text []byte, etag string, err error) {
 		if string(encoded) != emptyDocument {
 			text = append(text, encoded...)
 		}
+		markers = append(markers, content.Marker...)
+		sections++
+	}
+	if sections > 1 {
+		text = append(markers, text...)
 	}
 	if text == nil {
 		text = []byte(emptyDocument)
