@@ -223,8 +223,9 @@ func (n *Node) pollExpectedNodes(ctx context.Context, names []string) (createsMe
 	return true, nil
 }
 
-// joinMesh asks the members that gossip finds until one admits this node. A former member goes on
-// even if the --join addresses fail, because they may name a lost node.
+// joinMesh requests admission from each member that gossip has found, and retries until one accepts.
+// A node that was a member before ignores unreachable --join addresses, which may belong to a lost
+// node, and tries the peers that it knows.
 func (n *Node) joinMesh(ctx context.Context) error {
 	return n.retryJoinStep(ctx, func(ctx context.Context) error {
 		if len(n.catalog.Members()) > 0 {

@@ -361,7 +361,7 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	}
 	w := &hashingWriter{file: f, hash: h}
 	if err := s.copyToFile(ctx, w, r); err != nil {
-		return asUploadError(err)
+		return convertBodyReadError(err)
 	}
 	if size >= 0 && w.size != size {
 		return oci.ErrSizeInvalid

@@ -245,7 +245,7 @@ func (s *Store) appendBody(ctx context.Context, up *upload, w *hashingWriter, r 
 	if body := (*bodyError)(nil); err != nil && !errors.As(err, &body) {
 		up.hash = nil // the hash may include bytes that did not reach the file
 	}
-	return asUploadError(err)
+	return convertBodyReadError(err)
 }
 
 // rehash returns a new hash of the first size bytes of f. It is needed after a reboot, when the
@@ -263,7 +263,7 @@ func (s *Store) rehash(ctx context.Context, f *os.File, size int64, alg digest.A
 	defer release()
 	for off := int64(0); off < size; {
 		if err := ctx.Err(); err != nil {
-			return nil, asUploadError(&bodyError{err})
+			return nil, convertBodyReadError(&bodyError{err})
 		}
 		n, err := f.ReadAt(buf[:min(int64(len(buf)), size-off)], off)
 		_, _ = h.Write(buf[:n])

@@ -52,9 +52,9 @@ type bodyError struct{ err error }
 func (e *bodyError) Error() string { return e.err.Error() }
 func (e *bodyError) Unwrap() error { return e.err }
 
-// asUploadError converts a bodyError into the OCI error for a truncated upload. If the body itself
+// convertBodyReadError converts a bodyError into the OCI error for a truncated upload. If the body itself
 // returned an OCI error, that one is kept.
-func asUploadError(err error) error {
+func convertBodyReadError(err error) error {
 	if body := (*bodyError)(nil); errors.As(err, &body) {
 		if known := (*oci.Error)(nil); errors.As(body.err, &known) {
 			return body.err
@@ -106,7 +106,8 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 	}
 }
 
-// fillBuffer reads from r until buf is full, or returns early if onRead reports a waiting reader.
+// fillBuffer reads from r until buf is full or a read fails. It returns early with a partly filled
+// buffer if onRead reports that a client is waiting for these bytes.
 func (w *hashingWriter) fillBuffer(r io.Reader, buf []byte) (n int, err error) {
 	for n < len(buf) && err == nil {
 		var m int
