@@ -135,9 +135,9 @@ func (n *Node) probeMemberAddress(ctx context.Context, m metadata.Member) (name 
 	return answer.Name
 }
 
-// handshakeForProbe runs the TLS handshake of a probe and returns the unverified identity of the
-// other end. The identity is also returned with an error, because older versions negotiate HTTP and
-// then reject or close the connection.
+// handshakeForProbe runs a client TLS handshake, and returns the identity that the peer claims,
+// unverified. claimedID may be set even if err is not nil, because older peers present their
+// certificate and then reject the connection.
 func (n *Node) handshakeForProbe(ctx context.Context, tcp net.Conn) (conn *tls.Conn, claimedID trust.Identity, err error) {
 	conn = tls.Client(tcp, n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }))
 	err = conn.HandshakeContext(ctx)

@@ -33,10 +33,14 @@ func (a *Authority) Advise(d Document) (warnings []string) {
 	reported := map[string]bool{anyAccount: true}
 	for i, r := range d.Rules {
 		for _, name := range r.Who {
-			if _, ok := a.lookupAccount(s, name); !ok && !reported[name] {
-				reported[name] = true
+			switch acc, ok := a.lookupAccount(s, name); {
+			case reported[name]:
+			case !ok:
 				warnings = append(warnings, fmt.Sprintf("rules[%d]: there is no account %s, unless a client certificate or the htpasswd file of another node has it", i, name))
+			case acc.isAdmin:
+				warnings = append(warnings, fmt.Sprintf("rules[%d]: %s is an administrator, and no rule limits an administrator", i, name))
 			}
+			reported[name] = true
 		}
 		if slices.Contains(r.Allow, Push.String()) && !slices.Contains(r.Allow, Pull.String()) {
 			warnings = append(warnings, fmt.Sprintf("rules[%d]: allows push without pull; most clients check what exists before they push, and will fail", i))

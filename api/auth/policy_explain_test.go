@@ -11,6 +11,7 @@ func TestAdvice(t *testing.T) {
 	n := house(t)
 	for text, want := range map[string]string{
 		housePolicy: "",
+		`rules: [{who: [root], repositories: [a], allow: [pull]}]`:                                                           "root is an administrator",
 		`rules: [{who: [anne], repositories: [a], allow: [pull]}]`:                                                           "rules[0]: there is no account anne",
 		`rules: [{who: [ann], repositories: [a], allow: [push]}]`:                                                            "push without pull",
 		`rules: [{who: [ann], repositories: ["**"], allow: [admin]}]`:                                                        "allows only admin",

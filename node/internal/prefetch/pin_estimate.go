@@ -18,8 +18,8 @@ type keeperReport struct {
 	failures []mesh.Failure // the latest first; empty for a node of an earlier version
 }
 
-// queryKeepers returns the reports of the keepers with a backlog that answer. It asks all at once,
-// because each may be behind a slow link of its own.
+// queryKeepers fetches a report from each node that still lacks pinned blobs, and omits nodes that
+// do not respond. It asks all at once, because each may be behind its own slow link.
 func (c *pinCheck) queryKeepers(ctx context.Context) map[string]keeperReport {
 	var mu sync.Mutex
 	var queries sync.WaitGroup

@@ -152,7 +152,8 @@ func (w *worker) recordPinReleases(ctx context.Context, pins []pin, images []req
 	return nil
 }
 
-// recordAllPinReleases is recordPinReleases for the pins of all zones and all their mirrored images.
+// recordAllPinReleases stores a pending release for each pin, of any zone, that covers mirrored
+// images and has none yet. The release later unlinks those images when the pin is removed.
 func (w *worker) recordAllPinReleases(ctx context.Context, set *pinSet) error {
 	pending, err := w.cfg.Mirror.PendingReleases()
 	if err != nil {
