@@ -10,6 +10,9 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
+// minDeltaBlobSize is the size of the smallest layer that is sent as a delta.
+const minDeltaBlobSize = 256 << 10
+
 // deltaState is a download's state for receiving its blob as a delta. The download's goroutine owns
 // it.
 type deltaState struct {

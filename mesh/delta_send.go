@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	// minDeltaBlobSize is the size of the smallest layer that is sent as a delta.
-	minDeltaBlobSize = 256 << 10
 	// maxQueuedEncodes limits the deltas that wait to be encoded. A queue is acceptable because
 	// encoding is much faster than sending a layer over a slow link.
 	maxQueuedEncodes = 16

@@ -51,7 +51,8 @@
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
 //	metrics.go                request metrics and component statistics
-//	metrics_latency.go        latency histograms; elections, backups and refused logins
+//	metrics_latency.go        latency histograms
+//	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_syncs.go          results of syncs
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log

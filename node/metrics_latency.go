@@ -43,30 +43,3 @@ func (t *latencyMetrics) observeLogWrite(d time.Duration) { t.logWrites.Observe(
 func (t *latencyMetrics) register(n *Node) {
 	n.metrics.registry.MustRegister(t.responses, t.commits, t.logWrites, operationsCollector{n})
 }
-
-// operationsCollector exports the metrics about elections, backups, the audit log and refused logins
-// at scrape time.
-type operationsCollector struct{ n *Node }
-
-// Describe implements prometheus.Collector. It describes nothing, because some metrics appear later
-// and n.auth is not yet set at registration.
-func (w operationsCollector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
-	emit := func(kind prometheus.ValueType, name, help string, v float64) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
-	}
-	emit(prometheus.CounterValue, "raft_elections_total", "Raft elections that this node has won. The sum over all nodes is that of the mesh.", float64(w.n.catalog.Status().Elections))
-	if at := w.n.archiver.LastTime(); at != 0 {
-		emit(prometheus.GaugeValue, "backup_last_timestamp_seconds", "Unix time of the last complete backup that was taken through this node. The highest value of all nodes is that of the mesh.", float64(at))
-	}
-	if w.n.audit != nil {
-		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
-	}
-	refused := w.n.auth.Refusals()
-	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, or too many attempts.", []string{"reason"}, nil)
-	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit} {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), reason)
-	}
-}

@@ -7,7 +7,7 @@
 //
 //	upstreams.go          the admin API of upstreams, and lookups in package upstreams
 //	mirror.go             Config, Mirror, and pulls of manifests and blobs
-//	coordinator.go        tag and manifest lookups at the upstream, with caches and back-off
+//	coordinator.go        tag and manifest lookups at the upstream, with cached results and 404s, and back-off
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_replicate.go  a background download with durable copies
@@ -21,7 +21,7 @@
 //	sync_settings.go      adding and removing syncs
 //	untagged.go           limits on content that is pulled by digest alone
 //	stats.go              statistics and the status of upstreams
-//	syncs.go              the stored syncs and their outcomes
+//	syncs.go              validating a sync, matching its tags, and its stored outcome
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
