@@ -51,9 +51,6 @@ func callerFromContext(ctx context.Context) trust.Identity {
 	return who
 }
 
-// maxPeerRequestBody limits the JSON body of a peer request, in bytes.
-const maxPeerRequestBody = 1 << 20
-
 // callMember sends in as JSON to the member id, and decodes the response into out. Either may be
 // nil.
 func callMember(ctx context.Context, client *http.Client, method, id, path string, in, out any) error {

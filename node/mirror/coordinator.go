@@ -341,8 +341,8 @@ func (m *Mirror) storeManifest(ctx context.Context, repo string, manifest oci.Ma
 func (o *upstreamClient) recordResult(err error) { o.updateBackoff(err, upstream.IsSilent(err)) }
 
 // updateBackoff records err as the last result. It starts or doubles the back-off if isDown, and
-// ends it otherwise. A single failed request must not count as down, or one broken image would block
-// all others.
+// ends it otherwise. Callers set isDown only if the whole upstream is failing, so that one broken
+// image does not block the others.
 func (o *upstreamClient) updateBackoff(err error, isDown bool) {
 	if errors.Is(err, context.Canceled) {
 		return // the caller gave up, which says nothing about the upstream

@@ -5,7 +5,7 @@
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
 // to fetcher.go. For syncs, begin with sync_schedule.go.
 //
-//	upstreams.go          the admin API of upstreams, and lookups in package upstreams
+//	upstreams.go          the admin API of upstreams, status warnings, and lookups of names
 //	mirror.go             Config, Mirror, and pulls of manifests and blobs
 //	coordinator.go        tag and manifest lookups at the upstream, with cached results and 404s, and back-off
 //	coordinator_lists.go  lists of tags and referrers

@@ -198,7 +198,8 @@ func (g *repoGraph) addWithDependents(set digestSet, d digest.Digest) {
 }
 
 // releaseTargets returns the manifests that p selects, with their dependents. In a synced
-// repository an untagged image may be an earlier image of the sync, so only its digest selects it.
+// repository, an untagged manifest is selected only if p.Digest names it, because it may be an older
+// image that the sync keeps.
 func (g *repoGraph) releaseTargets(p PendingRelease) digestSet {
 	targets := digestSet{}
 	for d, node := range g.manifests {

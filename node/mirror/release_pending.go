@@ -116,9 +116,10 @@ func (m *Mirror) isOrWasPinned(tag reference) (bool, error) {
 	return false, err
 }
 
-// releaseIfUnpinned follows a copy for a pinned tag. If the pin was removed during the copy, its
-// release may have finished before the last links were made, so another one is stored.
-func (m *Mirror) releaseIfUnpinned(ctx context.Context, copied pendingMove) error {
+// recordReleaseIfUnpinned records a pending release for an image that was just copied, if its tag is
+// no longer pinned. The release that followed the pin's removal may have missed blobs that the copy
+// linked later.
+func (m *Mirror) recordReleaseIfUnpinned(ctx context.Context, copied pendingMove) error {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return err
 	}

@@ -73,8 +73,9 @@ func (o *upstreamClient) cacheTagAnswer(tag reference, answer confirmation) dige
 	return answer.digest
 }
 
-// moveOrDeferTag stores the manifest that a pulled tag now names at the upstream. It moves the tag
-// there, unless the tag must lag until the image is copied.
+// moveOrDeferTag stores the manifest to, which a pulled tag now names at the upstream, and points
+// the mesh's tag at it. If the image must be copied first, it leaves the tag alone and returns lags.
+// fetched reports whether the manifest was downloaded.
 func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched, lags bool, err error) {
 	tag := reference{q.Repo, q.Reference}
 	rule, err := o.m.copyRuleForMove(ctx, tag, from)
@@ -186,7 +187,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 	}
 	_, err = c.copyTag(ctx, pending.tag.name)
 	if !rule.isSync {
-		err = errors.Join(err, o.m.releaseIfUnpinned(ctx, pending))
+		err = errors.Join(err, o.m.recordReleaseIfUnpinned(ctx, pending))
 	}
 	return err
 }

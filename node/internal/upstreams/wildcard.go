@@ -87,11 +87,12 @@ func (s *Store) findExceptions(ctx context.Context, current Set, next record) (f
 	}
 }
 
-// putWildcard stages a new or changed wildcard upstream.
+// putWildcard stages a new or changed wildcard upstream with its exceptions: the mesh's own
+// repositories, which it must not hide.
 //
-// A new one takes two commits. Clients can create repositories until every node refuses pushes to
-// its names, so the first commit stores it offline. The second lists the exceptions again, and
-// brings it online.
+// A new one takes two commits. The first stores it offline, so that all nodes refuse pushes to
+// mirrored names. The second adds the repositories that were created meanwhile to the exceptions,
+// and brings it online.
 func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, next record) error {
 	stage := func(ctx context.Context, p *settings.Plan, r record) (err error) {
 		if r.exceptions, err = s.findExceptions(ctx, current, r); err != nil {
