@@ -140,6 +140,16 @@ func TestDocumentIsAtomic(t *testing.T) {
 	}
 }
 
+func TestDroppedPasswordIsReported(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.applyDocument("upstreams: [{host: a.example, username: ann, password: secret}]")
+	applied := c.applyDocument("upstreams: [{host: a.example, username: ann, url: 'https://b.example'}]")
+	if !strings.Contains(strings.Join(applied.Warnings, "\n"), "give the password again") {
+		t.Errorf("warnings: %q", applied.Warnings)
+	}
+}
+
 func TestSyncsInDocument(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

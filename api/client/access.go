@@ -78,7 +78,7 @@ func documentRevision(document []byte) string {
 		if revision, ok := strings.CutPrefix(line, auth.RevisionComment); ok && strings.HasPrefix(revision, `"`) {
 			return strings.TrimSpace(revision)
 		}
-		if line != "" && line[0] != '#' {
+		if line != "" && line != "---" && line[0] != '#' {
 			break
 		}
 	}

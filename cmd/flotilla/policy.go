@@ -68,7 +68,7 @@ Without that line, the document replaces any revision.
       uploads: 64                   # concurrent blob and manifest uploads per account
     upstreams:
       - host: docker.io             # also url, helper, deny, checkAfter, ca, zones, offline
-        username: ann               # an omitted password is kept
+        username: ann               # an omitted password is kept, unless username or url changes
         allow: ["library/*"]
     syncs:
       - repo: docker.io/library/alpine

@@ -47,7 +47,11 @@ func (s *Store) sealPassword(p *settings.Plan, spec admin.Upstream, old *Upstrea
 	if spec.Password != "" {
 		return s.cfg.Seal(sealContext(FolderOf(spec.Host)), spec.Password)
 	}
-	if old == nil || spec.Username == "" || old.Username != spec.Username || old.URL != spec.URL {
+	if old == nil || len(old.Sealed) == 0 || spec.Username == "" {
+		return nil, nil
+	}
+	if old.Username != spec.Username || old.URL != spec.URL {
+		p.Warnf("the stored password for %s is dropped, because the user or the URL changes: give the password again", old.Host)
 		return nil, nil
 	}
 	if _, err := s.Password(old); err != nil {

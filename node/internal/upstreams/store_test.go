@@ -3,6 +3,7 @@ package upstreams_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -69,5 +70,11 @@ func TestRouteAndDocumentWaitForFeatureLevel(t *testing.T) {
 		if _, _, err := document.Apply(t.Context(), []byte("upstreams: [{host: docker.io}]"), settings.ApplyOptions{DryRun: dryRun}); !errors.Is(err, oci.ErrUnsupported) {
 			t.Errorf("document, dry run %t: %v", dryRun, err)
 		}
+	}
+}
+
+func TestPasswordInHostIsNotQuoted(t *testing.T) {
+	if _, err := upstreams.Normalize(admin.Upstream{Host: "ann:hunter2@a.example"}); err == nil || strings.Contains(err.Error(), "hunter2") {
+		t.Errorf("error: %v", err)
 	}
 }

@@ -47,6 +47,8 @@ func validate(u admin.Upstream) error {
 		if u.URL == "" {
 			return invalid("an upstream for all names needs the URL of the registry")
 		}
+	} else if strings.Contains(u.Host, "@") { // not quoted, because it may contain a password
+		return invalid("the host must not contain a user or password: give these separately")
 	} else if !hostPattern.MatchString(u.Host) || !strings.ContainsAny(u.Host, ".:") && u.Host != "localhost" {
 		return invalid("%.80q is not the host of a registry, such as docker.io or registry.example:5000", u.Host)
 	}
