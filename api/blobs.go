@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -50,7 +51,10 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 		}
 		return serveHeadFromSize(w, r, d, link.Size)
 	}
-	readable := func(base digest.Digest) bool { return s.repoHasBlobLocally(r.Context(), repo, base) }
+	// A delta bypasses Mirror.Open and its check of the blob's origin. So a mirrored blob gets no
+	// bases unless it passes the check for a base itself.
+	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.Mirror.HasHere(r.Context(), repo, d) })
+	readable := func(base digest.Digest) bool { return allowsDelta() && s.repoHasBlobLocally(r.Context(), repo, base) }
 	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
 		return nil
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -205,4 +206,102 @@ func TestLyingUpstreamOpensNoUntaggedBlob(t *testing.T) {
 	c.do(0, http.StatusOK, http.MethodGet, "/v2/"+s.Host+"/app"+blob, nil, "Authorization", annLogin) // recorded by now
 	c.do(0, http.StatusOK, http.MethodGet, "/v2/portal.test/x/manifests/v", nil)
 	c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x"+blob, nil)
+}
+
+// newEdgeCluster returns a mesh whose node 0 fetches and stores all blobs. Node 1 has only what its
+// clients pull.
+func newEdgeCluster(t *testing.T) *cluster {
+	t.Helper()
+	c := newCluster(t, 1)
+	c.add(func(cfg *Config) { cfg.NoOutside, cfg.Weight = true, 0 })
+	c.awaitUp()
+	return c
+}
+
+// TestUntaggedBlobIsProtectedOnOtherNodes: a node without a record of a blob asks the fetcher for
+// its record. The test is not parallel, because a node waits only briefly for that answer.
+func TestUntaggedBlobIsProtectedOnOtherNodes(t *testing.T) {
+	c := newEdgeCluster(t)
+	s, pulled, base := c.outside(0, registrytest.Plain), newImage(10_000), newImage(10_000)
+	c.restrictTo("*.test/**")
+	for host, img := range map[string]image{"pulled.test": pulled, "base.test": base} {
+		blob := "/v2/" + s.Host + "/app/blobs/" + img.offer(s, "app").String()
+		c.lyingUpstream(host, img)
+		c.do(0, http.StatusOK, http.MethodGet, blob, nil, "Authorization", annLogin)
+		c.awaitCopies(img.largest(), 1)
+		c.do(0, http.StatusOK, http.MethodGet, blob, nil, "Authorization", annLogin) // recorded by now
+		c.do(1, http.StatusOK, http.MethodGet, "/v2/"+host+"/x/manifests/v", nil)
+	}
+	if c.nodes[1].mirror.HasHere(t.Context(), "base.test/x", base.largest()) {
+		t.Error("the blob serves as a delta base")
+	}
+	for _, i := range []int{1, 1, 0} {
+		c.do(i, http.StatusServiceUnavailable, http.MethodGet, "/v2/pulled.test/x/blobs/"+pulled.largest().String(), nil)
+	}
+}
+
+// TestSharedLayerSurvivesOutage: a layer that came for one restricted repository is served in
+// another one of the same upstream during an outage. Afterwards the upstream decides again.
+func TestSharedLayerSurvivesOutage(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s, img := registry(t, registrytest.Harbor), newImage(10_000)
+	user, password := s.Account()
+	c.addUpstream(0, Upstream{Host: "closed.test", URL: s.URL, Username: user, Password: password})
+	c.restrictTo("public.test/**")
+	blob := "/blobs/" + img.offer(s, "p/a").String()
+	s.Manifest("p/b", oci.TypeImage, img.manifest, "v") // names the layer without having it
+	for _, path := range []string{"a/manifests/v", "a" + blob, "b/manifests/v"} {
+		c.do(0, http.StatusOK, http.MethodGet, "/v2/closed.test/p/"+path, nil, "Authorization", annLogin)
+	}
+	c.awaitCopies(img.largest(), 1)
+
+	s.Break(registrytest.Fault{Down: true})
+	c.do(0, http.StatusOK, http.MethodGet, "/v2/closed.test/p/b"+blob, nil, "Authorization", annLogin)
+	s.Break(registrytest.Fault{})
+	c.await("the upstream's refusal", func() error {
+		if a, err := c.try(0, http.MethodGet, "/v2/closed.test/p/b"+blob, nil, "Authorization", annLogin); err != nil || a.status != http.StatusNotFound {
+			return fmt.Errorf("status %d, %v", a.status, err)
+		}
+		return nil
+	})
+}
+
+// TestLeftoverIsNotServedAsDelta: a blob that no repository uses stays closed to a client that asks
+// for a delta at a node without a copy.
+func TestLeftoverIsNotServedAsDelta(t *testing.T) {
+	t.Parallel()
+	c := newEdgeCluster(t)
+	base, secret := newUpgrade(2<<20, 100)
+	d := secret.layer()
+	c.do(0, http.StatusCreated, http.MethodPost, "/v2/hr/pay/blobs/uploads/?digest="+d.String(), secret.blobs[d])
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/hr/pay/blobs/"+d.String(), nil)
+	c.push(0, "apps/till", "v", base)
+	c.lyingUpstream("portal.test", base)
+	c.has(1, "portal.test/x", "v", base)
+	c.do(1, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x/blobs/"+d.String(), nil,
+		"A-IM", "flotilla-delta-1", "Flotilla-Least", "0", "If-None-Match", `"`+base.layer().String()+`"`)
+}
+
+// TestClientLiftsRateOfVerification: a client does not wait at the background rate for a
+// verification that a sync has started.
+func TestClientLiftsRateOfVerification(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, func(cfg *Config) { cfg.RepairRate = "64KiB" })
+	s, img := c.outside(0, registrytest.Plain), newImage(4<<20) // 64 s at that rate
+	d := img.offer(s, "app")
+	c.push(0, "hr/pay", "v", img)
+	c.restrictTo(s.Host + "/**")
+	c.sync(0, Sync{Repo: s.Host + "/app"})
+	c.await("the sync's verification", func() error {
+		if got := c.received(0); got < 64<<10 {
+			return fmt.Errorf("%d bytes received", got)
+		}
+		return nil
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if _, err := c.nodes[0].mirror.Blob(ctx, s.Host+"/app", d); err != nil {
+		t.Error(err)
+	}
 }

@@ -35,6 +35,9 @@ type fetchRequest struct {
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
 
+// isForClient reports whether a client waits for the request, as opposed to a pin or sync.
+func (r fetchRequest) isForClient() bool { return r.Cause == "" && !r.Hold }
+
 // progress tracks a download that outlives the request that started it.
 type progress struct {
 	readable   chan struct{} // closed when readers can follow the blob, or when the download has ended
@@ -190,16 +193,17 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 	return j, j.waitReadable(ctx)
 }
 
-// fetchOnAnyNode sends o to one fetcher after another until one completes it. allGaveUp reports
+// fetchOnAnyNode sends req to one fetcher after another until one completes it. allGaveUp reports
 // that every fetcher that was tried returned a failure; an unreachable one may still be working.
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
-	isUnknown := false
+	isUnknown, hasOldFetcher := false, false
 	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req.Digest) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
 		req.Resume = state.hasStarted.Load() || req.Hold && failures > 0
 		err = m.fetchOnNode(ctx, id, req, state.markStarted)
 		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !state.hasStarted.Load()
+		hasOldFetcher = hasOldFetcher || errors.Is(err, errNoVerifyPath)
 		if err != nil && !errors.Is(err, errNoEgress) {
 			failures++
 		}
@@ -208,6 +212,9 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		}
 		return isUnknown, err
 	})
+	if err != nil && hasOldFetcher && verdicts == 0 {
+		err = errFetchersTooOld
+	}
 	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
 }
 

@@ -128,10 +128,13 @@ type Mirror struct {
 	untaggedBlobs  ttlCache[digest.Digest, struct{}] // downloaded blobs that no manifest names
 	abandonedBlobs ttlCache[digest.Digest, struct{}] // blobs on which every fetcher has given up
 
-	provenance     provenanceStore
-	confirmedBlobs ttlCache[reference, struct{}] // blobs whose proofHead or proofDownload is met
-	awaitedProofs  jobGroup                      // verifications that this node waits for
-	verifications  jobGroup                      // verifications that this node runs
+	provenance       provenanceStore
+	confirmedBlobs   ttlCache[reference, struct{}] // blobs whose proofHead or proofDownload is met
+	waivedHeads      ttlCache[reference, struct{}] // blobs whose proofHead is waived during an outage
+	polls            recordPolls
+	clientProofs     jobGroup // verifications that this node's clients wait for
+	backgroundProofs jobGroup // verifications that this node's pins and syncs wait for
+	verifications    jobGroup // verifications that this node runs
 
 	stats statsByHost
 
@@ -260,7 +263,9 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 	if err != nil {
 		return 0, err
 	}
-	return size, m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, m.Held(d))
+	// With an offline upstream, any copy is an old one, and a push may link it without calling Open.
+	isStored := m.Held(d) || !u.IsOnline()
+	return size, m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, isStored)
 }
 
 // claimedBlobSize returns the size of d according to repo's manifests, or else its upstream.
@@ -304,8 +309,7 @@ func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool
 	}
 	need, err := m.missingProof(u, repo, d)
 	if err == nil && need != proofNone {
-		m.copyProvenance(ctx, d, m.likelyRecorders(u, d))
-		need, err = m.missingProof(u, repo, d)
+		need, err = m.missingProofInMesh(ctx, u, repo, d, need)
 	}
 	return err == nil && need == proofNone
 }
@@ -393,12 +397,12 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	f, size, openErr := m.blobs.Open(ctx, d)
 	if openErr == nil {
 		// Check again: Blob could not know whether another node had a copy.
-		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, true); err != nil {
+		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, !fetched); err != nil {
 			_ = f.Close()
 			return nil, 0, err
 		}
 		if m.Held(d) {
-			m.recordIfAuthorized(ctx, repo, d)
+			m.recordIfAuthorized(ctx, repo, d, fetched)
 		}
 		m.statsFor(u.Host).countServed(fetched, false)
 		return f, size, nil

@@ -39,6 +39,10 @@ var (
 	errNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
 	// errNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
 	errNoEgress = errors.New("the node may not ask registries outside")
+	// errNoVerifyPath means that a node's version cannot verify blobs. It is skipped too.
+	errNoVerifyPath = fmt.Errorf("%w to verify a blob", errNoEgress)
+	// errFetchersTooOld means that every reachable fetcher returned errNoVerifyPath.
+	errFetchersTooOld = oci.ErrUnavailable.Because("the blob must be verified at the upstream, but the reachable nodes with outside access run an earlier version: upgrade them")
 )
 
 // noEgressTTL is how long a node that may not contact upstreams is skipped.
@@ -110,13 +114,13 @@ func (m *Mirror) rankCoordinatorsByHealth(u *upstreamConfig) []string {
 // askCoordinator sends q to the first coordinator candidate that responds and reaches the upstream.
 // If a node cannot reach the upstream, the next one is tried, with two exceptions: the mesh has a
 // copy to serve, or a client has already waited for Config.Failover. Then only later requests go to
-// the next node.
+// the next node. With an error, the result's Silent is set if no node reached the upstream.
 func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return lookupResult{}, err
 	}
 	var result lookupResult
-	began := time.Now()
+	began, isAnswered := time.Now(), false
 	err := m.tryNodes(ctx, u, func() []string { return m.rankCoordinatorsByHealth(u) }, func(id string) (isFinal bool, err error) {
 		f, err := m.lookupOnNode(ctx, id, q)
 		switch {
@@ -125,7 +129,7 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
 			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover
 		case err == nil || isNodeVerdict(err):
-			isFinal = true
+			isFinal, isAnswered = true, true
 		case ctx.Err() == nil:
 			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, 2*peerIdleTimeout)
 		}
@@ -134,6 +138,9 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 		}
 		return isFinal, err
 	})
+	if err != nil && !isAnswered {
+		result.Silent = max(result.Silent, m.Pause)
+	}
 	if err != nil && !isNodeVerdict(err) {
 		err = errNoNodeReachable // callers fall back to their copy on oci.ErrUnavailable
 	}
@@ -216,7 +223,7 @@ func (m *Mirror) postToPeer(ctx context.Context, id, path string, request any) (
 	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxPeerResponse})
 	switch status := peer.StatusCode(err); {
 	case status == http.StatusNotFound && path == verifyPath: // an earlier version, which can still fetch
-		return nil, errNoEgress
+		return nil, errNoVerifyPath
 	case status == http.StatusMisdirectedRequest, status == http.StatusNotFound: // 404: a version that does not mirror
 		m.noEgressNodes.put(id, struct{}{}, noEgressTTL)
 		return nil, errNoEgress

@@ -31,6 +31,9 @@ type proof int
 const (
 	// proofNone means that the repository may use the blob.
 	proofNone proof = iota
+	// proofUnclaimed applies if nothing on this node ties the blob to a restricted repository. Such
+	// a repository may still have obtained it by digest, which only its fetcher has recorded.
+	proofUnclaimed
 	// proofHead applies if the upstream has the bytes, but its account may have read them in
 	// another repository. A HEAD in this repository settles that.
 	proofHead
@@ -44,15 +47,18 @@ const (
 // confirmedBlobTTL is how long a met proofHead or proofDownload is remembered.
 const confirmedBlobTTL = time.Hour
 
-// authorizeBlob returns nil if o.Repo may serve and link the blob o.Digest, and obtains the proof
-// for that if necessary. isStored says that the mesh is known to have the blob.
+// authorizeBlob returns nil if req.Repo may serve and link the blob req.Digest, and obtains the
+// proof for that if necessary. isStored says that the mesh is known to have a copy that this request
+// did not download.
 func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetchRequest, isStored bool) error {
 	need, err := m.missingProof(u, req.Repo, req.Digest)
-	if err != nil || need == proofNone || need == proofDownload && !isStored {
+	if err != nil || need == proofNone || !isStored && (need == proofDownload || need == proofUnclaimed) {
 		return err
 	}
-	m.copyProvenance(ctx, req.Digest, m.likelyRecorders(u, req.Digest))
-	if need, err = m.missingProof(u, req.Repo, req.Digest); err != nil || need == proofNone {
+	if need == proofHead && m.isHeadWaived(req) {
+		return nil
+	}
+	if need, err = m.missingProofInMesh(ctx, u, req.Repo, req.Digest, need); err != nil || need == proofNone {
 		return err
 	}
 	failure := m.obtainProof(ctx, u, req, need)
@@ -67,10 +73,23 @@ func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetch
 	return clientError(u, failure)
 }
 
-// likelyRecorders returns the nodes that most likely fetched d, and so have a record of it.
-func (m *Mirror) likelyRecorders(u *upstreamConfig, d digest.Digest) []string {
-	fetchers := m.rankFetchers(u, d)
-	return fetchers[:min(len(fetchers), maxNodeFailures)]
+// missingProofInMesh adds the fetchers' records of d to this node's, and then repeats missingProof,
+// which has returned need. It never returns proofUnclaimed: cached images must stay available
+// while fetchers are unreachable.
+func (m *Mirror) missingProofInMesh(ctx context.Context, u *upstreamConfig, repo string, d digest.Digest, need proof) (proof, error) {
+	if need == proofUnclaimed {
+		m.pollRecorders(ctx, u, d)
+		if ctx.Err() != nil { // a cancelled poll must not count as one that found nothing
+			return proofBytes, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		}
+	} else {
+		m.copyProvenance(ctx, d, m.likelyRecorders(u, d))
+	}
+	need, err := m.missingProof(u, repo, d)
+	if need == proofUnclaimed {
+		need = proofNone
+	}
+	return need, err
 }
 
 // obtainProof asks the upstream for the evidence that need stands for.
@@ -79,16 +98,39 @@ func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, req fetchRe
 		return oci.ErrBlobUnknown
 	}
 	if need == proofHead {
-		_, err := m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: req.Digest.String(), Blob: true, Cause: req.Cause})
-		if err == nil {
-			m.confirmBlob(req.Repo, req.Digest)
-		}
-		if err == nil || errors.Is(err, oci.ErrBlobUnknown) {
+		if err := m.obtainHeadProof(ctx, u, req); err == nil || errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
 		// Some registries refuse HEAD and still send the blob.
 	}
 	return m.verifyAnywhere(ctx, u, req)
+}
+
+// obtainHeadProof asks the upstream whether req.Repo has the blob. If the upstream is unreachable,
+// it waives the proof for clients, for Config.Pause. Background work gets no waiver, because the
+// link that it makes would outlast the outage.
+func (m *Mirror) obtainHeadProof(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
+	headCtx := ctx
+	if req.isForClient() {
+		var cancel context.CancelFunc
+		headCtx, cancel = context.WithTimeout(ctx, 2*staleTimeout)
+		defer cancel()
+	}
+	result, err := m.askCoordinator(headCtx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: req.Digest.String(), Blob: true, Cause: req.Cause})
+	switch isUnreachable := result.Silent > 0 || headCtx.Err() != nil; {
+	case err == nil:
+		m.confirmBlob(req.Repo, req.Digest)
+	case isUnreachable && req.isForClient() && ctx.Err() == nil:
+		m.waivedHeads.put(reference{req.Repo, req.Digest.String()}, struct{}{}, m.Pause)
+		return nil
+	}
+	return err
+}
+
+// isHeadWaived reports whether a waiver from obtainHeadProof covers req.
+func (m *Mirror) isHeadWaived(req fetchRequest) bool {
+	_, isWaived := m.waivedHeads.get(reference{req.Repo, req.Digest.String()})
+	return isWaived && req.isForClient()
 }
 
 // confirmBlob notes that proofHead or proofDownload is met. It never stands in for proofBytes.
@@ -125,6 +167,8 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 	switch {
 	case len(naming)+len(linking) == 0 && !isConfirmed:
 		return proofDownload, nil
+	case len(restricted)+len(linking) == 0 && !isConfirmed:
+		return proofUnclaimed, nil
 	case len(restricted)+len(linking) == 0:
 		return proofNone, nil
 	case !isFromUpstream || !slices.Contains(naming, repo):
@@ -152,15 +196,27 @@ func (m *Mirror) isPublic(repo string) bool { return m.Public != nil && m.Public
 
 // recordIfAuthorized records d for repo if repo may use it now. The caller has seen a complete
 // copy of d in the mesh: a record without one would open bytes that arrive later.
-func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.Digest) {
+// isDownloaded says that the copy has just come from an upstream, so that no older record can exist.
+func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.Digest, isDownloaded bool) {
 	if slices.Contains(m.provenance.repos(d), repo) {
+		if m.provenance.isUnsaved(d) {
+			m.recordProvenance(ctx, d)
+		}
 		return
 	}
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return
 	}
-	if need, err := m.missingProof(u, repo, d); err == nil && need == proofNone {
+	need, err := m.missingProof(u, repo, d)
+	if need == proofUnclaimed && !isDownloaded {
+		// A record is permanent and spreads, so it needs the answer of every node that may object.
+		if !m.pollRecorders(ctx, u, d) || m.isAnyNodeDown() {
+			return
+		}
+		need, err = m.missingProof(u, repo, d)
+	}
+	if err == nil && (need == proofNone || need == proofUnclaimed) {
 		m.recordProvenance(ctx, d, repo)
 	}
 }
@@ -170,7 +226,7 @@ func (m *Mirror) recordDownload(ctx context.Context, j *fetchJob) {
 	if j.Loose && j.hasStarted.Load() {
 		m.confirmBlob(j.Repo, j.Digest)
 	}
-	m.recordIfAuthorized(ctx, j.Repo, j.Digest)
+	m.recordIfAuthorized(ctx, j.Repo, j.Digest, j.hasStarted.Load())
 }
 
 // guardedCatalog is the Catalog that the Mirror uses. A link lets clients read and mount a blob,
@@ -189,6 +245,6 @@ func (c guardedCatalog) LinkBlob(ctx context.Context, repo string, d digest.Dige
 	if err := c.m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
 		return err
 	}
-	c.m.recordIfAuthorized(ctx, repo, d) // the record outlasts the link
+	c.m.recordIfAuthorized(ctx, repo, d, false) // the record outlasts the link
 	return c.Catalog.LinkBlob(ctx, repo, d, size, placed)
 }

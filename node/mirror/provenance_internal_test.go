@@ -1,11 +1,20 @@
 package mirror
 
 import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 func TestProvenanceStorePrunesUnusedBlobs(t *testing.T) {
@@ -27,5 +36,81 @@ func TestProvenanceStorePrunesUnusedBlobs(t *testing.T) {
 		if !slices.Equal(reopened.repos(used), []string{"a", "b"}) || (reopened.repos(unused) != nil) != (minAge > 0) {
 			t.Errorf("minimum age %s: used %q, unused %q", minAge, reopened.repos(used), reopened.repos(unused))
 		}
+	}
+}
+
+func TestProvenanceStoreRetriesFailedWrite(t *testing.T) {
+	t.Parallel()
+	d := digest.FromString("layer")
+	store := &provenanceStore{dir: filepath.Join(t.TempDir(), "provenance")}
+	if err := os.WriteFile(store.dir, nil, 0o600); err != nil { // blocks the directory
+		t.Fatal(err)
+	}
+	if store.add(d, []string{"a"}) == nil {
+		t.Fatal("the write did not fail")
+	}
+	if err := os.Remove(store.dir); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.add(d, []string{"a"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := (&provenanceStore{dir: store.dir}).repos(d); !slices.Equal(got, []string{"a"}) {
+		t.Errorf("after a restart the record is %q", got)
+	}
+}
+
+// newMirrorWithPeer returns a Mirror whose only fetcher is the node "peer", served by handler.
+func newMirrorWithPeer(t *testing.T, handler http.HandlerFunc) *Mirror {
+	t.Helper()
+	s := httptest.NewTLSServer(handler)
+	t.Cleanup(s.Close)
+	transport := s.Client().Transport.(*http.Transport)
+	transport.TLSClientConfig.ServerName = "example.com" // the name in httptest's certificate
+	transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, s.Listener.Addr().String())
+	}
+	members := ring.New([]ring.Node{{ID: "peer", Weight: 1}}, 1)
+	m := &Mirror{Config: Config{
+		ID: "self", Client: s.Client(), Ring: func() *ring.Ring { return members }, Held: func(digest.Digest) bool { return true },
+	}}
+	m.lifetime, m.cancel = context.WithCancel(context.Background())
+	t.Cleanup(m.Close)
+	return m
+}
+
+func TestVerificationNamesOldFetchers(t *testing.T) {
+	t.Parallel()
+	m := newMirrorWithPeer(t, http.NotFound)
+	req := fetchRequest{Digest: digest.FromString("layer"), verifyOnly: true}
+	if _, err := m.fetchOnAnyNode(t.Context(), &upstreamConfig{}, req, newProgress()); err == nil || !strings.Contains(err.Error(), "earlier version") {
+		t.Errorf("error: %v", err)
+	}
+}
+
+// TestPollSkipsSlowNode: an unresponsive node delays only the first pull, and its late answer counts.
+func TestPollSkipsSlowNode(t *testing.T) {
+	t.Parallel()
+	release := make(chan struct{})
+	m := newMirrorWithPeer(t, func(w http.ResponseWriter, _ *http.Request) {
+		<-release
+		_, _ = w.Write([]byte(`["hr/pay"]`))
+	})
+	d := digest.FromString("layer")
+	began := time.Now()
+	const pulls = 20
+	for range pulls {
+		if m.pollRecorder(t.Context(), "peer", d) == nil {
+			t.Error("the poll counts as answered")
+		}
+	}
+	if took := time.Since(began); took > pulls*pollTimeout/2 {
+		t.Errorf("%d polls took %s", pulls, took)
+	}
+	_ = m.pollRecorder(t.Context(), "peer", d) // restarts the request if it has timed out
+	close(release)
+	m.running.Wait()
+	if got := m.provenance.repos(d); !slices.Equal(got, []string{"hr/pay"}) {
+		t.Errorf("record %q", got)
 	}
 }

@@ -2,10 +2,8 @@ package mirror
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"io/fs"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,16 +12,14 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 const (
 	maxRecordedRepos   = 1000 // for one blob; the oldest are dropped
 	provenanceCacheTTL = time.Hour
+	unsavedRecordTTL   = 30 * 24 * time.Hour
 	pruneInterval      = 24 * time.Hour
 )
 
@@ -32,10 +28,11 @@ const (
 // are not in Raft, because every pulled layer would cost a log entry. A lost record costs at
 // most one download.
 type provenanceStore struct {
-	dir   string // "" keeps records in the cache only
-	cache ttlCache[digest.Digest, []string]
+	dir     string // "" keeps records in the cache only
+	cache   ttlCache[digest.Digest, []string]
+	unsaved ttlCache[digest.Digest, []string] // records that are newer than their files
 
-	mu       sync.Mutex // serialises changes to the cache, and guards prunedAt
+	mu       sync.Mutex // serialises changes to both caches, and guards prunedAt
 	prunedAt time.Time
 
 	writeMu sync.Mutex // orders file writes; separate from mu so that readers never wait for fsync
@@ -56,6 +53,9 @@ func (s *provenanceStore) repos(d digest.Digest) []string {
 }
 
 func (s *provenanceStore) loadLocked(d digest.Digest) []string {
+	if repos, ok := s.unsaved.get(d); ok {
+		return repos
+	}
 	if repos, ok := s.cache.get(d); ok || s.dir == "" || d.Validate() != nil {
 		return repos
 	}
@@ -68,7 +68,8 @@ func (s *provenanceStore) loadLocked(d digest.Digest) []string {
 	return repos
 }
 
-// add records repos for d. If the file cannot be written, the record lasts while it is cached.
+// add records repos for d. If the file cannot be written, the record stays in memory, and the
+// next add for d tries again.
 func (s *provenanceStore) add(d digest.Digest, repos []string) error {
 	if err := d.Validate(); err != nil {
 		return err
@@ -81,28 +82,47 @@ func (s *provenanceStore) add(d digest.Digest, repos []string) error {
 			all = append(all, repo)
 		}
 	}
-	if len(all) == len(old) {
-		s.mu.Unlock()
-		return nil
+	if len(all) > len(old) {
+		all = all[max(0, len(all)-maxRecordedRepos):]
+		size := len(strings.Join(all, "\n"))
+		s.cache.putSized(d, all, size, provenanceCacheTTL)
+		if s.dir != "" {
+			s.unsaved.putSized(d, all, size, unsavedRecordTTL)
+		}
 	}
-	all = all[max(0, len(all)-maxRecordedRepos):]
-	data := []byte(strings.Join(all, "\n") + "\n")
-	s.cache.putSized(d, all, len(data), provenanceCacheTTL)
 	s.mu.Unlock()
-	if s.dir == "" {
+	if !s.isUnsaved(d) {
 		return nil
 	}
 	return s.flush(d)
 }
 
-// flush writes the cached record of d to its file.
+// isUnsaved reports whether the record of d has yet to be written to its file.
+func (s *provenanceStore) isUnsaved(d digest.Digest) bool {
+	_, ok := s.unsaved.get(d)
+	return ok
+}
+
+// flush writes the unsaved record of d to its file.
 func (s *provenanceStore) flush(d digest.Digest) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
+	repos, ok := s.unsaved.get(d)
+	if !ok {
+		return nil // a concurrent flush has written it
+	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
-	return durable.WriteFile(s.path(d), []byte(strings.Join(s.repos(d), "\n")+"\n"))
+	if err := durable.WriteFile(s.path(d), []byte(strings.Join(repos, "\n")+"\n")); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if latest, _ := s.unsaved.get(d); slices.Equal(latest, repos) {
+		s.unsaved.remove(d)
+	}
+	return nil
 }
 
 // claimPrune reports whether a prune is due, and if so starts the next interval.
@@ -161,49 +181,4 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 			m.Log.Warn("old records of mirrored blobs cannot be deleted", "error", err)
 		}
 	})
-}
-
-// copyProvenance adds the given nodes' records of d to this node's. Nodes that do not respond in
-// time, and those of earlier versions, add nothing.
-func (m *Mirror) copyProvenance(ctx context.Context, d digest.Digest, nodes []string) {
-	ctx, cancel := context.WithTimeout(ctx, 2*staleTimeout)
-	defer cancel()
-	var requests errgroup.Group
-	requests.SetLimit(16)
-	for _, id := range nodes {
-		if id == m.ID {
-			continue
-		}
-		requests.Go(func() error {
-			var repos []string
-			req := peer.Request{Node: id, Path: provenancePath, JSON: d, Idempotent: true}
-			if peer.Call(ctx, m.Client, req, &repos) == nil && len(repos) > 0 {
-				m.recordProvenance(ctx, d, repos...)
-			}
-			return nil
-		})
-	}
-	_ = requests.Wait() // always nil
-}
-
-// liveNodes returns the IDs of the members that gossip does not see as down.
-func (m *Mirror) liveNodes() (ids []string) {
-	for _, n := range m.Ring().Nodes() {
-		if !n.Down {
-			ids = append(ids, n.ID)
-		}
-	}
-	return ids
-}
-
-// serveProvenance handles provenancePath.
-func (m *Mirror) serveProvenance(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var d digest.Digest
-		if decodeRequest(r, &d) != nil || d.Validate() != nil {
-			refuse(w, oci.ErrDigestInvalid)
-			return
-		}
-		_ = json.NewEncoder(w).Encode(m.provenance.repos(d)) // fails only if the peer has disconnected
-	}
 }

@@ -11,15 +11,20 @@ import (
 // verifyIdleTimeout is how long the upstream may send nothing before a verification reconnects.
 const verifyIdleTimeout = 30 * time.Second
 
-// verifyAnywhere has a fetcher download a blob from o.Repo's upstream and check its digest, and
+// verifyAnywhere has a fetcher download a blob from req.Repo's upstream and check its digest, and
 // then records the blob for that repository. Concurrent callers share one verification, which
 // continues if they give up.
 func (m *Mirror) verifyAnywhere(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return err
 	}
+	// A client sends its own request, which makes the fetcher lift the background rate limit.
+	jobs := &m.backgroundProofs
+	if req.isForClient() {
+		jobs = &m.clientProofs
+	}
 	req.Hold, req.verifyOnly = false, true
-	return m.awaitedProofs.startOrJoin(ctx, m, req, func(ctx context.Context, _ *fetchJob) error {
+	return jobs.startOrJoin(ctx, m, req, func(ctx context.Context, _ *fetchJob) error {
 		_, err := m.fetchOnAnyNode(ctx, u, req, newProgress())
 		if err == nil {
 			m.recordProvenance(ctx, req.Digest, req.Repo)
