@@ -217,9 +217,13 @@ func (m *mirrorModel) toggleSync() {
 		return err
 	})
 	m.await("a successful run", func() error {
-		s, err := m.syncStatus(0, tag.repo)
-		if err != nil || s.State == SyncCurrent {
+		status, err := m.nodes[0].mirror.SyncStatus(m.t.Context()) // fails during an election
+		if err != nil {
 			return err
+		}
+		s := status.Syncs[slices.IndexFunc(status.Syncs, func(s SyncStatus) bool { return s.Repo == tag.repo })]
+		if s.State == SyncCurrent {
+			return nil
 		}
 		if s.State == SyncBehind || s.State == SyncDue {
 			err = m.nodes[0].mirror.RunSync(m.t.Context(), tag.repo)
