@@ -42,6 +42,7 @@ func TestMirrorModel(t *testing.T) {
 				}
 				m.settleAndCheck()
 			}
+			t.Logf("at rest, %d links were required, and %d more were allowed by mayStay", m.requiredLinks, m.extraLinks)
 		})
 	}
 }
@@ -68,6 +69,8 @@ type mirrorModel struct {
 	syncs    map[string]string // tag pattern, by repository
 	// unpinnedWhileSynced has the synced repositories that lost a pin without a tag since the last rest.
 	unpinnedWhileSynced map[string]bool
+	// requiredLinks and extraLinks count the links that all successful checks have found.
+	requiredLinks, extraLinks int
 }
 
 // upstreamTag is a tag at the upstream, with every image that it has named.
@@ -343,6 +346,7 @@ func (m *mirrorModel) checkLinks(context.Context) error {
 			}
 		}
 	}
+	found := map[bool]int{} // links, by whether they are required
 	for l, images := range owners {
 		_, err := m.nodes[0].catalog.BlobHere(l.repo, l.blob)
 		if isLinked := err == nil; isLinked && !allowed[l] || !isLinked && required[l] {
@@ -351,7 +355,11 @@ func (m *mirrorModel) checkLinks(context.Context) error {
 		if err == nil && len(m.holders(l.blob, m.others())) == 0 {
 			return fmt.Errorf("%s: no node has the linked blob %s", l.repo, l.blob)
 		}
+		if err == nil {
+			found[required[l]]++
+		}
 	}
+	m.requiredLinks, m.extraLinks = m.requiredLinks+found[true], m.extraLinks+found[false]
 	return nil
 }
 

@@ -356,8 +356,8 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	return m.throttle(ctx, j, &countingBody{body, stats, cause}), size, header, nil
 }
 
-// checkBlobSize returns the size of j's blob, given the size that the upstream announced, or -1 for
-// none. An announced size must match the manifest's, because the disk reserves room for it.
+// checkBlobSize returns the size of j's blob. announced is the size that the upstream reported, or
+// -1 if it gave none. It must match the manifest's size, because disk space is reserved for it.
 func (m *Mirror) checkBlobSize(ctx context.Context, u *upstreamConfig, j *fetchJob, announced int64) (int64, error) {
 	size := j.Size
 	if size == 0 { // the blob is empty, or an earlier version sent the request

@@ -92,7 +92,9 @@ func (m *Mirror) missingProofInMesh(ctx context.Context, u *upstreamConfig, repo
 	return need, err
 }
 
-// obtainProof asks the upstream for the evidence that need stands for.
+// obtainProof establishes that the upstream's repository has the blob. For proofHead a HEAD request
+// is enough; otherwise, or if the upstream refuses HEAD, it downloads the blob and checks its
+// digest.
 func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, req fetchRequest, need proof) error {
 	if !u.IsOnline() {
 		return oci.ErrBlobUnknown
