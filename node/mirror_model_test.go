@@ -67,8 +67,6 @@ type mirrorModel struct {
 	tags     []*upstreamTag
 	pins     []Pin
 	syncs    map[string]string // tag pattern, by repository
-	// unpinnedWhileSynced has the synced repositories that lost a pin without a tag since the last rest.
-	unpinnedWhileSynced map[string]bool
 	// requiredLinks and extraLinks count the links that all successful checks have found.
 	requiredLinks, extraLinks int
 }
@@ -100,7 +98,7 @@ func newMirrorModel(t *testing.T, seed int) *mirrorModel {
 	if seed%3 == 0 {
 		nodes = 3
 	}
-	m := &mirrorModel{cluster: newCluster(t, nodes), rand: rand.New(rand.NewPCG(uint64(seed), 0)), syncs: map[string]string{}, unpinnedWhileSynced: map[string]bool{}}
+	m := &mirrorModel{cluster: newCluster(t, nodes), rand: rand.New(rand.NewPCG(uint64(seed), 0)), syncs: map[string]string{}}
 	m.upstream = m.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
 	for _, name := range []string{"app", "tool"} {
 		maker := newLayeredImages(m.upstream, name)
@@ -162,11 +160,6 @@ func (m *mirrorModel) removePin(node int, p Pin) {
 		return nil // an earlier attempt succeeded
 	})
 	m.pins = slices.DeleteFunc(m.pins, func(other Pin) bool { return other == p })
-	for repo := range m.syncs {
-		if p.Tag == "" && oci.MatchTag(p.Repo, repo) {
-			m.unpinnedWhileSynced[repo] = true
-		}
-	}
 }
 
 // moveTag points a tag at the upstream to a new image, to a new index, or back to an earlier one.
@@ -264,10 +257,9 @@ func (m *mirrorModel) settleAndCheck() {
 	for _, tag := range m.tags {
 		tag.current.isSynced = tag.current.isSynced || m.isSyncedTag(tag)
 		for _, image := range tag.history {
-			image.mayStay = image.mayStay || m.unpinnedWhileSynced[tag.repo] && image != tag.current
+			image.mayStay = image.mayStay || m.syncs[tag.repo] != "" && image != tag.current
 		}
 	}
-	clear(m.unpinnedWhileSynced)
 	ctx := m.t.Context()
 	m.await("the mesh at rest", func() error {
 		for _, check := range []func(context.Context) error{m.checkTagsCurrent, m.checkNoReleaseDue, m.checkPinsComplete, m.checkLinks} {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"runtime"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // unpin removes a pin through node i.
@@ -228,6 +230,65 @@ func TestMovedTagIsReleased(t *testing.T) {
 		return nil
 	})
 	c.awaitPinComplete(3)
+}
+
+// An image that a sync copied stays, also if a pinned tag is the last to leave it.
+func TestOlderSyncedImageOutlivesPinnedTag(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+	repo, images := s.Host+"/app", newLayeredImages(s, "app")
+	old, _ := images.put("amd64", "stable", "latest")
+	c.sync(0, Sync{Repo: repo, Tags: []string{"stable"}})
+	c.synced(0, repo)
+	c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
+	c.awaitPinComplete(3)
+	next, _ := images.put("amd64", "stable", "latest")
+	for _, tag := range []string{"stable", "latest"} {
+		c.await("the tag to move", func() error {
+			return errors.Join(c.pullMirrored(0, asNamed(s.Host, "app"), tag, next.Digest), c.tagged(repo, tag, next.Digest))
+		})
+	}
+	c.await("only the pin's own release", func() error {
+		if pending, err := c.nodes[0].mirror.PendingReleases(); err != nil || len(pending) != 1 {
+			return fmt.Errorf("%v, %v", pending, err)
+		}
+		return nil
+	})
+	if err := c.linksAre(true, repo, old, next)(); err != nil {
+		t.Error(err)
+	}
+}
+
+// A pinned tag whose new image cannot be copied stores its release once, however often it is retried.
+func TestStuckTagMoveWritesOnce(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+	repo, images := s.Host+"/app", newLayeredImages(s, "app")
+	images.put("amd64", "v")
+	c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
+	c.awaitPinComplete(3)
+	images.put("amd64", "v")
+	s.Break(registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}})
+	releasesAfterFailures := func() map[mirror.PendingRelease]uint64 {
+		s.Reset()
+		c.await("three attempts to copy both new blobs", func() error {
+			c.do(0, http.StatusOK, http.MethodHead, asNamed(s.Host, "app")("/manifests/v"), nil)
+			if n := s.Counts().Requests["GET blobs"]; n < 6 {
+				return fmt.Errorf("%d requests", n)
+			}
+			return nil
+		})
+		pending, err := c.nodes[0].mirror.PendingReleases()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pending
+	}
+	if before, after := releasesAfterFailures(), releasesAfterFailures(); len(before) != 2 || !maps.Equal(before, after) {
+		t.Errorf("pending releases and their revisions: %v, then %v", before, after)
+	}
 }
 
 // layeredImages makes images in one repository of an upstream. All share a base layer.

@@ -127,7 +127,8 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 			return false, err
 		}
 	}
-	if !c.rule.isSync && to != from { // the tag may never reach this image, whose links must then go
+	// The tag may never reach this image, whose links must then go. Retries store no second release.
+	if !c.rule.isSync && to != from && !c.m.hasPendingRelease(PendingRelease{Repo: c.repo, Tag: tag, Digest: to}) {
 		if err := c.callMetadata(ctx, func() error { return c.m.recordTagRelease(ctx, key, to) }); err != nil {
 			return false, err
 		}
@@ -147,6 +148,10 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		}
 		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, parsed, body) }); err != nil {
 			return false, err
+		}
+		// Until the tag moved, the release of another image could unlink a layer that both share.
+		if _, err := c.copyImage(ctx, to); err != nil {
+			return true, err
 		}
 	}
 	if !resolvedAt.IsZero() && c.client.cacheTagAnswer(key, confirmation{to, resolvedAt, c.u.CheckAfter}) != to {

@@ -197,13 +197,12 @@ func (g *repoGraph) addWithDependents(set digestSet, d digest.Digest) {
 	}
 }
 
-// releaseTargets returns the manifests that p selects, with their dependents. In a synced
-// repository, an untagged manifest is selected only if p.Digest names it, because it may be an older
-// image that the sync keeps.
+// releaseTargets returns the manifests that p selects, with their dependents. It leaves out the
+// untagged manifests of a synced repository, which may be older images that the sync keeps.
 func (g *repoGraph) releaseTargets(p PendingRelease) digestSet {
 	targets := digestSet{}
 	for d, node := range g.manifests {
-		maybeSynced := len(g.syncs) > 0 && len(node.tags) == 0 && p.Digest == ""
+		maybeSynced := len(g.syncs) > 0 && len(node.tags) == 0
 		if p.selects(d, node.tags) && !maybeSynced {
 			g.addWithDependents(targets, d)
 		}

@@ -67,6 +67,11 @@ func (m *Mirror) PendingReleases() (map[PendingRelease]uint64, error) {
 	return pending, err
 }
 
+func (m *Mirror) hasPendingRelease(p PendingRelease) bool {
+	pending, _ := m.PendingReleases() // after an error, the caller stores it again
+	return pending[p] != 0
+}
+
 // RecordRelease stores a pending release. Storing one again changes its revision, so that a
 // FinishRelease that is already running does not delete it. Beyond the limit it only logs: links
 // that stay too long are better than a pin or a pull that fails.

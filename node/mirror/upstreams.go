@@ -31,6 +31,15 @@ func (m *Mirror) upstreamSet() upstreams.Set { return m.upstreams.Current() }
 
 func (m *Mirror) loadUpstreams() (upstreams.Set, error) { return m.upstreams.Load() }
 
+// UpstreamRevisions returns the revision of each upstream's settings, by folder.
+func (m *Mirror) UpstreamRevisions() map[string]uint64 {
+	revisions := map[string]uint64{}
+	for _, u := range m.upstreams.Current().All() {
+		revisions[u.Folder] = u.Revision
+	}
+	return revisions
+}
+
 // Resolve implements api.Mirror.
 func (m *Mirror) Resolve(host, name string) (repo string, ok bool) {
 	return m.upstreams.Current().Resolve(host, name)

@@ -52,6 +52,7 @@ type Mirror interface {
 	PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
 
+	UpstreamRevisions() map[string]uint64
 	Wants(repo string) bool
 	Want(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) error
 	Diff(ctx context.Context, repo string, d digest.Digest) (mirror.ImageDiff, error)

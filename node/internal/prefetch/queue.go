@@ -46,7 +46,7 @@ type queue struct {
 type queueEntry struct {
 	isRunning bool
 	runAgain  bool          // the task was added while it was running
-	isRetry   bool          // the task became ready because its back-off ended
+	isRetry   bool          // at least one back-off has ended since the task last succeeded
 	delay     time.Duration // of the last back-off
 	timer     *time.Timer   // not nil while the task waits for its retry
 }
@@ -125,8 +125,8 @@ func (q *queue) pop(kind taskKind) (t task, isRetry, ok bool) {
 		q.wakeWorker(kind)
 	}
 	e := q.entries[t]
-	isRetry, e.isRetry, e.isRunning = e.isRetry, false, true
-	return t, isRetry, true
+	e.isRunning = true
+	return t, e.isRetry, true
 }
 
 // finish forgets a task that succeeded, and schedules the retry of one that failed.

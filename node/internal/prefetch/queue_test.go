@@ -26,7 +26,7 @@ func TestQueueBackoff(t *testing.T) {
 		q.add(image)
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if got, want := strings.Join(runs, ", "), "0 false, 2 true, 3 false, 11 true, 21 true, 31 true"; got != want || len(q.entries) > 0 {
+		if got, want := strings.Join(runs, ", "), "0 false, 2 true, 3 true, 11 true, 21 true, 31 true"; got != want || len(q.entries) > 0 {
 			t.Errorf("runs at minutes %s, want %s; %d tasks are left", got, want, len(q.entries))
 		}
 	})

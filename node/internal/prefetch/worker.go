@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -31,7 +33,7 @@ var errNotYet = errors.New("not yet")
 // repo, for a change of the settings. It runs on Raft's goroutine, so it only enqueues.
 func (s *Service) OnNamed(repo string, d digest.Digest) {
 	if repo != "" {
-		// If these pins are out of date, a scan is due, which reads the manifests after the pins.
+		// If these pins are out of date, a full scan is due, which reads the manifests after the pins.
 		if set := s.pins.Last(); set == nil || len(pinsOfRepo(set.own, repo)) == 0 {
 			return
 		}
@@ -46,7 +48,8 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 // worker handles the tasks of a Service.
 type worker struct {
 	*Service
-	scannedPins []pin // this zone's pins at the last scan; used only by scan
+	scanned       scanInputs // of the last successful scan; used only by scan
+	isFullScanDue atomic.Bool
 	// unchecked has the images that got links since their pins were last confirmed; used only by
 	// linkPinnedImage.
 	unchecked map[task]bool
@@ -77,6 +80,7 @@ func (s *Service) Run(ctx context.Context) {
 		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
 	}
 	for {
+		w.isFullScanDue.Store(true)
 		s.queue.add(task{kind: taskScan})
 		select {
 		case <-time.After(scanInterval):
@@ -86,29 +90,64 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// scan enqueues all work that the pins require now. It follows every change of the settings,
-// since a changed upstream or a finished release matters as much as a changed pin.
+// scanInputs holds the settings on which the result of a scan depends.
+type scanInputs struct {
+	own, all  []pin
+	upstreams map[string]uint64                // revision by folder
+	releases  map[mirror.PendingRelease]uint64 // revision by release
+}
+
+func equalPins(a, b []pin) bool {
+	return slices.EqualFunc(a, b, func(a, b pin) bool { return a.Zone == b.Zone && a.pendingRelease() == b.pendingRelease() })
+}
+
+// needsFullScan reports whether the images may need work that they did not need at the scan before.
+// A finished release counts, because it may have unlinked blobs of a pin that was added meanwhile.
+func (now scanInputs) needsFullScan(before scanInputs) bool {
+	for p := range before.releases {
+		if now.releases[p] == 0 {
+			return true
+		}
+	}
+	return !equalPins(now.all, before.all) || !maps.Equal(now.upstreams, before.upstreams)
+}
+
+// scan follows every change of the settings. Most changes do not concern pins: they cause no reads
+// of images, and end no back-off.
 func (w *worker) scan(ctx context.Context, _ task, _ bool) error {
 	set, err := w.currentPins()
 	if err != nil {
 		return err
 	}
-	if w.droppedEvents.Swap(false) || !slices.EqualFunc(set.own, w.scannedPins, func(a, b pin) bool { return a.pendingRelease() == b.pendingRelease() }) {
+	now := scanInputs{own: set.own, all: set.all, upstreams: w.cfg.Mirror.UpstreamRevisions()}
+	if now.releases, err = w.cfg.Mirror.PendingReleases(); err != nil {
+		return err
+	}
+	hasDropped := w.droppedEvents.Swap(false)
+	if hasDropped || !equalPins(now.own, w.scanned.own) {
 		w.cfg.Blobs.Wake() // the reconciliation pass copies all pinned blobs that are linked
 	}
-	w.scannedPins = set.own
+	isFull := w.isFullScanDue.Swap(false) || hasDropped || now.needsFullScan(w.scanned)
+	for p, revision := range now.releases {
+		if set.isReleaseDue(p) && (isFull || revision != w.scanned.releases[p]) {
+			w.queue.add(task{kind: taskRelease, repo: p.Repo, tag: p.Tag, digest: p.Digest})
+		}
+	}
+	if isFull {
+		if err := w.scanImages(ctx, set); err != nil {
+			w.isFullScanDue.Store(true)
+			return err
+		}
+	}
+	w.scanned = now
+	return nil
+}
+
+// scanImages enqueues the images that this zone's pins require and that are incomplete.
+func (w *worker) scanImages(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
 		if p.isExact() && w.cfg.Mirror.Wants(p.resolvedRepo) {
 			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
-		}
-	}
-	pending, err := w.cfg.Mirror.PendingReleases()
-	if err != nil {
-		return err
-	}
-	for p := range pending {
-		if set.isReleaseDue(p) {
-			w.queue.add(task{kind: taskRelease, repo: p.Repo, tag: p.Tag, digest: p.Digest})
 		}
 	}
 	required, err := w.requiredImages(ctx, set.own)
