@@ -4,10 +4,10 @@ SHELL       := /bin/bash
 .DEFAULT_GOAL := help
 
 GOTEST_TIMEOUT ?= 20m
-PLATFORMS      := linux/arm64 linux/arm darwin/arm64 windows/amd64
+PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz mirror web monitoring packages installs stories kill faults-mutants lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults-mutants lab repeat-short repeat
 
 .PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
 
