@@ -32,7 +32,7 @@ func (m *Mirror) restrictBases(u *upstreamConfig, request http.Header) (http.Hea
 	for i, quoted := range candidates {
 		bases[i] = digest.Digest(strings.Trim(quoted, `"`))
 	}
-	upstreams := m.upstreamSet() // before Homes, whose callback must not read the settings
+	upstreams := m.upstreams.Current() // before Homes, whose callback must not read the settings
 	var allowed []string
 	err := m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
 		if owner := upstreams.Lookup(repo); owner == nil || owner.Host != u.Host {

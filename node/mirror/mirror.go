@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"strings"
 	"sync"
 	"time"
 
@@ -443,7 +442,7 @@ func clientError(u *upstreamConfig, err error) error {
 
 // Mirrored implements mesh.Outside.
 func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
-	all, err := m.loadUpstreams() // before Homes, which holds a lock that reading the settings needs
+	all, err := m.upstreams.Load() // before Homes, which holds a lock that reading the settings needs
 	if err != nil {
 		return nil, nil, err
 	}
@@ -453,7 +452,7 @@ func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 		if only[i] = u != nil; !only[i] {
 			return metadata.Enough
 		}
-		again[i] = again[i] || u.IsOnline() && u.Allows(strings.TrimPrefix(repo, u.LocalName("")))
+		again[i] = again[i] || u.IsOnline() && u.Allows(u.RemoteName(repo))
 		return metadata.Elsewhere
 	})
 	return only, again, err

@@ -156,7 +156,7 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 	if slices.ContainsFunc(linking, m.isPublic) || slices.ContainsFunc(recorded, m.isPublic) {
 		return proofNone, nil // anyone can pull the blob there
 	}
-	upstreams := m.upstreamSet()
+	upstreams := m.upstreams.Current()
 	isSibling := func(other string) bool {
 		owner := upstreams.Lookup(other)
 		return owner != nil && owner.Folder == u.Folder

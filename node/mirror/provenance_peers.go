@@ -32,7 +32,7 @@ type recordPolls struct {
 // likelyRecorders returns the nodes that most likely fetched d, and so have a record of it. The blob
 // may have come from another upstream than u, whose fetchers are in other zones.
 func (m *Mirror) likelyRecorders(u *upstreamConfig, d digest.Digest) (ids []string) {
-	for _, source := range append([]*upstreamConfig{u}, m.upstreamSet().All()...) {
+	for _, source := range append([]*upstreamConfig{u}, m.upstreams.Current().All()...) {
 		if source == u || !slices.Equal(source.Zones, u.Zones) {
 			fetchers := m.rankFetchers(source, d)
 			ids = append(ids, fetchers[:min(len(fetchers), maxNodeFailures)]...)

@@ -36,7 +36,7 @@ func (m *Mirror) Release(ctx context.Context, was oci.Pattern, held func(repo st
 // releaseMatching applies p to each repository that matches repos and whose upstream is online.
 // Images of other repositories could not be fetched again, so they keep their links.
 func (m *Mirror) releaseMatching(ctx context.Context, repos oci.Pattern, p PendingRelease, isPinned pinCheck) error {
-	upstreams, err := m.loadUpstreams()
+	upstreams, err := m.upstreams.Load()
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ const longRetryAttempts = 20
 // retryPolicy repeats a failed operation with exponential back-off.
 type retryPolicy struct {
 	attempts   int
-	firstDelay time.Duration // doubles after each wait, up to longestPause
+	firstDelay time.Duration // doubles after each wait, up to maxBackoff
 	// isRetryable selects the errors that are worth another attempt; nil selects all.
 	isRetryable func(error) bool
 	// isFree selects errors that are always retried and do not use up an attempt; nil selects none.
@@ -21,7 +21,7 @@ type retryPolicy struct {
 	wait func(ctx context.Context, delay time.Duration, err error) error
 }
 
-// do calls op until it succeeds, fails for good, or ctx ends. It returns the last error of op,
+// do calls op until it succeeds, fails permanently, or ctx ends. It returns the last error of op,
 // or the cause of ctx.
 func (p retryPolicy) do(ctx context.Context, op func() error) error {
 	for attempt, delay := 1, p.firstDelay; ; delay = min(2*delay, maxBackoff) {

@@ -169,11 +169,11 @@ func (r *syncRun) execute(ctx context.Context) error {
 // registry has no catalog, it falls back to the repositories that the mesh already has.
 func (r *syncRun) listRepositories(ctx context.Context) (names []string, err error) {
 	if r.plan.isSingleRepo() {
-		return []string{strings.TrimPrefix(r.plan.Repo, r.u.LocalName(""))}, nil
+		return []string{r.u.RemoteName(r.plan.Repo)}, nil
 	}
 	isSelected := func(name string) bool {
 		repo := r.u.LocalName(name)
-		u := r.m.upstreamSet().Lookup(repo) // a name at the wildcard upstream may belong to another upstream here
+		u := r.m.upstreams.Current().Lookup(repo) // a name at the wildcard upstream may belong to another upstream here
 		return r.plan.repos.Match(oci.Components(repo)) && u != nil && u.Folder == r.u.Folder && u.Allows(name)
 	}
 	err = r.callUpstream(ctx, func() error {
@@ -207,7 +207,7 @@ func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(nam
 		}
 		for _, repo := range page.Items {
 			last = repo
-			names = append(names, strings.TrimPrefix(repo, r.u.LocalName("")))
+			names = append(names, r.u.RemoteName(repo))
 		}
 		more = page.More && len(page.Items) > 0
 	}

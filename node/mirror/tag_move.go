@@ -168,7 +168,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 	}
 	defer release()
 	last, isConfirmed := o.confirmedTags.get(pending.tag)
-	if u := o.m.upstreamSet().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
+	if u := o.m.upstreams.Current().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
 		return nil
 	}
 	from, err := o.m.storedTagDigest(ctx, pending.tag)

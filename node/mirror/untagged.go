@@ -60,7 +60,7 @@ func (o *upstreamClient) admitManifest(ctx context.Context, repo string, d diges
 // recountUntagged counts the untagged manifests from the metadata. The running count drifts, because
 // tags move and retention deletes manifests.
 func (o *upstreamClient) recountUntagged(ctx context.Context) {
-	all, n := o.m.upstreamSet(), 0
+	all, n := o.m.upstreams.Current(), 0
 	err := o.m.Catalog.Images(ctx, func(repo string) bool {
 		u := all.Lookup(repo)
 		return u != nil && u.Folder == o.u.Folder

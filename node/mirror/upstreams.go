@@ -27,10 +27,6 @@ func (m *Mirror) Sections() []settings.Section {
 	return []settings.Section{settings.ListSection("upstreams", m.upstreams), settings.ListSection("syncs", syncKind{m})}
 }
 
-func (m *Mirror) upstreamSet() upstreams.Set { return m.upstreams.Current() }
-
-func (m *Mirror) loadUpstreams() (upstreams.Set, error) { return m.upstreams.Load() }
-
 // UpstreamRevisions returns the revision of each upstream's settings, by folder.
 func (m *Mirror) UpstreamRevisions() map[string]uint64 {
 	revisions := map[string]uint64{}
