@@ -78,6 +78,7 @@ type Admin struct {
 	Syncer         // optional; nil if mirroring is not supported
 	Dropper        // optional
 	Tuner          // optional
+	ZoneTuner      // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

@@ -37,6 +37,7 @@
 //	admin_pins.go       pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams
+//	admin_zones.go      the survival goal and the main zone
 //	settings.go         the metadata as a store for package settings
 //	compat.go           released names and configurations that moved to other packages
 //

@@ -75,6 +75,8 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdmin(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
 		{"admin", "/flotilla/v1/gc/untagged", methodHandlers{"PUT": s.requireAdmin(s.setUntaggedRetention)}},
 		{"admin", "/flotilla/v1/settings/copies", methodHandlers{"PUT": s.requireAdmin(s.setCopies)}},
+		{"admin", "/flotilla/v1/settings/survive", methodHandlers{"PUT": s.requireAdmin(s.setSurvivalGoal)}},
+		{"admin", "/flotilla/v1/settings/main-zone", methodHandlers{"PUT": s.requireAdmin(s.setMainZone), "DELETE": s.requireAdmin(s.setMainZone)}},
 		{"admin", "/flotilla/v1/scrub", methodHandlers{"POST": s.requireAdmin(s.startScrub)}},
 		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdmin(s.getStateHash)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},

@@ -45,7 +45,7 @@ type Catalog struct {
 	elections        atomic.Uint64 // total elections won
 	barrierDue       chan struct{} // capacity 1; wakes announceCommitsLoop
 	membersChanged   chan struct{} // capacity 1; wakes publishMembersLoop
-	noVoteCheckDue   chan struct{} // capacity 1; wakes announceNoVoteLoop
+	standingCheckDue chan struct{} // capacity 1; wakes announceStandingLoop
 	reconcileDue     chan struct{} // capacity 1; wakes reconcileLoop
 
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
@@ -117,6 +117,9 @@ type Config struct {
 	// NoVote keeps this node from voting, and therefore from leading, unless no other member can
 	// vote. It takes effect once every member has the required feature level.
 	NoVote bool
+	// Domain is this node's failure domain; see Member.Domain. It is optional, and takes effect once
+	// every member has the required feature level.
+	Domain string
 
 	TagReads TagReads // "" means Linearizable
 	// OutAfter is how long a member may be down before it stops owning blobs and other members

@@ -258,14 +258,3 @@ func (c *Catalog) SetPolicy(ctx context.Context, p Policy) error {
 	_, err := c.write(ctx, &wire.Command{Op: &wire.Command_Policy{Policy: op}})
 	return wrapWrite("set policy", err)
 }
-
-// SetReplicas sets the number of copies of each blob. Once nodes learn of it, they create missing
-// copies and may evict surplus ones. It returns ErrUnsupported while a member below level 6 remains.
-func (c *Catalog) SetReplicas(ctx context.Context, actor string, n int) error {
-	if n < 1 || n > state.MaxReplicas {
-		return fmt.Errorf("set the number of copies: %w", oci.ErrUnsupported.Because("the number of copies must be from 1 to %d", state.MaxReplicas))
-	}
-	copies := int64(n)
-	_, err := c.write(ctx, &wire.Command{Actor: actor, Op: &wire.Command_Policy{Policy: &wire.Policy{Replicas: &copies}}})
-	return wrapWrite("set the number of copies", err)
-}

@@ -96,30 +96,42 @@ func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, mem
 	return true, wrapWrite(what, err)
 }
 
-// announceNoVoteLoop keeps this node's member record in line with Config.NoVote, and retries failed
-// writes. It checks at startup, and again when all members reach the feature level for NoVote.
-func (c *Catalog) announceNoVoteLoop(ctx context.Context) {
+// announceStandingLoop keeps this node's member record in line with Config.NoVote and Config.Domain,
+// and retries failed writes. It checks at startup and whenever the members change, which includes a
+// rise of the feature level.
+func (c *Catalog) announceStandingLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.noVoteCheckDue:
+		case <-c.standingCheckDue:
 		}
-		for !c.isNoVoteUpToDate() && ctx.Err() == nil {
-			if _, err := c.write(ctx, newStandingCommand(&wire.Standing{Id: c.cfg.ID, NoVote: &c.cfg.NoVote})); err != nil {
-				select {
-				case <-ctx.Done():
-				case <-time.After(c.cfg.Timing.Stable):
-				}
+		for op := c.unannouncedStanding(); op != nil && ctx.Err() == nil; op = c.unannouncedStanding() {
+			if _, err := c.write(ctx, newStandingCommand(op)); err != nil {
+				sleep(ctx, c.cfg.Timing.Stable)
 			}
 		}
 	}
 }
 
-// isNoVoteUpToDate reports whether there is nothing to announce: the member record matches
-// Config.NoVote, the feature level is too low, or this node is not a member.
-func (c *Catalog) isNoVoteUpToDate() bool {
-	members := c.state.Members()
+// unannouncedStanding returns the fields in which this node's member record differs from its
+// configuration, as far as the feature level can store them. It returns nil if there are none, or if
+// this node is not a member.
+func (c *Catalog) unannouncedStanding() *wire.Standing {
+	members, level := c.state.Members(), c.state.Level()
 	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID })
-	return at < 0 || members[at].NoVote == c.cfg.NoVote || c.state.Level() < state.LevelOptional
+	if at < 0 {
+		return nil
+	}
+	op := &wire.Standing{Id: c.cfg.ID}
+	if members[at].NoVote != c.cfg.NoVote && level >= state.LevelOptional {
+		op.NoVote = &c.cfg.NoVote
+	}
+	if members[at].Domain != c.cfg.Domain && level >= state.LevelZones {
+		op.Domain = &c.cfg.Domain
+	}
+	if op.NoVote == nil && op.Domain == nil {
+		return nil
+	}
+	return op
 }

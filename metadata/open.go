@@ -58,7 +58,7 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	c := &Catalog{
 		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: newTaskGroup(), openedAt: time.Now(),
 		barrierDue: make(chan struct{}, 1), membersChanged: make(chan struct{}, 1), reconcileDue: make(chan struct{}, 1),
-		noVoteCheckDue: make(chan struct{}, 1),
+		standingCheckDue: make(chan struct{}, 1),
 	}
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex}
@@ -100,7 +100,7 @@ func (c *Catalog) start() error {
 	}
 	c.publishMembers()
 	c.tasks.start(c.publishMembersLoop)
-	c.tasks.start(c.announceNoVoteLoop)
+	c.tasks.start(c.announceStandingLoop)
 	return nil
 }
 
@@ -299,7 +299,7 @@ func (c *Catalog) publishMembers() {
 	c.trans.heartbeats.updateZones(c.cfg.ID, members)
 	c.cfg.OnMembers(members, roster.Cluster)
 	c.disconnectRemovedMembers(members)
-	wake(c.noVoteCheckDue)
+	wake(c.standingCheckDue)
 }
 
 func (c *Catalog) publishMembersLoop(ctx context.Context) {

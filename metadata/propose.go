@@ -160,8 +160,8 @@ func marshalCommand(cmd *wire.Command) ([]byte, error) {
 // proposeAsLeader appends cmd to the log and waits until it is applied. It returns errNotLeader on
 // any other node.
 func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
-	if have := c.state.Level(); have != 0 && state.Needs(cmd) > have { // level 0 means no members yet
-		return proposalResult{}, oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet")
+	if err := c.checkFeatureLevel(cmd); err != nil {
+		return proposalResult{}, err
 	}
 	if c.raft.State() != raft.Leader {
 		return proposalResult{}, errNotLeader.WithDetail(c.leader())

@@ -72,6 +72,9 @@ type Config struct {
 	// TrustedProxies lists the addresses and CIDR networks of proxies whose X-Forwarded-For header
 	// is used as the client's address.
 	TrustedProxies []string
+	// FailureDomain names the machine or rack that the node shares with other nodes of its zone. If
+	// empty, the node is taken to fail independently of the others.
+	FailureDomain string
 	// Drain limits how long a shutdown waits for requests in progress.
 	Drain time.Duration
 
@@ -226,7 +229,7 @@ func (c *Config) parseTrustedProxies() (err error) {
 func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
 		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog,
-		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.SecretFile, &c.TagReads, &c.Deltas,
+		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas,
 	} {
 		*text = strings.TrimSpace(*text)
 	}
@@ -254,6 +257,9 @@ func (c Config) validate() error {
 	}
 	if !namePattern.MatchString(c.Zone) {
 		bad("--zone %q: use letters, digits, dots, dashes and underscores, at most 63", c.Zone)
+	}
+	if c.FailureDomain != "" && !namePattern.MatchString(c.FailureDomain) {
+		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 63", c.FailureDomain)
 	}
 	for _, l := range c.listenFlags() {
 		if _, port, err := net.SplitHostPort(l.addr); err != nil {

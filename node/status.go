@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -28,7 +29,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		TransfersTotal: snapshot.transferCount,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
-		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter},
+		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter, Survive: survivalGoal(c), MainZone: c.MainZone},
 		Health:  "ok",
 		Leader:  raft.Leader,
 		Term:    raft.Term,
@@ -71,6 +72,14 @@ func (n *Node) statusForClient(ctx context.Context, digests bool) Status {
 	return s
 }
 
+// survivalGoal returns the value of ClusterStatus.Survive for c.
+func survivalGoal(c metadata.Cluster) string {
+	if c.SurviveZone {
+		return admin.SurviveZone
+	}
+	return admin.SurviveNode
+}
+
 // placementStanding returns the value of MemberStatus.Standing for m: "in", "out" or "draining".
 func placementStanding(m metadata.Member) string {
 	switch {
@@ -86,7 +95,7 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 	alive := n.members.Alive()
 	out := []MemberStatus{}
 	for _, m := range n.catalog.Members() {
-		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote}
+		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote, FailureDomain: m.Domain}
 		if a, ok := snapshot.reports[m.ID]; ok {
 			state.Version, state.Level, state.Disk, state.CertificateExpires = a.Version, a.Level, a.Disk, a.CertificateExpires
 			if len(a.Failures) > 0 {

@@ -217,6 +217,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		Fatal:     n.fail,
 		OutAfter:  n.cfg.OutAfter,
 		NoVote:    n.cfg.NoVote,
+		Domain:    n.cfg.FailureDomain,
 		TagReads:  metadata.TagReads(n.cfg.TagReads),
 		Timing:    timing,
 		Log:       n.log,
@@ -306,7 +307,8 @@ func (n *Node) servePublic() (err error) {
 		Admin: api.Admin{
 			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
 			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
-			Sections: append(n.mirror.Sections(), n.prefetch.Section()),
+			ZoneTuner: n.catalog,
+			Sections:  append(n.mirror.Sections(), n.prefetch.Section()),
 		},
 		Auth:       n.auth,
 		Mirror:     n.mirror,

@@ -44,7 +44,17 @@ type ClusterStatus struct {
 	AllowSparse bool   `json:"allowSparse"`
 	// UntaggedAfter is how long an untagged manifest is kept. Zero means forever.
 	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
+	// Survive is the survival goal, SurviveNode or SurviveZone. Older nodes leave it empty.
+	Survive string `json:"survive,omitempty"`
+	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.
+	MainZone string `json:"main_zone,omitempty"`
 }
+
+// The values of ClusterStatus.Survive: the loss that a confirmed push must survive.
+const (
+	SurviveNode = "node"
+	SurviveZone = "zone"
+)
 
 // CopiesStatus summarises blob replication across the mesh. It sums the latest check
 // of each member that responded.
@@ -116,6 +126,8 @@ type MemberStatus struct {
 	// to a second. It is zero if the member did not respond.
 	ClockAhead time.Duration `json:"clockAhead,omitempty"`
 	NoVote     bool          `json:"noVote,omitempty"` // the member runs with --voter=false
+	// FailureDomain is the member's --failure-domain, once the feature level can store it.
+	FailureDomain string `json:"failure_domain,omitempty"`
 	// LastUp is when a member that is down was last seen. It is zero if the member went
 	// down before the responding node started.
 	LastUp time.Time `json:"lastUp,omitzero"`

@@ -71,6 +71,22 @@ func (c *Client) SetCopies(ctx context.Context, copies int) error {
 	return c.callNoResult(ctx, request{method: http.MethodPut, path: apiPrefix + "/settings/copies", query: url.Values{"value": {strconv.Itoa(copies)}}})
 }
 
+// SetSurvivalGoal sets the loss that a confirmed push must survive: admin.SurviveNode or
+// admin.SurviveZone.
+func (c *Client) SetSurvivalGoal(ctx context.Context, goal string) error {
+	return c.callNoResult(ctx, request{method: http.MethodPut, path: apiPrefix + "/settings/survive", query: url.Values{"value": {goal}}})
+}
+
+// SetMainZone sets the zone that should hold the leader, or clears the setting if zone is "". The
+// votes move in the background; Status shows the progress.
+func (c *Client) SetMainZone(ctx context.Context, zone string) error {
+	const path = apiPrefix + "/settings/main-zone"
+	if zone == "" {
+		return c.callNoResult(ctx, request{method: http.MethodDelete, path: path})
+	}
+	return c.callNoResult(ctx, request{method: http.MethodPut, path: path, query: url.Values{"value": {zone}}})
+}
+
 // StateHash returns the hash of this node's metadata.
 func (c *Client) StateHash(ctx context.Context) (admin.StateHash, error) {
 	return callJSON[admin.StateHash](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/statehash"})

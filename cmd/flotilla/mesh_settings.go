@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"time"
 
@@ -18,9 +20,11 @@ func meshSettingsCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "settings",
 		Short: "Show or change the settings of the whole mesh",
-		Long: `Show the settings that all nodes of the mesh share. To change the number of copies:
+		Long: `Show the settings that all nodes of the mesh share. To change one:
 
   flotilla settings set copies 3
+  flotilla settings set survive zone
+  flotilla settings set main-zone berlin
 
 The settings of one node are flags of flotilla serve.`,
 		Args: noArguments,
@@ -34,7 +38,7 @@ The settings of one node are flags of flotilla serve.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.AddCommand(setCopiesCommand())
+	c.AddCommand(setMeshSettingCommand())
 	return c
 }
 
@@ -43,43 +47,57 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	if s.UntaggedAfter > 0 {
 		keep = s.UntaggedAfter.Round(time.Second).String()
 	}
-	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla gc --keep-untagged\nallow-sparse   %v; it was set when the mesh was created\n", s.Replicas, keep, s.AllowSparse)
+	_, err := fmt.Fprintf(out, "copies         %d of each blob\nsurvive        %s\nmain-zone      %s\nkeep-untagged  %s; change it with flotilla gc --keep-untagged\nallow-sparse   %v; it was set when the mesh was created\n",
+		s.Replicas, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"), keep, s.AllowSparse)
 	return err
 }
 
-func setCopiesCommand() *cobra.Command {
+func setMeshSettingCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
-		Use:   "set copies NUMBER",
-		Short: "Change how many copies the mesh keeps of each blob",
-		Long: `Change how many copies the mesh keeps of each blob, from 1 to 15. Nodes start to
-create missing copies immediately, limited by --repair-rate; flotilla status shows the
-progress. If you lower the number, surplus copies become cached copies, and are evicted
-when space is needed.`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 2 || args[0] != "copies" {
-				return usageError{errors.New("use flotilla settings set copies NUMBER")}
-			}
-			if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
-				return usageError{fmt.Errorf("copies %q: must be a number from 1 to 15", args[1])}
-			}
-			return nil
-		},
+		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE)",
+		Short: "Change the number of copies, the survival goal or the main zone",
+		Long: `Change a setting of the whole mesh.
+
+copies NUMBER
+  How many copies the mesh keeps of each blob, from 1 to 15. Nodes start to create
+  missing copies immediately, limited by --repair-rate; flotilla status shows the
+  progress. If you lower the number, surplus copies become cached copies, and are
+  evicted when space is needed.
+
+survive node|zone
+  The loss that a confirmed push must survive. With zone, votes spread over the zones,
+  and a push is confirmed only when two zones have stored it. The default is node.
+
+main-zone ZONE
+  The zone that holds the leader, and the votes unless they are spread over zones.
+  An empty name ("") clears the setting.`,
+		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
-			copies, _ := strconv.Atoi(args[1]) // Args has checked it
-			if err := r.client().SetCopies(c.Context(), copies); err != nil {
+			name, value := args[0], args[1]
+			var err error
+			switch name {
+			case "copies":
+				copies, _ := strconv.Atoi(value) // Args has checked it
+				err = r.client().SetCopies(c.Context(), copies)
+			case "survive":
+				err = r.client().SetSurvivalGoal(c.Context(), value)
+			default:
+				err = r.client().SetMainZone(c.Context(), value)
+			}
+			if err != nil {
 				return err
 			}
 			s, err := r.client().Status(c.Context())
 			if err != nil {
-				return fmt.Errorf("the number of copies was set, but the status could not be read: %w", err)
+				return fmt.Errorf("%s was set, but the status could not be read: %w", name, err)
 			}
-			if n := countOwningMembers(s); n < s.Cluster.Replicas {
+			if n := countOwningMembers(s); name == "copies" && n < s.Cluster.Replicas {
 				fmt.Fprintf(c.ErrOrStderr(), "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
 			}
 			return printResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
-				_, err := fmt.Fprintf(out, "copies is now %d; flotilla status shows the progress\n", s.Replicas)
+				_, err := fmt.Fprintln(out, describeChangedSetting(name, s))
 				return err
 			})
 		},
@@ -87,6 +105,33 @@ when space is needed.`,
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
+}
+
+// checkMeshSetting validates the arguments of flotilla settings set.
+func checkMeshSetting(_ *cobra.Command, args []string) error {
+	switch {
+	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone"}, args[0]):
+		return usageError{errors.New("use flotilla settings set copies NUMBER, set survive node|zone, or set main-zone ZONE")}
+	case args[0] == "copies":
+		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
+			return usageError{fmt.Errorf("copies %q: must be a number from 1 to 15", args[1])}
+		}
+	case args[0] == "survive" && args[1] != admin.SurviveNode && args[1] != admin.SurviveZone:
+		return usageError{fmt.Errorf("survive %q: must be node or zone", args[1])}
+	}
+	return nil
+}
+
+func describeChangedSetting(name string, s admin.ClusterStatus) string {
+	switch {
+	case name == "copies":
+		return fmt.Sprintf("copies is now %d; flotilla status shows the progress", s.Replicas)
+	case name == "survive":
+		return fmt.Sprintf("survive is now %s; flotilla status shows the progress", s.Survive)
+	case s.MainZone == "":
+		return "main-zone is not set; the mesh chooses where the votes are"
+	}
+	return fmt.Sprintf("main-zone is now %s", s.MainZone)
 }
 
 // countOwningMembers returns the number of members that can own blobs.

@@ -101,6 +101,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringSliceVar(&cfg.Expect, "expect", nil, "names of the initial nodes; if they have no mesh yet, the alphabetically first creates it")
 	f.BoolVar(&cfg.Found, "found", false, "keep the new mesh that this node has created, although another mesh lists it as a member")
 	f.StringVar(&cfg.Zone, "zone", cfg.Zone, "site or datacenter of the node")
+	f.StringVar(&cfg.FailureDomain, "failure-domain", "", "machine or rack that the node shares with other nodes of its zone; votes and copies avoid sharing one")
 	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "when to transfer layers between zones as deltas: auto (on slow links), always or never")
 	f.StringVar(&cfg.ZoneRate, "zone-rate", cfg.ZoneRate, "bandwidth limit for blobs from each other zone, for all nodes of this zone together, in bytes per second (2MiB); at least 16KiB, or 0 for no limit")
 	f.Int64Var(&cfg.Weight, "weight", cfg.Weight, "share of the blobs that the node owns, in GiB; 0 for none (default: the size of the data disk)")

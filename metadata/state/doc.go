@@ -6,6 +6,7 @@
 //	rules.go                rules for blob links and members
 //	rules_manifest.go       rules for manifests, their references and tags
 //	rules_members.go        rules for blob ownership, voting and recovery
+//	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
 //	rules_expire.go         expiry of links, retention of untagged manifests
 //	rules_deadline.go       rejects commands that arrive too long after their upload
 //	rules_index.go          indexes added by feature level 2

@@ -4,7 +4,7 @@ import "github.com/flotilla-registry/flotilla/metadata/wire"
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 6
+const FeatureLevel = 7
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -24,16 +24,26 @@ const LevelOptional = 5
 // deadline fence.
 const LevelHistory = 6
 
+// LevelZones added the survival goal, the main zone and the members' failure domains
+// (rules_policy.go).
+const LevelZones = 7
+
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
 func Needs(cmd *wire.Command) uint32 {
 	switch op := cmd.Op.(type) {
 	case *wire.Command_Standing:
+		if op.Standing.Domain != nil { // an older member would store a different record
+			return LevelZones
+		}
 		if op.Standing.NoVote != nil { // an older member would store a different record
 			return LevelOptional
 		}
 		return LevelHealing
 	case *wire.Command_Policy:
+		if op.Policy.SurviveZone != nil || op.Policy.MainZone != nil { // an older member would turn off retention instead
+			return LevelZones
+		}
 		if op.Policy.Replicas != nil { // an older member would turn off retention instead
 			return LevelHistory
 		}

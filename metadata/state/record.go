@@ -106,10 +106,15 @@ func encodeCluster(c Cluster) []byte {
 	b = binary.AppendUvarint(b, uint64(c.Epoch))
 	b = binary.AppendUvarint(b, uint64(c.Replicas))
 	b = appendBool(b, c.AllowSparse)
-	if c.UntaggedAfter == 0 { // keep the level 1 encoding
+	hasZoneSettings := c.SurviveZone || c.MainZone != ""
+	if c.UntaggedAfter == 0 && !hasZoneSettings { // keep the level 1 encoding
 		return b
 	}
-	return binary.AppendUvarint(b, uint64(c.UntaggedAfter))
+	b = binary.AppendUvarint(b, uint64(c.UntaggedAfter))
+	if !hasZoneSettings { // keep the level 6 encoding
+		return b
+	}
+	return appendString(appendBool(b, c.SurviveZone), c.MainZone)
 }
 
 func decodeCluster(b []byte) (Cluster, error) {
@@ -117,6 +122,9 @@ func decodeCluster(b []byte) (Cluster, error) {
 	c := Cluster{ID: f.readString(), Epoch: Epoch(f.readUint()), Replicas: int(f.readUint()), AllowSparse: f.readBool()}
 	if len(f.b) > 0 {
 		c.UntaggedAfter = time.Duration(f.readInt())
+	}
+	if len(f.b) > 0 {
+		c.SurviveZone, c.MainZone = f.readBool(), f.readString()
 	}
 	return c, f.err()
 }
@@ -136,14 +144,18 @@ func (m memberRecord) encode() []byte {
 	b = binary.AppendUvarint(b, uint64(m.Weight))
 	b = binary.AppendUvarint(b, uint64(m.Level))
 	b = appendString(b, m.Address)
-	if !m.Out && !m.Draining && !m.NoVote { // keep the level 1 encoding
+	if !m.Out && !m.Draining && !m.NoVote && m.Domain == "" { // keep the level 1 encoding
 		return b
 	}
 	b = appendBool(appendBool(b, m.Out), m.Draining)
-	if !m.NoVote { // keep the level 4 encoding
+	if !m.NoVote && m.Domain == "" { // keep the level 4 encoding
 		return b
 	}
-	return appendBool(b, m.NoVote)
+	b = appendBool(b, m.NoVote)
+	if m.Domain == "" { // keep the level 6 encoding
+		return b
+	}
+	return appendString(b, m.Domain)
 }
 
 func decodeMember(id string, b []byte) (memberRecord, error) {
@@ -159,6 +171,9 @@ func decodeMember(id string, b []byte) (memberRecord, error) {
 	}
 	if len(f.b) > 0 {
 		m.NoVote = f.readBool()
+	}
+	if len(f.b) > 0 {
+		m.Domain = f.readString()
 	}
 	return m, f.err()
 }

@@ -170,7 +170,7 @@ func (t *tx) applyMember(op *wire.Member) (decision, error) {
 		m.Member = Member{
 			Name: op.Name, Key: op.Key, Zone: op.Zone,
 			Weight: op.Weight, Level: op.Level, Address: op.Address,
-			Out: was.Out, Draining: was.Draining, NoVote: was.NoVote,
+			Out: was.Out, Draining: was.Draining, NoVote: was.NoVote, Domain: was.Domain,
 		}
 	}
 	return decision{}, t.batch.Set(memberKey(op.Id), m.encode(), nil)

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"time"
-
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/metadata/wire"
@@ -196,24 +194,4 @@ func untaggedSince(r pebble.Reader, repo string, d rawDigest) (since int64, ok b
 		return err
 	})
 	return since, ok, err
-}
-
-// MaxReplicas is the largest number of copies of each blob.
-const MaxReplicas = 15
-
-// applyPolicy sets either the retention of untagged manifests or the number of copies of each blob.
-func (t *tx) applyPolicy(op *wire.Policy) (decision, error) {
-	if op.UntaggedAfter < 0 || t.cluster.ID == "" {
-		return decision{verdict: badRequest}, nil
-	}
-	switch {
-	case op.Replicas == nil:
-		t.cluster.UntaggedAfter = time.Duration(op.UntaggedAfter)
-	case *op.Replicas < 1 || *op.Replicas > MaxReplicas:
-		return decision{verdict: badRequest}, nil
-	default:
-		t.cluster.Replicas = int(*op.Replicas)
-	}
-	t.membersChanged = true
-	return decision{}, t.batch.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil)
 }

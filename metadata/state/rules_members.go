@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// applyStanding updates a member's Out, Draining and NoVote flags. It rejects a change that would
+// applyStanding updates a member's Out, Draining, NoVote and Domain. It rejects a change that would
 // leave no member owning blobs.
 func (t *tx) applyStanding(op *wire.Standing) (decision, error) {
-	if !isValidName(op.Id, maxIDLen) {
+	if !isValidName(op.Id, maxIDLen) || op.GetDomain() != "" && !isValidName(op.GetDomain(), maxIDLen) {
 		return decision{verdict: badRequest}, nil
 	}
 	var m *Member
@@ -37,6 +37,9 @@ func (t *tx) applyStanding(op *wire.Standing) (decision, error) {
 	}
 	if op.NoVote != nil {
 		m.NoVote = *op.NoVote
+	}
+	if op.Domain != nil {
+		m.Domain = *op.Domain
 	}
 	if owned && !m.Owns() && !hasOtherOwner {
 		return decision{verdict: lastOwner}, nil

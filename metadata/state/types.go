@@ -15,6 +15,9 @@ type Cluster struct {
 	AllowSparse bool   // images may be pushed before their blobs
 
 	UntaggedAfter time.Duration // retention of untagged manifests; 0 keeps them forever
+
+	SurviveZone bool   // a push is confirmed only when it is durable in two zones, and votes spread over zones
+	MainZone    string // zone that should hold the leader; "" leaves the choice to the voter plan
 }
 
 // Member is a node as recorded in the log.
@@ -33,6 +36,15 @@ type Member struct {
 	Draining bool // an operator is taking the member out of service
 
 	NoVote bool // the member does not vote unless no other member can
+
+	// Domain names the machine or rack whose failure takes the member down together with others. It
+	// is compared only within a zone. "" means that the member shares a domain with no other.
+	Domain string
+}
+
+// SharesDomain reports whether m and other are different members in the same failure domain.
+func (m Member) SharesDomain(other Member) bool {
+	return m.ID != other.ID && m.Domain != "" && m.Domain == other.Domain && m.Zone == other.Zone
 }
 
 // Owns reports whether m is eligible to own blobs.

@@ -38,6 +38,11 @@ const (
 	tagImmutable
 	tagsMismatch
 	deadlineMissed
+	goalNeedsCopies
+	tooFewCopies
+	tooFewZones
+	zoneUnknown
+	zoneCannotLead
 )
 
 // decision is a verdict with the details that the client receives.
@@ -113,6 +118,16 @@ func (d decision) toResult() *Result {
 		r.Err = oci.ErrDenied.Because("tag %s is immutable", d.tag)
 	case deadlineMissed:
 		r.Err = oci.ErrOverdue
+	case goalNeedsCopies:
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes at least 2 copies of each blob: run flotilla settings set survive node first")
+	case tooFewCopies:
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes at least 2 copies of each blob: run flotilla settings set copies 2 first")
+	case tooFewZones:
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes nodes that own blobs in at least 2 zones: join a node with another --zone first")
+	case zoneUnknown:
+		r.Err = oci.ErrDenied.Because("no member is in this zone: flotilla status lists the zones")
+	case zoneCannotLead:
+		r.Err = oci.ErrDenied.Because("no member of this zone can lead: each runs with --voter=false or --weight 0, or is draining")
 	default: // a verdict of a newer version, received in a snapshot
 		r.Err = oci.ErrDenied.Because("refused")
 	}

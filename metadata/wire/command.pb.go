@@ -1081,13 +1081,14 @@ func (x *Lost) GetFound() bool {
 
 // Standing says whether a member owns blobs: one that is out, or draining, does
 // not. The leader says the one and people the other, so what is absent stays. The
-// member itself says that it is to have no vote.
+// member itself says that it is to have no vote, and names its failure domain.
 type Standing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Out           *bool                  `protobuf:"varint,2,opt,name=out,proto3,oneof" json:"out,omitempty"`
 	Draining      *bool                  `protobuf:"varint,3,opt,name=draining,proto3,oneof" json:"draining,omitempty"`
 	NoVote        *bool                  `protobuf:"varint,4,opt,name=no_vote,json=noVote,proto3,oneof" json:"no_vote,omitempty"` // level 5
+	Domain        *string                `protobuf:"bytes,5,opt,name=domain,proto3,oneof" json:"domain,omitempty"`                // level 7; "" is a failure domain of the member's own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1150,11 +1151,20 @@ func (x *Standing) GetNoVote() bool {
 	return false
 }
 
+func (x *Standing) GetDomain() string {
+	if x != nil && x.Domain != nil {
+		return *x.Domain
+	}
+	return ""
+}
+
 // Policy is what the mesh does with names by itself.
 type Policy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	UntaggedAfter int64                  `protobuf:"varint,1,opt,name=untagged_after,json=untaggedAfter,proto3" json:"untagged_after,omitempty"` // nanoseconds that a manifest without a tag is kept; 0 keeps it for ever
 	Replicas      *int64                 `protobuf:"varint,2,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`                          // level 6; the new number of copies of each blob, and nothing else changes
+	SurviveZone   *bool                  `protobuf:"varint,3,opt,name=survive_zone,json=surviveZone,proto3,oneof" json:"survive_zone,omitempty"` // level 7; whether pushes must survive the loss of a zone, and nothing else changes
+	MainZone      *string                `protobuf:"bytes,4,opt,name=main_zone,json=mainZone,proto3,oneof" json:"main_zone,omitempty"`           // level 7; the zone that should lead, or "" for none, and nothing else changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1201,6 +1211,20 @@ func (x *Policy) GetReplicas() int64 {
 		return *x.Replicas
 	}
 	return 0
+}
+
+func (x *Policy) GetSurviveZone() bool {
+	if x != nil && x.SurviveZone != nil {
+		return *x.SurviveZone
+	}
+	return false
+}
+
+func (x *Policy) GetMainZone() string {
+	if x != nil && x.MainZone != nil {
+		return *x.MainZone
+	}
+	return ""
 }
 
 // Recover begins a new epoch after the quorum was lost permanently: members that
@@ -1572,20 +1596,27 @@ const file_command_proto_rawDesc = "" +
 	"\x04Lost\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x03R\x05since\x12\x14\n" +
-	"\x05found\x18\x03 \x01(\bR\x05found\"\x91\x01\n" +
+	"\x05found\x18\x03 \x01(\bR\x05found\"\xb9\x01\n" +
 	"\bStanding\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x15\n" +
 	"\x03out\x18\x02 \x01(\bH\x00R\x03out\x88\x01\x01\x12\x1f\n" +
 	"\bdraining\x18\x03 \x01(\bH\x01R\bdraining\x88\x01\x01\x12\x1c\n" +
-	"\ano_vote\x18\x04 \x01(\bH\x02R\x06noVote\x88\x01\x01B\x06\n" +
+	"\ano_vote\x18\x04 \x01(\bH\x02R\x06noVote\x88\x01\x01\x12\x1b\n" +
+	"\x06domain\x18\x05 \x01(\tH\x03R\x06domain\x88\x01\x01B\x06\n" +
 	"\x04_outB\v\n" +
 	"\t_drainingB\n" +
 	"\n" +
-	"\b_no_vote\"]\n" +
+	"\b_no_voteB\t\n" +
+	"\a_domain\"\xc6\x01\n" +
 	"\x06Policy\x12%\n" +
 	"\x0euntagged_after\x18\x01 \x01(\x03R\runtaggedAfter\x12\x1f\n" +
-	"\breplicas\x18\x02 \x01(\x03H\x00R\breplicas\x88\x01\x01B\v\n" +
-	"\t_replicas\"3\n" +
+	"\breplicas\x18\x02 \x01(\x03H\x00R\breplicas\x88\x01\x01\x12&\n" +
+	"\fsurvive_zone\x18\x03 \x01(\bH\x01R\vsurviveZone\x88\x01\x01\x12 \n" +
+	"\tmain_zone\x18\x04 \x01(\tH\x02R\bmainZone\x88\x01\x01B\v\n" +
+	"\t_replicasB\x0f\n" +
+	"\r_survive_zoneB\f\n" +
+	"\n" +
+	"_main_zone\"3\n" +
 	"\aRecover\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04keep\x18\x02 \x03(\tR\x04keep\"@\n" +

@@ -1,0 +1,48 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"unicode/utf8"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// ZoneTuner changes the mesh-wide settings about zones.
+type ZoneTuner interface {
+	// SetSurviveZone sets whether a confirmed push must survive the loss of a zone.
+	SetSurviveZone(ctx context.Context, actor string, on bool) error
+	// SetMainZone sets the zone that should hold the leader. "" leaves the choice to the mesh.
+	SetMainZone(ctx context.Context, actor, zone string) error
+}
+
+// maxZoneLen is the longest name of a zone, in bytes.
+const maxZoneLen = 63
+
+// setSurvivalGoal handles PUT /flotilla/v1/settings/survive?value=zone.
+func (s *server) setSurvivalGoal(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.ZoneTuner == nil {
+		return oci.ErrUnsupported
+	}
+	goal := r.URL.Query().Get("value")
+	if goal != admin.SurviveNode && goal != admin.SurviveZone {
+		return oci.ErrUnsupported.Because("value must be node or zone")
+	}
+	return writeAccepted(w, s.Admin.SetSurviveZone(r.Context(), requestStateFrom(r).accountName, goal == admin.SurviveZone))
+}
+
+// setMainZone handles PUT /flotilla/v1/settings/main-zone?value=b, and DELETE, which clears the
+// setting.
+func (s *server) setMainZone(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.ZoneTuner == nil {
+		return oci.ErrUnsupported
+	}
+	zone := ""
+	if r.Method == http.MethodPut {
+		if zone = r.URL.Query().Get("value"); zone == "" || len(zone) > maxZoneLen || !utf8.ValidString(zone) {
+			return oci.ErrUnsupported.Because("value must be the name of a zone")
+		}
+	}
+	return writeAccepted(w, s.Admin.SetMainZone(r.Context(), requestStateFrom(r).accountName, zone))
+}
