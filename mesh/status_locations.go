@@ -39,7 +39,7 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	answered := make([]bool, len(nodes))
 	b.forEachLiveNode(nodes, func(i int, node string) {
 		var err error
-		if held[i], err = b.listHeldBy(ctx, node, ds); err != nil {
+		if held[i], err = b.HeldBy(ctx, node, ds); err != nil {
 			b.log.Debug("a member does not say what it holds", "node", node, "error", err, "request", oci.RequestID(ctx))
 		}
 		answered[i] = err == nil
@@ -59,8 +59,9 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	return w, nil
 }
 
-// listHeldBy returns those of ds that node holds. With an error, the result may be partial.
-func (b *Blobs) listHeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
+// HeldBy returns those of ds that a member, which may be this node, holds durably. With an error,
+// the result may be partial.
+func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
 	for part := range slices.Chunk(ds, maxHoldingsDigests) {
 		yes, err := b.holdingsOfAnyMember(ctx, node, part)

@@ -21,6 +21,8 @@ type Status struct {
 	Votes   VotesStatus    `json:"votes"`
 	Zones   []ZoneTraffic  `json:"zones,omitempty"`
 	Members []MemberStatus `json:"members"`
+	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
+	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`
 	// Transfers lists running blob transfers to the members that responded, ordered by
 	// remaining bytes, largest first. The list is cut at mesh.MaxTransfers entries.
 	Transfers []TransferStatus `json:"transfers"`
@@ -56,8 +58,8 @@ const (
 	SurviveZone = "zone"
 )
 
-// CopiesStatus summarises blob replication across the mesh. It sums the latest check
-// of each member that responded.
+// CopiesStatus summarises blob replication across the mesh. It sums the counts of the
+// members that responded.
 type CopiesStatus struct {
 	At          time.Time     `json:"at"`      // time of the oldest check; zero before the first check
 	Blobs       int64         `json:"blobs"`   // blobs that some repository references
@@ -71,6 +73,27 @@ type CopiesStatus struct {
 	Silent      []string      `json:"silent,omitempty"` // names of members that did not respond
 	// UnkeptAt names the members that lack the blobs counted in Unkept.
 	UnkeptAt []string `json:"unkeptAt,omitempty"`
+	// Unavailable counts the blobs that no live member holds, but a member that is down may.
+	Unavailable int64 `json:"unavailable,omitempty"`
+	// Unknown says why Short, OneZone, Lost and Unavailable may be out of date. If it is empty,
+	// they cover every push that was confirmed before the request.
+	Unknown string `json:"unknown,omitempty"`
+}
+
+// ZoneStatus tells what the loss of one zone would cost.
+type ZoneStatus struct {
+	Name          string `json:"name"`
+	Members       int    `json:"members"`
+	Up            int    `json:"up"`
+	PushesSurvive bool   `json:"pushesSurvive"` // the other zones would go on accepting pushes
+	// OnlyHere counts the confirmed blobs that have no live copy outside the zone. It is nil if
+	// the number is unknown, and may be too high, but not too low.
+	OnlyHere *int64 `json:"onlyHere"`
+	// OnlyHereSince is since when the oldest of these blobs has had no such copy.
+	OnlyHereSince time.Time `json:"onlyHereSince,omitzero"`
+	// LogLag is how many committed log entries the zone's most current member has yet to apply.
+	// It is nil if no member of the zone reported it, or there is no leader.
+	LogLag *uint64 `json:"logLag"`
 }
 
 // VotesStatus reports how many more voters may fail before pushes stop. A voter that
@@ -131,6 +154,9 @@ type MemberStatus struct {
 	// LastUp is when a member that is down was last seen. It is zero if the member went
 	// down before the responding node started.
 	LastUp time.Time `json:"lastUp,omitzero"`
+	// SoleCopies counts the blobs that have no live copy on another member, and that this member
+	// holds or, if it is down, may hold. It is nil if the number is unknown.
+	SoleCopies *int64 `json:"soleCopies,omitempty"`
 
 	// The member reports the remaining fields itself. They are empty if it did not
 	// respond, or if its version is too old to report them.
