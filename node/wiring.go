@@ -236,14 +236,14 @@ func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
 	n.storeAddrHints(members)
 	roster := make([]mesh.RosterMember, len(members))
 	for i, m := range members {
-		roster[i] = mesh.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining}
+		roster[i] = mesh.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining, Domain: m.Domain, NoVote: m.NoVote}
 		n.wasMember = n.wasMember || m.ID == n.id()
 	}
 	if n.wasMember && !slices.ContainsFunc(members, func(m metadata.Member) bool { return m.ID == n.id() }) {
 		n.fail(ErrRemoved)
 		return
 	}
-	n.members.SetRoster(roster, c.Replicas)
+	n.members.SetRosterAndGoal(roster, c.Replicas, c.SurviveZone)
 }
 
 func (n *Node) storeAddrHints(members []metadata.Member) {

@@ -94,6 +94,9 @@ type RosterMember struct {
 	Weight   uint32
 	Draining bool // an operator is taking it out of service
 	Out      bool // it has been down for a long time
+
+	Domain string // machine or rack within the zone; may be empty
+	NoVote bool   // it must never vote, so it is not a witness
 }
 
 // Members is this node's view of the mesh. It is safe for concurrent use. Only Join, UpdateMeta,
@@ -118,6 +121,7 @@ type Members struct {
 	entries       map[string]*peerState
 	roster        []RosterMember
 	replicas      int
+	survivesZone  bool
 	cloneConflict addressConflict // a clone of this node; see recordClone
 	graceEnded    bool
 	changed       chan struct{}
@@ -247,9 +251,15 @@ func (m *Members) Ring() *ring.Ring { return m.ring.Load() }
 
 // SetRoster sets the members of the mesh and the number of copies per blob.
 func (m *Members) SetRoster(roster []RosterMember, replicas int) {
+	m.SetRosterAndGoal(roster, replicas, false)
+}
+
+// SetRosterAndGoal is like SetRoster, and also sets whether blobs are placed to survive the loss of
+// a zone.
+func (m *Members) SetRosterAndGoal(roster []RosterMember, replicas int, survivesZone bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.roster, m.replicas = slices.Clone(roster), replicas
+	m.roster, m.replicas, m.survivesZone = slices.Clone(roster), replicas, survivesZone
 	if slices.ContainsFunc(roster, func(r RosterMember) bool { return r.ID == m.id }) {
 		// Forget dead nodes that were removed, so that rejoinLoop stops trying them.
 		maps.DeleteFunc(m.entries, func(id string, e *peerState) bool { return !e.alive && !m.isInRoster(id) })
@@ -381,6 +391,11 @@ func (m *Members) rebuildRing() {
 			nodes[i].Weight = 0
 		}
 		nodes[i].Leaves, nodes[i].Out = r.Draining, r.Out
+		nodes[i].Domain, nodes[i].IsWitness = r.Domain, r.Weight == 0 && !r.NoVote && !r.Draining && !r.Out
 	}
-	m.ring.Store(ring.New(nodes, m.replicas))
+	placement := ring.New(nodes, m.replicas)
+	if m.survivesZone {
+		placement = placement.WithZoneSurvival()
+	}
+	m.ring.Store(placement)
 }

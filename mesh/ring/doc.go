@@ -11,6 +11,10 @@
 // moves. The previous owners of a blob are therefore next in rank, where readers look
 // after the owners.
 //
+// The owners span two zones if there are two. With [Ring.WithZoneSurvival] they are taken
+// from each zone in turn. [WriteQuorum] says which copies confirm a push, for both the
+// push and the status report.
+//
 // The golden vectors in the tests must not change: a different function would move
 // every blob of every mesh.
 package ring

@@ -22,6 +22,14 @@ type Node struct {
 	Down   bool   // gossip reports it down; it still owns its blobs, but is asked last
 	Leaves bool   // it is draining, so its copies are temporary
 	Out    bool   // it has been down for a long time, and other nodes have taken over its blobs
+
+	Domain    string // machine or rack within the zone; "" is a failure domain of its own
+	IsWitness bool   // it is in service without weight and may vote, so it can stand in for a zone
+}
+
+// SharesDomain reports whether one failure within a zone takes down both nodes.
+func (n Node) SharesDomain(other Node) bool {
+	return n.ID == other.ID || n.Domain != "" && n.Domain == other.Domain && n.Zone == other.Zone
 }
 
 // Source is a node to ask for a blob.
@@ -34,6 +42,8 @@ type Source struct {
 type Ring struct {
 	nodes    []seededNode
 	replicas int
+
+	survivesZone bool // see WithZoneSurvival
 }
 
 type seededNode struct {
@@ -57,6 +67,12 @@ func New(nodes []Node, replicas int) *Ring {
 	return r
 }
 
+// WithZoneSurvival returns a ring of the same nodes for a mesh that must survive the loss of a zone.
+// Its owners are spread evenly over zones and failure domains, and its WriteQuorum spans two zones.
+func (r *Ring) WithZoneSurvival() *Ring {
+	return &Ring{nodes: r.nodes, replicas: r.replicas, survivesZone: true}
+}
+
 // Replicas returns how many copies of each blob the ring keeps.
 func (r *Ring) Replicas() int { return r.replicas }
 
@@ -64,10 +80,18 @@ func (r *Ring) Replicas() int { return r.replicas }
 // agree on the owners of every blob, even if they disagree on which nodes are down.
 func (r *Ring) Fingerprint() string {
 	lines := []string{strconv.Itoa(r.replicas)}
+	if r.survivesZone {
+		lines[0] += " survive zone"
+	}
 	for _, n := range r.nodes {
-		if n.Weight > 0 {
-			lines = append(lines, fmt.Sprintf("%q %q %d", n.ID, n.Zone, n.Weight))
+		if n.Weight == 0 {
+			continue
 		}
+		line := fmt.Sprintf("%q %q %d", n.ID, n.Zone, n.Weight)
+		if r.survivesZone { // only then do failure domains affect ownership
+			line += " " + strconv.Quote(n.Domain)
+		}
+		lines = append(lines, line)
 	}
 	slices.Sort(lines[1:])
 	sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
@@ -98,7 +122,11 @@ func (r *Ring) Node(id string) (Node, bool) {
 // when membership changes.
 func (r *Ring) Rank(d digest.Digest) []Node {
 	ranked := r.sortByScore(d, func(n Node) uint32 { return n.Weight })
-	r.spreadAcrossZones(ranked)
+	if r.survivesZone {
+		r.spreadEvenly(ranked)
+	} else {
+		r.spreadAcrossZones(ranked)
+	}
 	return ranked
 }
 
@@ -106,6 +134,30 @@ func (r *Ring) Rank(d digest.Digest) []Node {
 func (r *Ring) Owners(d digest.Digest) []Node {
 	ranked := r.Rank(d)
 	return ranked[:min(r.replicas, len(ranked))]
+}
+
+// Spare returns the node that keeps an extra copy of d because all owners share one failure domain:
+// the best node outside that domain. Only a push sends it that copy, so naming domains moves no blob.
+func (r *Ring) Spare(d digest.Digest) (Node, bool) {
+	if r.replicas < 2 || !slices.ContainsFunc(r.nodes, func(n seededNode) bool { return n.Domain != "" }) {
+		return Node{}, false
+	}
+	ranked := r.Rank(d)
+	if i := slices.IndexFunc(ranked, func(n Node) bool { return !n.SharesDomain(ranked[0]) }); i >= r.replicas {
+		return ranked[i], true
+	}
+	return Node{}, false
+}
+
+// NeedsCopyOn reports whether evicting n's copy of d, which n does not own, would leave the blob in
+// one failure domain, or in one zone of a mesh that must survive a zone. The latter happens when a
+// node of the second zone has returned, but is still recorded as out.
+func (r *Ring) NeedsCopyOn(d digest.Digest, n Node) bool {
+	if spare, ok := r.Spare(d); ok && spare.ID == n.ID {
+		return true
+	}
+	return r.survivesZone && n.Out && r.WriteQuorum().Zones < 2 &&
+		!slices.ContainsFunc(r.Owners(d), func(o Node) bool { return o.Zone == n.Zone })
 }
 
 // Gateway returns the nodes of zone in order of preference for fetching d on the zone's behalf. It
@@ -187,6 +239,31 @@ func (r *Ring) spreadAcrossZones(ranked []Node) {
 	best := ranked[other]
 	copy(ranked[last+1:other+1], ranked[last:other])
 	ranked[last] = best
+}
+
+// spreadEvenly picks each owner from the zone that has the fewest so far, and within it from the
+// failure domain that has the fewest. The other nodes keep their order.
+func (r *Ring) spreadEvenly(ranked []Node) {
+	for next := 1; next < min(r.replicas, len(ranked)); next++ {
+		best, fewest := next, [2]int{math.MaxInt}
+		for i := next; i < len(ranked); i++ {
+			var shared [2]int // owners so far in the node's zone, and in its domain
+			for _, owner := range ranked[:next] {
+				if owner.Zone == ranked[i].Zone {
+					shared[0]++
+				}
+				if owner.SharesDomain(ranked[i]) {
+					shared[1]++
+				}
+			}
+			if slices.Compare(shared[:], fewest[:]) < 0 {
+				best, fewest = i, shared
+			}
+		}
+		owner := ranked[best]
+		copy(ranked[next+1:best+1], ranked[next:best])
+		ranked[next] = owner
+	}
 }
 
 // sortByScore returns the nodes with a positive weight, sorted by their score for d. Ties have a

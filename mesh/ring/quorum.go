@@ -1,0 +1,63 @@
+package ring
+
+import "slices"
+
+// WriteQuorum says which durable copies of a blob confirm a push.
+type WriteQuorum struct {
+	Copies int
+	Zones  int // zones that the copies must span; 0 if they may all be in one
+}
+
+// WriteQuorum returns the copies that a push waits for. They depend only on what Raft has recorded:
+// a node or a zone that gossip sees as down does not lower them.
+func (r *Ring) WriteQuorum() WriteQuorum {
+	owners, zones := 0, map[string]bool{}
+	for _, n := range r.nodes {
+		if n.Weight > 0 {
+			owners++
+			zones[n.Zone] = true
+		}
+	}
+	q := WriteQuorum{Copies: max(1, min(2, r.replicas, owners))}
+	if r.survivesZone && len(zones) > 1 {
+		q.Zones = q.Copies
+	}
+	return q
+}
+
+// Missing returns how many more copies the quorum needs, given the distinct nodes that have one.
+//
+// The copy of a node that does not own the blob counts, because no copy is evicted before all owners
+// have confirmed theirs. The copy of a draining node does not count: the drain may have found
+// everything handed over before the push, and the node may be gone after it. A zone counts only
+// through a node with weight or a witness, because other sites may be offline for weeks.
+func (q WriteQuorum) Missing(holders []Node) int {
+	copies, zones := 0, map[string]bool{}
+	for _, n := range holders {
+		if n.Leaves {
+			continue
+		}
+		copies++
+		if n.Weight > 0 || n.IsWitness {
+			zones[n.Zone] = true
+		}
+	}
+	return max(0, q.Copies-copies, q.Zones-len(zones))
+}
+
+// StandIns returns the witnesses, which store a confirming copy while the owners of a second zone
+// cannot be reached. It returns nil if the quorum needs only one zone.
+func (r *Ring) StandIns() []Node {
+	if r.WriteQuorum().Zones < 2 {
+		return nil
+	}
+	return slices.DeleteFunc(r.Nodes(), func(n Node) bool { return !n.IsWitness })
+}
+
+// CanConfirmPush reports whether a push through the node via can reach its WriteQuorum while only
+// via and the nodes that isUp accepts are running.
+func (r *Ring) CanConfirmPush(via Node, isUp func(Node) bool) bool {
+	owners := slices.DeleteFunc(r.Nodes(), func(n Node) bool { return n.Weight == 0 })
+	others := slices.DeleteFunc(append(owners, r.StandIns()...), func(n Node) bool { return n.ID == via.ID || !isUp(n) })
+	return r.WriteQuorum().Missing(append(others, via)) == 0
+}
