@@ -3,6 +3,7 @@
 // only package oci, so a client that uses it links neither Raft nor a storage engine.
 //
 //	status.go     the status of the mesh, its members, voters and transfers
+//	links.go      broken links, and the losses that pushes survive
 //	traffic.go    traffic between zones
 //	storage.go    garbage collection, restore and the state hash
 //	accounts.go   accounts, and the result of applying a configuration document

@@ -23,6 +23,10 @@ type Status struct {
 	Members []MemberStatus `json:"members"`
 	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
 	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`
+	// BrokenLinks lists the pairs of members that are up but cannot connect, sorted by zones and
+	// names. The list is cut at MaxBrokenLinks entries, and BrokenLinksTotal counts all.
+	BrokenLinks      []BrokenLink `json:"brokenLinks,omitempty"`
+	BrokenLinksTotal int          `json:"brokenLinksTotal,omitempty"`
 	// Transfers lists running blob transfers to the members that responded, ordered by
 	// remaining bytes, largest first. The list is cut at mesh.MaxTransfers entries.
 	Transfers []TransferStatus `json:"transfers"`
@@ -107,6 +111,9 @@ type VotesStatus struct {
 	Spare int `json:"spare"`
 	// NeededZones lists each zone whose loss alone would stop pushes.
 	NeededZones []string `json:"neededZones,omitempty"`
+	// Survives lists the losses that pushes survive. Unlike Spare, it also counts the nodes that
+	// store blobs, and broken links.
+	Survives Survival `json:"survives"`
 }
 
 // TransferStatus is a running transfer of a blob to the member that requested it. A
@@ -151,6 +158,9 @@ type MemberStatus struct {
 	NoVote     bool          `json:"noVote,omitempty"` // the member runs with --voter=false
 	// FailureDomain is the member's --failure-domain, once the feature level can store it.
 	FailureDomain string `json:"failure_domain,omitempty"`
+	// Behind is true if the member is up, but reports that it has not heard from a leader for
+	// ten seconds.
+	Behind bool `json:"behind,omitempty"`
 	// LastUp is when a member that is down was last seen. It is zero if the member went
 	// down before the responding node started.
 	LastUp time.Time `json:"lastUp,omitzero"`

@@ -5,6 +5,7 @@
 //	memberlist.go  memberlist's configuration, transport and delegates
 //	join.go        joins, rejoins after a partition, and the file of known members
 //	meta.go        the metadata that a node announces
+//	report.go      a short text that a node publishes with its metadata
 //	conflicts.go   detects one node ID at two addresses
 //	log.go         forwards memberlist's log, and detects blocked UDP
 //

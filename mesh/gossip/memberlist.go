@@ -307,7 +307,7 @@ func (m *Members) handleNodeAlive(n *memberlist.Node) {
 	}
 	wasLive := ok && m.isLivePeer(e)
 	e.Peer, e.alive, e.seen, e.hasPendingAddr = p, true, true, false
-	e.accepted, e.refutedAddr = p, ""
+	e.accepted, e.refutedAddr, e.report = p, "", parseReport(n.Meta)
 	isLive := m.isLivePeer(e)
 	if isLive && !wasLive {
 		m.log.Info("node is up", "node", p.Name, "id", p.ID, "zone", p.Zone, "address", p.Gossip)

@@ -100,7 +100,7 @@ type RosterMember struct {
 }
 
 // Members is this node's view of the mesh. It is safe for concurrent use. Only Join, UpdateMeta,
-// Leave and Close can block.
+// PublishReport, Leave and Close can block.
 type Members struct {
 	id        string
 	log       *slog.Logger
@@ -118,6 +118,7 @@ type Members struct {
 	mu            sync.Mutex
 	meta          Meta
 	encodedMeta   []byte
+	report        string // see PublishReport
 	entries       map[string]*peerState
 	roster        []RosterMember
 	replicas      int
@@ -127,7 +128,7 @@ type Members struct {
 	changed       chan struct{}
 	closed        bool
 
-	lifecycleMu sync.Mutex // serializes UpdateMeta, Leave and Close
+	lifecycleMu sync.Mutex // serializes UpdateMeta, PublishReport, Leave and Close
 	cancel      context.CancelFunc
 	tasks       sync.WaitGroup
 	dirty       chan struct{} // signals that the state file may be out of date
@@ -141,6 +142,8 @@ type peerState struct {
 	seen           bool // seen since Start, not just loaded from the state file
 	hasPendingAddr bool // Peer has a new address that memberlist has not accepted yet; see handleAddressConflict
 	warnedForeign  bool // the warning that it belongs to another mesh has been logged
+
+	report string // what it last passed to PublishReport
 
 	accepted    Peer   // the announcement that memberlist currently holds
 	refutedAddr string // a conflicting gossip address that is ignored; see handleProbeAck
@@ -288,6 +291,9 @@ func (m *Members) UpdateMeta(ctx context.Context, meta Meta) error {
 		return errClosed
 	}
 	m.mu.Lock()
+	if withReport, fits := encodeWithReport(meta, m.report); fits {
+		encoded = withReport
+	}
 	m.meta, m.encodedMeta = meta, encoded
 	m.publishChange()
 	m.mu.Unlock()
