@@ -23,6 +23,10 @@ type Dialer struct {
 	// Missed, if set, is called when Dial fails to connect, which may mean that the node's address
 	// is stale.
 	Missed func(id string)
+
+	// Connect, if set, opens the connection over which Dial runs TLS, in place of a direct TCP
+	// connection. The handshake verifies the other end, whichever route Connect takes.
+	Connect func(ctx context.Context, id, addr string) (net.Conn, error)
 }
 
 // Dial connects to the node with this id and verifies its identity. If strict is set, the node must
@@ -32,7 +36,11 @@ func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.C
 	if !ok {
 		return nil, fmt.Errorf("dial node %s: no address known", id)
 	}
-	conn, err := d.DialAddr(ctx, addr, proto, func(who Identity, _ string) error {
+	connect := dialTCP
+	if d.Connect != nil {
+		connect = func(ctx context.Context, addr string) (net.Conn, error) { return d.Connect(ctx, id, addr) }
+	}
+	conn, err := d.dialWith(ctx, connect, addr, proto, func(who Identity, _ string) error {
 		switch who.ID {
 		case id:
 		case d.Trust.id:
@@ -54,7 +62,16 @@ func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.C
 // DialAddr connects to whichever node listens at addr. check can reject that node during the
 // handshake.
 func (d *Dialer) DialAddr(ctx context.Context, addr, proto string, check func(Identity, string) error) (net.Conn, error) {
-	conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
+	return d.dialWith(ctx, dialTCP, addr, proto, check)
+}
+
+func dialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	return (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
+}
+
+// dialWith opens a connection to addr with connect, and performs the handshake.
+func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, string) (net.Conn, error), addr, proto string, check func(Identity, string) error) (net.Conn, error) {
+	conn, err := connect(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("dial peer: %w", err)
 	}
