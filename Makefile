@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults-mutants lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-mutants lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -54,6 +54,9 @@ release-check: ## run the slow checks that .ci/run leaves out or shortens, and s
 
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/vuln.sh
+
+tools: ## compile the clients and registries that the checks below use
+	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
 
 conformance: ## run the distribution specification's tests through three nodes at once
 	@deploy/test/conformance.sh

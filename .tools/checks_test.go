@@ -24,26 +24,33 @@ func TestCheckSummary(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, test := range []struct {
-		targets, want string
-		wantFailure   bool
+		args        []string
+		want        string
+		wantFailure bool
 	}{
-		{"fake-pass fake-skip fake-silent", `ok make fake-pass: all good
+		{[]string{"fake-pass", "fake-skip", "fake-silent"}, `ok make fake-pass: all good
 SKIPPED make fake-skip: vuln: SKIPPED: no database
 ok make fake-silent: ` + `
 checks: 2 passed, 0 failed, 1 skipped
 `, false},
-		{"fake-fail fake-part", `FAILED make fake-fail: INCOMPLETE and broken
+		{[]string{"fake-fail", "fake-part"}, `FAILED make fake-fail: INCOMPLETE and broken
 INCOMPLETE make fake-part: 3 passed; INCOMPLETE: 1 not checked
 checks: 0 passed, 1 failed, 0 skipped
 checks: 1 incomplete
 `, true},
+		{[]string{"--background", "fake-fail fake-skip", "--wait", "fake-pass"}, `FAILED make fake-fail: INCOMPLETE and broken
+SKIPPED make fake-skip: vuln: SKIPPED: no database
+ok make fake-pass: all good
+checks: 1 passed, 1 failed, 1 skipped
+`, true},
+		{[]string{"--background", "fake-fail"}, "checks: 0 passed, 1 failed, 0 skipped\n", true},
 	} {
-		cmd := exec.Command("../deploy/test/checks.sh", strings.Fields(test.targets)...)
+		cmd := exec.Command("../deploy/test/checks.sh", test.args...)
 		cmd.Env = append(os.Environ(), "MAKEFILES="+makefile, "CHECK_LOGS="+t.TempDir())
 		out, err := cmd.CombinedOutput()
 		got := regexp.MustCompile(` \(\d+ s\)`).ReplaceAllString(string(out), "")
 		if !strings.HasSuffix(got, test.want) || (err != nil) != test.wantFailure {
-			t.Errorf("%s: %v\n%s\nwant it to end with\n%s", test.targets, err, got, test.want)
+			t.Errorf("%s: %v\n%s\nwant it to end with\n%s", test.args, err, got, test.want)
 		}
 	}
 }

@@ -76,7 +76,7 @@ await() {
 install_tool() {
   local folder=$cache/tools/${!1//[\/@]/_}
   if [[ ! -x $folder/$1 ]]; then
-    (cd / && GOBIN=$folder CGO_ENABLED=0 GOFLAGS=-buildvcs=false go install -ldflags='-s -w' "${!1}") || return
+    (cd / && GOBIN=$folder CGO_ENABLED=0 GOFLAGS=-buildvcs=false go install -trimpath -ldflags='-s -w' "${!1}") || return
   fi
   PATH=$folder:$PATH
 }

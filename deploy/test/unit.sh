@@ -11,7 +11,7 @@ if [[ ${RACE:-} == 1 ]]; then
   for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
     flags+=("-gcflags=$pure=-race=false")
   done
-  export GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
+  export CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
 fi
 echo "test: compiling every package$with"
 # Unlike "go build" this links no programs, which the build cache would not keep.
@@ -26,7 +26,7 @@ trap 'kill "$node" 2>/dev/null || true' EXIT
 failed=()
 go test "${flags[@]}" -p 2 "${rest[@]}" || failed+=("others")
 wait "$node" || failed+=("node")
-[[ -z $with ]] || go test -run TestMemoryOfDeltas ./mesh || failed+=("memory") # which the race detector changes
+[[ -z $with ]] || CGO_ENABLED=0 go test -run TestMemoryOfDeltas ./mesh || failed+=("memory") # which the race detector changes
 trap - EXIT
 ((${#failed[@]} == 0)) || { echo "test: FAILED in ${failed[*]} after $SECONDS s"; exit 1; }
 echo "test: $((${#rest[@]} + 1)) packages passed in $SECONDS s"
