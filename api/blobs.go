@@ -17,7 +17,8 @@ import (
 )
 
 // getBlob handles GET and HEAD of a blob (end-2). It looks up the repository's link first, so a blob
-// that exists only in another repository is unknown. HEAD needs only the link, which every node has.
+// that exists only in another repository is unknown. HEAD does not open the blob, but denies it if
+// all its holders are down, so that a pushing client uploads it again.
 func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(mux.Vars(r)["digest"])
 	if err != nil {
@@ -48,6 +49,10 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 			}
 			_ = content.Close()
 			link.Size = size
+		} else if !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil {
+			if err := s.requireLiveCopy(r.Context(), d); err != nil {
+				return err
+			}
 		}
 		return serveHeadFromSize(w, r, d, link.Size)
 	}

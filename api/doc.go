@@ -22,6 +22,7 @@
 //	uploads.go          blob uploads and mounts
 //	lists.go            lists of tags, repositories and referrers
 //	push.go             the order of a push: store the content, then commit the metadata
+//	push_existing.go    checks the content that a push relies on without uploading it
 //	immutable.go        protection of immutable tags and their content from deletion
 //	mirror.go           requests for repositories of upstreams
 //	location_header.go  the Location header

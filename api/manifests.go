@@ -93,12 +93,21 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err := s.linkSkippedUploads(r, repo, m); err != nil {
 		return err
 	}
+	isComplete, err := s.confirmImage(r.Context(), repo, m, body)
+	if err != nil {
+		return err
+	}
 	var previous previousTarget
 	if ref.Tag != "" {
 		previous = s.lookupPreviousTarget(r, repo, ref)
 	}
 	if err := s.storeManifest(r, m, body, appendUniqueTag(tags, ref.Tag)); err != nil {
 		return err
+	}
+	if !isComplete { // the metadata accepted the manifest, so the missing blob was linked meanwhile
+		if _, err := s.confirmImage(r.Context(), repo, m, body); err != nil {
+			return err
+		}
 	}
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", d.String()))

@@ -61,6 +61,9 @@ func (s *server) tryMountBlob(w http.ResponseWriter, r *http.Request, repo strin
 	if err != nil || !ok {
 		return false, err
 	}
+	if isUseless, err := s.isMountUseless(r.Context(), d); err != nil || isUseless {
+		return false, err
+	}
 	_, err = s.Catalog.MountBlob(r.Context(), repo, d, from)
 	if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
 		return false, nil

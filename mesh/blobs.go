@@ -189,6 +189,7 @@ type Blobs struct {
 	placementSlots chan struct{} // semaphore: one token per blob being replicated within this zone
 	linkQueues     linkQueues    // copies waiting to be sent to other zones
 	unresponsive   sync.Map      // node ID -> time of its last unanswered request; at most one entry per member
+	silentZones    silentZones
 	suspects       suspectList
 	recentPushes   recentPushes
 	verifiedSizes  verifiedSizes
@@ -262,13 +263,14 @@ func (b *Blobs) Close() {
 // A read tries these steps, and stops at the first that has the blob:
 //
 //  1. A complete copy on the local disk (Local.Open).
-//  2. A download of d that is already running here (Local.Fill joins it).
+//  2. A download of d that is already running here (Local.Fill joins it), unless no live node can
+//     complete it (refuseIfStranded).
 //  3. A new download, which the store writes and the reader follows. The store calls download.Next
 //     for a source, and again with the offset reached whenever one fails. The order is:
 //     a. the neighbour that the zone head assigns (openFromNeighbour);
 //     b. the node that another zone referred this one to;
 //     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
-//     d. all other live members, several at once, and then those that seem down;
+//     d. all other live members, several at once, and then those that seem down or silent;
 //     e. nodes that recently sent wrong bytes of d;
 //     f. the upstream, if this node is assigned to fetch d (openUpstream).
 //  4. If the disk is full, the same sources without a local copy (openProxied).
@@ -279,6 +281,9 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 	f, size, err := b.local.Open(ctx, d)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {
 		return f, size, err
+	}
+	if err := b.refuseIfStranded(ctx, d); err != nil {
+		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
 	f, size, err = b.local.FillFrom(ctx, d, b.newDownload(d, true))
 	b.unthrottle(d)

@@ -61,6 +61,7 @@ type cluster struct {
 	mu       sync.Mutex
 	members  []ring.Node
 	replicas int
+	zoneGoal bool          // the mesh must survive the loss of a zone
 	changed  chan struct{} // closed at the next change
 	waits    int           // calls of Changed
 }
@@ -153,6 +154,9 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 func (c *cluster) Ring() *ring.Ring {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.zoneGoal {
+		return ring.New(c.members, c.replicas).WithZoneSurvival()
+	}
 	return ring.New(c.members, c.replicas)
 }
 

@@ -13,6 +13,7 @@
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head
 //	download_source.go     the stream from one source; when to tolerate its silence
+//	download_failover.go   leaves a source whose zone has vanished; ends when all holders are down
 //	download_referral.go   switches to a less busy source in another zone
 //	download_ranges.go     fetches small ranges ahead of a growing copy
 //	download_proxy.go      serves a client without a local copy when the disk is full
@@ -32,6 +33,8 @@
 //	delta_stats.go         counts the outcomes
 //
 //	replicate_send.go      sends the copies of a pushed blob to its owners
+//	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs
+//	replicate_existing.go  checks the copies of blobs that a push does not upload
 //	replicate_receive.go   receives such a copy, and relays it within the zone
 //	recent_pushes.go       blobs that a push may be about to reference
 //
@@ -46,6 +49,7 @@
 //	link_bucket.go         the token bucket with priorities behind that limit
 //	link_priority.go       puts client traffic before background traffic
 //	link_queue.go          limits the copies sent over a link at once
+//	link_silence.go        remembers zones that do not answer; opens connections ahead of a push
 //	link_speed.go          measures a link, to decide whether deltas save time
 //
 //	reconcile.go           Reconcile: one pass over all blobs
@@ -93,7 +97,8 @@
 //
 // A pushed blob is written to the local disk first, and then replicated to its owners. One copy
 // crosses the link to each other zone, and its receiver relays it there. Like any download, a copy
-// can be followed (read by other nodes) while it grows.
+// can be followed (read by other nodes) while it grows. The push is confirmed once the durable
+// copies form a ring.WriteQuorum.
 //
 // Reconcile is the single pass behind repair, rebalancing, eviction and garbage collection. Owners
 // fetch the blobs that they lack. A surplus copy is deleted only after every owner has confirmed its

@@ -22,8 +22,8 @@ import (
 const maxConcurrentRequests = 8
 
 // download is the Sender that finds sources for one blob, one after another, while the store writes
-// the blob to disk. The goroutine that writes the blob owns it; only clientWaiting, position and
-// ranges are shared with other goroutines.
+// the blob to disk. The goroutine that writes the blob owns it; only the atomic fields, position
+// and ranges are shared with other goroutines.
 type download struct {
 	b             *Blobs
 	digest        digest.Digest
@@ -34,6 +34,9 @@ type download struct {
 	isLowPriority bool  // the push does not wait for this copy, so client traffic goes first
 
 	clientWaiting atomic.Bool // a client has started to wait for the blob
+	isProbing     atomic.Bool // watchForSilentZone is checking the current source
+	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
+	strandedAt    time.Time   // when isStranded was set
 
 	isImport      bool  // this node fetches the blob from an upstream, see Import
 	resumesImport bool  // another node began the import, so members may have a partial copy
@@ -98,8 +101,8 @@ func (dl *download) currentCause() Cause {
 
 // openSourceWithRetry opens a source for the bytes from off. Before any source has answered, a
 // single round decides whether the blob is unknown or unavailable. After that, rounds are repeated
-// with back-off until a source answers, Patience.Persist passes without progress, or the only
-// answers contradict the blob's size.
+// with back-off until a source answers, Patience.Persist passes without progress, the download
+// has been stranded for too long, or the only answers contradict the blob's size.
 func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if dl.size < 0 {
 		body, err := dl.openSourceOnce(ctx, off)
@@ -115,8 +118,10 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.timeouts.Persist)
 	}
 	for pause := dl.b.timeouts.Pause; ; pause = min(2*pause, 16*dl.b.timeouts.Pause) {
+		clear(dl.denied) // a node that lacked the bytes earlier may have them now
 		body, err := dl.openSourceOnce(ctx, off)
 		if err == nil {
+			dl.isStranded.Store(false)
 			return body, dl.size, nil
 		}
 		var final interface{ Final() }
@@ -130,6 +135,9 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 				dl.b.markSuspect(id, dl.digest, "the others have the blob in another size")
 			}
 			return nil, 0, oci.ErrUnavailable.Because("the nodes disagree about the size of the blob")
+		}
+		if err := dl.recordFailedRound(); err != nil {
+			return nil, 0, err
 		}
 		if time.Now().After(dl.deadline) {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
@@ -176,7 +184,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		switch {
 		case !suspects[s.ID].IsZero():
 			suspected = append(suspected, s.ID)
-		case s.Down || dl.b.isUnresponsive(s.ID):
+		case s.Down || dl.b.isUnresponsive(s.ID) || dl.b.isInSilentZone(s.ID):
 			down = append(down, s.ID)
 		case len(likely) <= 2*r.Replicas():
 			likely = append(likely, s.ID)
@@ -185,6 +193,10 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		}
 	}
 	for _, id := range likely {
+		if dl.b.isInSilentZone(id) { // found out during this round
+			down = append(down, id)
+			continue
+		}
 		if body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off, mayFill: id == gateway}); err == nil {
 			return body, nil
 		}
@@ -236,7 +248,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	q.digest, q.cause = dl.digest, dl.currentCause()
 	q.isRepair = dl.isRepair && q.cause != CausePull
 	zone, isRemote := dl.b.remoteZoneOf(id)
-	if first := dl.delta.partial.resumableFrom(); isRemote && first != "" && first != id {
+	if first := dl.delta.partial.resumableFrom(); isRemote && first != "" && first != id && !dl.b.isInSilentZone(first) {
 		// Only the node that began a delta can resume it. That node may have failed because this
 		// zone's link was down, so it is retried once another node shows that the link works.
 		if _, ok := dl.findHolder(ctx, []string{id}, q.off); !ok {
@@ -251,7 +263,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		resp.result = dl.prepareDeltaRequest(ctx, zone, &q)
 		q.deltaResponse = &resp
 	}
-	body, size, err := dl.b.requestBlob(ctx, http.MethodGet, q)
+	body, size, err := dl.requestUnlessZoneVanishes(ctx, q)
 	if err == nil && dl.size >= 0 && size != dl.size {
 		_ = body.Close()
 		err = fmt.Errorf("it has %d bytes there and %d elsewhere", size, dl.size)
@@ -324,6 +336,9 @@ func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (i
 func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if dl.size < 0 && !slices.ContainsFunc(ids, func(id string) bool { return !dl.b.members.Down(id) }) {
+		defer time.AfterFunc(downProbeTimeout, cancel).Stop()
+	}
 	var mu sync.Mutex
 	var asking errgroup.Group
 	asking.SetLimit(maxConcurrentRequests)

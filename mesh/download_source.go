@@ -56,7 +56,7 @@ func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
 
 // heartbeat runs periodically until the stream is closed. While no bytes arrive, it reports to the
 // zone head: either that a remote source is still alive, or to learn whether to keep waiting for a
-// neighbour.
+// neighbour. It also checks that the zone of a stalled source still answers.
 func (src *sourceStream) heartbeat() {
 	p := &src.dl.position
 	p.mu.Lock()
@@ -68,6 +68,19 @@ func (src *sourceStream) heartbeat() {
 	if crosses, _ := src.linkState(); current && src.idleTime() >= heartbeatInterval && (!crosses || src.isIdleButAlive()) {
 		src.dl.reportProgressAsync(false)
 	}
+	if current && src.isStalled() {
+		// The store then calls Next, which opens another source.
+		src.dl.watchForSilentZone(src.node, src.isStalled, func() { _ = src.sourceBody.Close() })
+	}
+}
+
+// isStalled reports whether the stream is open, and has delivered nothing for silenceProbeDelay.
+func (src *sourceStream) isStalled() bool {
+	p := &src.dl.position
+	p.mu.Lock()
+	isCurrent := p.stream == src
+	p.mu.Unlock()
+	return isCurrent && src.idleTime() >= silenceProbeDelay
 }
 
 // idleTime returns how long ago the last bytes arrived.

@@ -26,6 +26,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"POST /blobs/{digest}/line":  b.serveChainStep,
 		"POST /blobs/{digest}/check": b.serveSizeCheck,
 		"POST /blobs/wake":           b.serveWake,
+		"POST /blobs/silence":        b.serveSilentZone,
 		"POST /blobs/allowance":      b.serveAllowance,
 		"GET /blobs/health":          b.serveHealth,
 		"GET /blobs/transfers":       b.serveTransfers,
@@ -153,6 +154,9 @@ func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekClos
 	f, size, err := b.local.Open(ctx, q.digest)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
 		return f, size, err
+	}
+	if b.isStranded(q.digest) { // the requester would get a part of the blob, and then hang too
+		return nil, 0, err
 	}
 	if f, size, ok := b.openGrowingCopy(ctx, q); ok {
 		return f, size, nil

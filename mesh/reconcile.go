@@ -261,6 +261,7 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 	if err != nil {
 		return err
 	}
+	self, _ := p.ring.Node(p.b.id)
 	for i := range batch {
 		v := &batch[i]
 		v.owners = p.ring.Owners(v.digest)
@@ -272,6 +273,7 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 			}
 		}
 		v.isOwner = containsNode(v.owners, p.b.id)
+		v.isSpare = v.held && !v.isOwner && p.ring.NeedsCopyOn(v.digest, self)
 	}
 	return nil
 }

@@ -179,7 +179,7 @@ func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) err
 	plan := p.b.newPlacement(r.digest, to, nil)
 	plan.limiter, plan.cause = p.b.repairLimiter, r.cause
 	for _, nodes := range plan.lanes {
-		plan.runLane(ctx, &lane{nodes: nodes})
+		plan.runLane(ctx, nodes)
 	}
 	if made := int(plan.copiesMade.Load()); made < len(r.targets) {
 		return oci.ErrUnavailable.Because("only %d of %d missing copies were written", made, len(r.targets))

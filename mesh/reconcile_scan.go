@@ -26,6 +26,7 @@ type blobState struct {
 	owners              []ring.Node // the ring's owners, then this zone's keeper if the blob is pinned and that is another node
 	ringOwners          int         // how many of owners come from the ring
 	isOwner             bool        // this node is in owners
+	isSpare             bool        // this node is not an owner, but its copy is the one in a second failure domain or zone
 	isReporter          bool        // this node counts the blob in the mesh's health
 	holders, nonHolders []string    // other members that said that they hold, or lack, the blob
 }
@@ -35,7 +36,7 @@ func (v *blobState) isOwnedOnlyForPin() bool { return v.isOwner && len(v.owners)
 
 // isSurplus reports whether this node has a copy of v that it is not required to keep.
 func (v *blobState) isSurplus() bool {
-	return v.held && (v.refState.isMirrorOnly() && !v.recentlyPushed || v.refState > refOrphaned && !v.isOwner)
+	return v.held && (v.refState.isMirrorOnly() && !v.recentlyPushed || v.refState > refOrphaned && !v.isOwner && !v.isSpare)
 }
 
 func containsNode(nodes []ring.Node, id string) bool {

@@ -26,32 +26,53 @@ const (
 	relayHeader = "Flotilla-Pass-On"
 	// maxRelayTargets limits the nodes in one relayHeader.
 	maxRelayTargets = 64
-	// slowReceiverDelay is how long the first node in another zone may accept no bytes before the
-	// other nodes there get their copies directly. It is longer than a handshake plus the answer
-	// that a download is already running.
+	// slowReceiverDelay is how long a node may accept no bytes before a waiting push sends a copy
+	// to another one. It is longer than a handshake plus the answer that a download is already
+	// running.
 	slowReceiverDelay = 3 * runningDownloadWait
 )
 
 // placement is the replication of one blob from this disk, where it is durable, to the nodes that
-// should hold it. Each lane runs in its own goroutine.
+// should hold it. A lane is a list of nodes that one goroutine serves in turn.
 type placement struct {
 	b                *Blobs
 	digest           digest.Digest
 	cause            Cause         // cause under which cross-zone bytes are counted
 	repo             string        // repository of the push, if known
 	limiter          *rate.Limiter // nil means unthrottled
+	needsTwoZones    bool          // the push always waits for a link, so round trips matter more than bytes
 	wanted           int           // number of copies to make on other nodes
 	lanes            [][]ring.Node // the target nodes, grouped by lane
-	results          chan struct{} // receives a value for each copy sent; closed when all lanes have ended
-	activeLanes      atomic.Int64  // lanes that are still running
+	changed          chan struct{} // signals a change of transfers to the waiting push
+	activeLanes      atomic.Int64  // lanes that are still running, and the push while it waits
 	activeLocalLanes atomic.Int64  // running lanes that start in this zone; they share one token of Blobs.placementSlots
-	copiesMade       atomic.Int64  // includes copies that receivers promised to relay
+	copiesMade       atomic.Int64  // wanted copies, including those that receivers promised to relay
 	pushWaiting      atomic.Bool   // a push is waiting for copies
 	needsRemoteCopy  atomic.Bool   // this zone alone cannot provide enough copies for the push
-	linkQueueFull    atomic.Bool   // a link's queue refused a copy, which is left to a later repair
 
 	mu        sync.Mutex
-	fallbacks []ring.Node // replacements for targets that fail, best first
+	transfers map[string]*copyTransfer // by node ID
+	fallbacks []ring.Node              // replacements for targets that fail, best first
+	busyZones []string                 // zones whose link queue refused a copy, which is left to a later repair
+}
+
+// copyState is the progress of a placement's copy for one node.
+type copyState uint8
+
+const (
+	copyUntried copyState = iota // not started
+	copyRelayed                  // another node has promised to relay it, which does not confirm a push
+	copySending
+	copySlow // being sent, but the receiver does not answer or accepts no bytes
+	copyStored
+	copyFailed
+)
+
+// copyTransfer is a placement's copy for one node.
+type copyTransfer struct {
+	node     ring.Node
+	state    copyState
+	isWanted bool // the copy is still to be counted in copiesMade, or to be replaced by a fallback
 }
 
 // isPushWaitingForRemote reports whether a push is waiting for a copy in another zone.
@@ -63,9 +84,11 @@ func (p *placement) isPushWaitingForRemote() bool {
 // target in this zone gets its own lane. The targets in another zone share a lane: one copy crosses
 // the link, and the first node that accepts it relays it to the others.
 func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node) *placement {
-	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks, results: make(chan struct{}, len(targets))}
+	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks}
+	p.changed, p.transfers = make(chan struct{}, 1), map[string]*copyTransfer{}
 	laneByZone := map[string]int{}
 	for _, n := range targets {
+		p.transferTo(n).isWanted = true
 		if i, begun := laneByZone[n.Zone]; begun {
 			p.lanes[i] = append(p.lanes[i], n)
 			continue
@@ -74,87 +97,60 @@ func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node) *p
 			laneByZone[n.Zone] = len(p.lanes)
 		}
 		p.lanes = append(p.lanes, []ring.Node{n})
+		p.markSending(n)
 	}
 	return p
 }
 
-// useOneLanePerNode splits the lanes so that no copy is relayed.
-func (p *placement) useOneLanePerNode() {
-	var lanes [][]ring.Node
-	for _, lane := range p.lanes {
-		for i := range lane {
-			lanes = append(lanes, lane[i:i+1:i+1])
-		}
+// transferTo returns the transfer to n, and creates it on first use. The caller holds p.mu.
+func (p *placement) transferTo(n ring.Node) *copyTransfer {
+	if p.transfers[n.ID] == nil {
+		p.transfers[n.ID] = &copyTransfer{node: n}
 	}
-	p.lanes = lanes
+	return p.transfers[n.ID]
 }
 
-// replicate sends the blob d to its highest-ranked live nodes concurrently. It returns when enough
-// copies are durable to acknowledge a push; the rest continues in the background. A target that
-// fails is replaced by the next rank.
-//
-// This node's own copy counts even if it is not an owner, because no copy is deleted before the
-// owners confirm theirs. The copy of a draining node does not count: the drain may have found
-// everything handed over before the push, and the node may be gone after it.
-//
-// So a push waits for another zone only if its own zone has too few nodes. Copies for other zones
-// queue for their link, see linkQueues.
-func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
-	defer b.recentPushes.add(d) // the push will reference the blob next
-	r := b.members.Ring()
-	if len(r.Nodes()) == 0 {
-		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
-	}
-	ranked := r.Rank(d)
-	required := max(1, min(2, r.Replicas(), len(ranked)))
-	live := slices.DeleteFunc(ranked, func(n ring.Node) bool { return n.Down })
-	first := min(r.Replicas(), len(live))
-	others := func(nodes []ring.Node) []ring.Node {
-		return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == b.id })
-	}
-	p := b.newPlacement(d, others(live[:first]), others(live[first:]))
-	p.repo = repo
-	copies := 1
-	if self, _ := r.Node(b.id); self.Leaves {
-		copies = 0
-	}
-	if copies+len(p.lanes) < required {
-		p.useOneLanePerNode()
-	}
-	return p.startAndWait(ctx, copies, required)
+// isUntried reports whether this node could still send its own copy to n. The caller holds p.mu.
+func (p *placement) isUntried(n ring.Node) bool {
+	t := p.transfers[n.ID]
+	return (t == nil || t.state <= copyRelayed) && !slices.Contains(p.busyZones, n.Zone)
 }
 
-// startAndWait starts the transfers to the target nodes, and blocks until the number of durable
-// copies reaches required. copies is the number that exist already.
-func (p *placement) startAndWait(ctx context.Context, copies, required int) error {
-	localLanes := p.countLocalLanes()
-	if localLanes > 0 {
-		select {
-		case p.b.placementSlots <- struct{}{}:
-		case <-ctx.Done():
-			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+// markSending claims n for one lane, and returns the transfer's state. A push does not count on a
+// node that has just failed to answer. The caller holds p.mu.
+func (p *placement) markSending(n ring.Node) copyState {
+	t := p.transferTo(n)
+	if t.state = copySending; p.b.isUnresponsive(n.ID) {
+		t.state = copySlow
+	}
+	return t.state
+}
+
+// markSlow tells the waiting push not to count on the transfer to n.
+func (p *placement) markSlow(n ring.Node) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if t := p.transferTo(n); t.state == copySending {
+		t.state = copySlow
+		p.signalChange()
+	}
+}
+
+func (p *placement) signalChange() {
+	select {
+	case p.changed <- struct{}{}:
+	default: // a signal is already pending
+	}
+}
+
+// receivers returns the nodes to which a copy is being sent. The caller holds p.mu.
+func (p *placement) receivers() (nodes []ring.Node) {
+	for _, t := range p.transfers {
+		if t.state == copySending || t.state == copySlow {
+			nodes = append(nodes, t.node)
 		}
 	}
-	p.needsRemoteCopy.Store(copies+localLanes < required)
-	p.pushWaiting.Store(true)
-	defer p.pushWaiting.Store(false)
-	p.start(ctx)
-	for ; copies < required; copies++ {
-		select {
-		case _, more := <-p.results:
-			if more {
-				continue
-			}
-			p.b.stats.update(func(s *Stats) { s.PlaceShort++ })
-			if p.linkQueueFull.Load() {
-				return oci.ErrUnavailable.Because("%v", errLinkBusy)
-			}
-			return oci.ErrUnavailable.Because("only %d of %d required copies were written", copies, required)
-		case <-ctx.Done():
-			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
-		}
-	}
-	return nil
+	return nodes
 }
 
 // countLocalLanes returns how many lanes start in this zone.
@@ -171,12 +167,8 @@ func (p *placement) countLocalLanes() (n int) {
 // Blobs.placementSlots, which the placement releases. Lanes to other zones hold no token, so that a
 // slow link does not block pushes.
 func (p *placement) start(ctx context.Context) {
-	if p.wanted == 0 {
-		close(p.results)
-		return
-	}
 	p.activeLocalLanes.Store(int64(p.countLocalLanes()))
-	p.activeLanes.Store(int64(len(p.lanes)))
+	p.activeLanes.Add(int64(len(p.lanes)))
 	for _, nodes := range p.lanes {
 		p.startLane(ctx, nodes, nodes[0].Zone == p.b.zone)
 	}
@@ -186,10 +178,11 @@ func (p *placement) start(ctx context.Context) {
 // if isLocal, in activeLocalLanes.
 func (p *placement) startLane(ctx context.Context, nodes []ring.Node, isLocal bool) {
 	send := func(ctx context.Context) {
-		p.runLane(ctx, &lane{nodes: nodes})
+		p.runLane(ctx, nodes)
 		p.finishLane(ctx, isLocal)
 	}
 	if !p.b.tasks.start(ctx, send) {
+		p.advanceLane(nodes[:1], nil, context.Canceled, false)
 		p.finishLane(ctx, isLocal)
 	}
 }
@@ -203,96 +196,94 @@ func (p *placement) finishLane(ctx context.Context, isLocal bool) {
 	if p.activeLanes.Add(-1) > 0 {
 		return
 	}
-	close(p.results)
 	made := p.copiesMade.Load()
 	if made == int64(p.wanted) {
 		return
 	}
 	p.b.Wake()
-	if !p.linkQueueFull.Load() { // the link queue has already logged its refusal
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.busyZones) == 0 { // the link queue has already logged its refusal
 		p.b.log.Warn("blob is under-replicated", "digest", p.digest,
 			"placed", made, "wanted", p.wanted, "request", oci.RequestID(ctx))
 	}
 }
 
-// lane is a queue of nodes that still need their copy, served by one goroutine.
-type lane struct {
-	mu         sync.Mutex
-	nodes      []ring.Node
-	isFinished bool // the lane's goroutine has found it empty and stopped
-}
-
-// pop removes the first node. It also returns the queued nodes of the same zone, to which that node
-// can relay the copy.
-func (l *lane) pop() (first ring.Node, others []ring.Node, ok bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.nodes) == 0 {
-		l.isFinished = true
-		return ring.Node{}, nil, false
-	}
-	first, l.nodes = l.nodes[0], l.nodes[1:]
-	for _, n := range l.nodes {
-		if n.Zone == first.Zone && len(others) < maxRelayTargets {
-			others = append(others, n)
-		}
-	}
-	return first, others, true
-}
-
-// push appends a node to the lane.
-func (l *lane) push(n ring.Node) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.nodes = append(slices.Clone(l.nodes), n)
-}
-
-// removeNodes removes the nodes with the given IDs, and returns how many it removed.
-func (l *lane) removeNodes(ids []string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	before := len(l.nodes)
-	l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n ring.Node) bool { return slices.Contains(ids, n.ID) })
-	return before - len(l.nodes)
-}
-
 // runLane sends the blob to each node of a lane in turn, skipping those to which an earlier node
-// relays it. A node that fails is replaced by the next fallback.
-func (p *placement) runLane(ctx context.Context, l *lane) {
-	for {
-		n, others, ok := l.pop()
-		if !ok {
-			return
-		}
-		relayed, err := p.sendToNode(ctx, n, others, func() { p.splitSlowLane(ctx, l) })
-		if err == nil {
-			p.copiesMade.Add(1 + int64(l.removeNodes(relayed)))
+// relays it. A node that fails is replaced by the next fallback. The first node is already marked as
+// being sent to.
+func (p *placement) runLane(ctx context.Context, lane []ring.Node) {
+	for len(lane) > 0 {
+		n := lane[0]
+		relayed, err := p.sendToNode(ctx, n, p.relayTargets(lane))
+		switch {
+		case err == nil:
+			p.b.silentZones.remove(n.Zone)
 			p.b.stats.update(func(s *Stats) { s.CopiesPlaced++ })
-			p.results <- struct{}{}
-			continue
+		case !errors.Is(err, errLinkBusy):
+			p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
+			p.b.log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
 		}
-		if errors.Is(err, errLinkBusy) {
-			p.linkQueueFull.Store(true) // the queue would also refuse the lane's other nodes and the fallbacks
-			return
-		}
-		p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
-		p.b.log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
-		if n.Zone == p.b.zone {
-			p.needsRemoteCopy.Store(true)
-		}
-		if next, ok := p.nextFallback(); ok && ctx.Err() == nil {
-			l.push(next)
+		lane = p.advanceLane(lane, relayed, err, ctx.Err() == nil)
+	}
+}
+
+// relayTargets returns the nodes of a lane to which its first node can relay the copy.
+func (p *placement) relayTargets(lane []ring.Node) (nodes []ring.Node) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, n := range lane[1:] {
+		if n.Zone == lane[0].Zone && p.isUntried(n) && len(nodes) < maxRelayTargets {
+			nodes = append(nodes, n)
 		}
 	}
+	return nodes
+}
+
+// advanceLane records the result of the transfer to the lane's first node, and returns the rest of
+// the lane. It claims the next node in the same step, so that a waiting push does not replace a
+// failed node a second time.
+func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, mayReplace bool) []ring.Node {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.signalChange()
+	count := func(t *copyTransfer, state copyState) {
+		if t.isWanted {
+			p.copiesMade.Add(1)
+		}
+		t.state, t.isWanted = state, false
+	}
+	first, rest := p.transferTo(lane[0]), slices.Clone(lane[1:])
+	switch first.state = copyFailed; {
+	case err == nil:
+		count(first, copyStored)
+	case errors.Is(err, errLinkBusy):
+		p.busyZones = append(p.busyZones, first.node.Zone)
+		return nil // the queue would also refuse the lane's other nodes and the fallbacks
+	case first.isWanted && mayReplace:
+		if i := slices.IndexFunc(p.fallbacks, p.isUntried); i >= 0 {
+			rest = append(rest, p.fallbacks[i])
+			p.transferTo(p.fallbacks[i]).isWanted = true
+			p.fallbacks = p.fallbacks[i+1:]
+		}
+	}
+	rest = slices.DeleteFunc(rest, func(n ring.Node) bool {
+		t := p.transferTo(n)
+		if t.state == copyUntried && slices.Contains(relayed, n.ID) {
+			count(t, copyRelayed)
+		}
+		return t.state != copyUntried
+	})
+	if len(rest) > 0 {
+		p.markSending(rest[0])
+	}
+	return rest
 }
 
 // sendToNode sends the blob to one node. For a node in another zone, it first waits for a slot on
 // the link. It returns the nodes to which the receiver relays the copy.
-func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node, onSlow func()) (relayed []string, err error) {
-	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() {}}
-	if p.limiter == nil {
-		o.onSlow = onSlow
-	}
+func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
+	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() { p.markSlow(n) }}
 	if n.Zone == p.b.zone {
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
@@ -304,35 +295,9 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	created, begun := false, time.Now()
 	defer func() { queue.release(created, time.Since(begun)) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
+	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
 	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 	return relayed, err
-}
-
-// splitSlowLane moves the remaining nodes of a lane, whose current receiver is slow, to a new lane.
-// It does so only while a push waits for their copies.
-func (p *placement) splitSlowLane(ctx context.Context, l *lane) {
-	if !p.isPushWaitingForRemote() {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.isFinished && len(l.nodes) > 0 {
-		p.activeLanes.Add(1)
-		p.startLane(ctx, l.nodes, false)
-		l.nodes = nil
-	}
-}
-
-// nextFallback removes and returns the best remaining fallback node.
-func (p *placement) nextFallback() (ring.Node, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.fallbacks) == 0 {
-		return ring.Node{}, false
-	}
-	n := p.fallbacks[0]
-	p.fallbacks = p.fallbacks[1:]
-	return n, true
 }
 
 // copyOffer holds the options for sending a copy to another node.
@@ -344,6 +309,10 @@ type copyOffer struct {
 	onSlow        func()        // called periodically while the receiver is slow
 	isLowPriority bool          // no push waits for the copy
 	offersDelta   bool          // the receiver may pull a delta instead
+
+	// savesRoundTrips sends a tiny blob without an empty offer first, and any blob without waiting
+	// for "100 Continue".
+	savesRoundTrips bool
 }
 
 // errConnectionBroke means that the connection closed while a copy was being sent. The receiver may
@@ -394,6 +363,9 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 	}
 	defer f.Close()
 	offer.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
+	if offer.savesRoundTrips && size <= tinyBlobSize && !offer.offersDelta {
+		return b.putCopy(ctx, node, d, offer, f, size)
+	}
 	resp, err := b.putCopy(ctx, node, d, offer, nil, 0)
 	if size == 0 || !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid) {
 		return resp, err
@@ -432,7 +404,7 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, offer
 		sent, _ := body.finish()
 		b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 	}()
-	resp, err := b.doWithBody(req, body, size, size > tinyBlobSize)
+	resp, err := b.doWithBody(req, body, size, size > tinyBlobSize && !offer.savesRoundTrips)
 	if err != nil && body.hasStarted() && ctx.Err() == nil {
 		return nil, fmt.Errorf("%w: %w", errConnectionBroke, err)
 	}

@@ -32,6 +32,7 @@ type uploadStartResponse struct {
 // upload's ID names the home; no other node keeps any state about the upload.
 func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
 	r := b.members.Ring()
+	b.warmUpLinks(ctx, r)
 	if self, _ := r.Node(b.id); self.Leaves {
 		for _, n := range r.Rank(digest.FromString(repo)) {
 			if n.ID == b.id || n.Leaves || n.Down || n.Zone != b.zone {

@@ -1,0 +1,155 @@
+package mesh
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+const (
+	// silenceProbeDelay is how long a client waits for another zone before this node checks that the
+	// zone still answers. It is also the minimum time between such checks.
+	silenceProbeDelay = time.Second
+	// silenceTimeout is how long a probe may take. A new connection by satellite needs 1.8 s.
+	silenceTimeout = 3 * time.Second
+	// silentZoneTTL is how long a zone that did not answer is tried last. Gossip marks its nodes as
+	// down within that time.
+	silentZoneTTL = time.Minute
+	// warmUpInterval is the minimum time between rounds of warmUpLinks. It is shorter than the time
+	// after which an idle connection is closed.
+	warmUpInterval = 30 * time.Second
+)
+
+// silentZones remembers the zones whose packets seem to be dropped, so that only the first request
+// waits for one. A silent zone is tried last but never left out, so a wrong entry costs no
+// availability. The zero value is ready to use.
+type silentZones struct {
+	mu       sync.Mutex
+	markedAt map[string]time.Time
+	probedAt map[string]time.Time
+	warmedAt time.Time
+}
+
+func (s *silentZones) has(zone string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	at, ok := s.markedAt[zone]
+	return ok && time.Since(at) < silentZoneTTL
+}
+
+func (s *silentZones) add(zone string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.markedAt == nil {
+		s.markedAt = map[string]time.Time{}
+	}
+	s.markedAt[zone] = time.Now()
+}
+
+// remove records that a node of the zone has answered.
+func (s *silentZones) remove(zone string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.markedAt, zone)
+}
+
+// tryStartProbe reports whether a probe of the zone is due, and if so records its start.
+func (s *silentZones) tryStartProbe(zone string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.probedAt[zone]) < silenceProbeDelay {
+		return false
+	}
+	if s.probedAt == nil {
+		s.probedAt = map[string]time.Time{}
+	}
+	s.probedAt[zone] = time.Now()
+	return true
+}
+
+// tryStartWarmUp reports whether a round of warmUpLinks is due, and if so records its start.
+func (s *silentZones) tryStartWarmUp() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.warmedAt) < warmUpInterval {
+		return false
+	}
+	s.warmedAt = time.Now()
+	return true
+}
+
+// ping sends the cheapest request that nodes of every version answer.
+func (b *Blobs) ping(ctx context.Context, node string) error {
+	_, err := b.requestHoldings(ctx, node, []digest.Digest{}, "")
+	return err
+}
+
+// probeZoneAsync pings n in the background, and records whether its zone is silent. A refused
+// connection says nothing about the zone, and delays nobody.
+func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
+	if !b.silentZones.tryStartProbe(n.Zone) {
+		return
+	}
+	b.tasks.start(ctx, func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, min(silenceTimeout, b.timeouts.Answer*3/4))
+		defer cancel()
+		if b.ping(ctx, n.ID) == nil {
+			b.silentZones.remove(n.Zone)
+		} else if ctx.Err() != nil {
+			b.silentZones.add(n.Zone)
+		}
+	})
+}
+
+// warmUpLinks opens connections to a few owners in other zones in the background, if pushes wait for
+// them. The handshakes then overlap with the client's upload.
+func (b *Blobs) warmUpLinks(ctx context.Context, r *ring.Ring) {
+	if r.WriteQuorum().Zones < 2 || !b.silentZones.tryStartWarmUp() {
+		return
+	}
+	left := maxConcurrentRequests
+	for _, n := range r.Nodes() {
+		if left > 0 && n.Zone != b.zone && n.Weight > 0 && !n.Down {
+			left--
+			b.tasks.start(ctx, func(ctx context.Context) { _ = b.ping(ctx, n.ID) }) // the copy reports any failure
+		}
+	}
+}
+
+// announceSilentZone records that a zone is silent, and tells the other nodes of this zone in the
+// background. Each layer of an image may have another zone head, which would otherwise wait again.
+// An older node answers 404.
+func (b *Blobs) announceSilentZone(ctx context.Context, zone string) {
+	wasKnown := b.silentZones.has(zone)
+	if b.silentZones.add(zone); wasKnown {
+		return
+	}
+	b.log.Info("a zone does not answer, so it is asked last for blobs", "zone", zone)
+	b.tasks.start(ctx, func(ctx context.Context) {
+		b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
+			if _, isRemote := b.remoteZoneOf(node); !isRemote && node != b.id {
+				// A node that misses the notice finds out by itself.
+				_, _ = b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: node, Path: "/blobs/silence?zone=" + url.QueryEscape(zone)})
+			}
+		})
+	})
+}
+
+// serveSilentZone handles the request of announceSilentZone.
+func (b *Blobs) serveSilentZone(w http.ResponseWriter, r *http.Request) error {
+	zone := r.URL.Query().Get("zone")
+	if caller, known := b.members.Ring().Node(callerID(r.Context())); !known || caller.Zone != b.zone || zone == b.zone || !b.isKnownZone(zone) {
+		return oci.ErrUnsupported.Because("only a node of this zone can report another zone as silent, not %.40q", zone)
+	}
+	b.silentZones.add(zone)
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}

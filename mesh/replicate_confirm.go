@@ -1,0 +1,207 @@
+package mesh
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// replanInterval is how often a push that waits for copies checks whether a zone has gone silent.
+const replanInterval = 250 * time.Millisecond
+
+// replicate sends the blob d to its highest-ranked live nodes concurrently. It returns when the
+// durable copies form a ring.WriteQuorum; the rest continues in the background.
+//
+// If the quorum needs two zones and cannot be reached, replicate retries for Patience.Stall, which
+// bridges a short break of the link.
+func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
+	defer b.recentPushes.add(d) // the push will reference the blob next
+	deadline := time.Now().Add(b.timeouts.Stall)
+	for pause := b.timeouts.Pause; ; pause = min(2*pause, 8*b.timeouts.Pause) {
+		r := b.members.Ring()
+		if len(r.Nodes()) == 0 {
+			return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
+		}
+		c := b.newConfirmation(r, d, repo)
+		err := c.startAndWait(ctx)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if c.quorum.Zones < 2 || time.Now().After(deadline) {
+			b.stats.update(func(s *Stats) { s.PlaceShort++ })
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		case <-time.After(pause):
+		}
+	}
+}
+
+// confirmation is a push's wait for the copies of one blob. Whenever the running transfers cannot
+// be expected to complete the quorum, it starts one to another node. It never cancels a transfer, so
+// a receiver that only seemed dead costs an extra copy and no time.
+type confirmation struct {
+	*placement
+	quorum     ring.WriteQuorum
+	self       ring.Node
+	candidates []ring.Node // other live nodes that may store a confirming copy, best first
+}
+
+// newConfirmation plans the replication of d, which is durable on this node, for a push.
+func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string) *confirmation {
+	others := func(nodes []ring.Node) []ring.Node {
+		return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == b.id || n.Down })
+	}
+	live := slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
+	targets := slices.Clone(live[:min(r.Replicas(), len(live))])
+	if spare, ok := r.Spare(d); ok && !containsNode(targets, spare.ID) {
+		targets = append(targets, spare)
+	}
+	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return containsNode(targets, n.ID) })
+	c := &confirmation{
+		placement: b.newPlacement(d, others(targets), fallbacks),
+		quorum:    r.WriteQuorum(), candidates: others(slices.Concat(live, r.StandIns())),
+	}
+	c.self, _ = r.Node(b.id)
+	c.repo, c.needsTwoZones = repo, c.quorum.Zones > 1
+	return c
+}
+
+// startAndWait starts the transfers, and blocks until the push is confirmed or no node is left to
+// try.
+func (c *confirmation) startAndWait(ctx context.Context) error {
+	if c.countLocalLanes() > 0 {
+		select {
+		case c.b.placementSlots <- struct{}{}:
+		case <-ctx.Done():
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		}
+	}
+	c.pushWaiting.Store(true)
+	defer c.pushWaiting.Store(false)
+	c.activeLanes.Add(1) // keeps the placement open for lanes that start later
+	defer c.finishLane(ctx, false)
+	extras, _, _ := c.plan() // before any lane starts, because it sets the priority of remote copies
+	c.start(ctx)
+	tick := time.NewTicker(replanInterval)
+	defer tick.Stop()
+	for began := time.Now(); ; {
+		more, isDone, err := c.plan()
+		for _, n := range append(extras, more...) {
+			c.activeLanes.Add(1)
+			c.startLane(ctx, []ring.Node{n}, false)
+		}
+		if extras = nil; isDone {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		case <-c.changed:
+		case <-tick.C:
+			if time.Since(began) >= silenceProbeDelay {
+				c.probeAwaitedZones(ctx)
+			}
+		}
+	}
+}
+
+// plan claims the further nodes that the push needs, and returns them. isDone means that the push is
+// confirmed or, with an error, that it has failed.
+//
+// This zone provides as many copies as it can, on nodes that do not own the blob if necessary, so a
+// push waits for a link only if the quorum requires it. A second failure domain is awaited only while
+// a node there is responding: it is not worth refusing a push.
+func (c *confirmation) plan() (claimed []ring.Node, isDone bool, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isLocal := func(n ring.Node) bool { return n.Zone == c.b.zone }
+	isAudible := func(n ring.Node) bool { return !c.b.silentZones.has(n.Zone) }
+	claim := func(scope func(ring.Node) bool, missing func([]ring.Node) int) {
+		expected := c.expectedHolders(scope)
+		for _, n := range c.candidates {
+			lacking := missing(expected)
+			if lacking == 0 {
+				return
+			}
+			if scope(n) && c.isUntried(n) && missing(append(expected, n)) < lacking {
+				if claimed = append(claimed, n); c.markSending(n) == copySending {
+					expected = append(expected, n)
+				}
+			}
+		}
+	}
+	claim(isLocal, c.missingDomains)
+	claim(isLocal, c.quorum.Missing)
+	local := c.expectedHolders(isLocal)
+	c.needsRemoteCopy.Store(c.quorum.Missing(local) > 0)
+	claim(isAudible, c.quorum.Missing)
+	claim(func(ring.Node) bool { return true }, c.quorum.Missing)
+
+	holders := c.expectedHolders(func(ring.Node) bool { return false })
+	switch {
+	case c.quorum.Missing(holders) == 0:
+		return claimed, c.missingDomains(holders) == c.missingDomains(local), nil
+	case len(c.receivers()) > 0:
+		return claimed, false, nil
+	}
+	return claimed, true, c.shortfallError(holders)
+}
+
+// expectedHolders returns the nodes that have a durable copy, and those in scope that are receiving
+// one without delay. The caller holds c.mu.
+func (c *confirmation) expectedHolders(scope func(ring.Node) bool) []ring.Node {
+	nodes := []ring.Node{c.self}
+	for _, t := range c.transfers {
+		if t.state == copyStored || t.state == copySending && scope(t.node) {
+			nodes = append(nodes, t.node)
+		}
+	}
+	return nodes
+}
+
+// missingDomains returns 1 if the holders are all in one failure domain, and otherwise 0. It also
+// returns 0 if the quorum is a single copy, or spans zones anyway.
+func (c *confirmation) missingDomains(holders []ring.Node) int {
+	staying := slices.DeleteFunc(slices.Clone(holders), func(n ring.Node) bool { return n.Leaves })
+	if c.quorum.Copies < 2 || c.needsTwoZones || slices.ContainsFunc(staying, func(n ring.Node) bool { return !n.SharesDomain(staying[0]) }) {
+		return 0
+	}
+	return 1
+}
+
+// probeAwaitedZones checks in the background that the zones whose copies the push waits for still
+// answer. Gossip takes much longer to notice that a zone has vanished.
+func (c *confirmation) probeAwaitedZones(ctx context.Context) {
+	if !c.needsRemoteCopy.Load() {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.receivers() {
+		if n.Zone != c.b.zone {
+			c.b.probeZoneAsync(ctx, n)
+		}
+	}
+}
+
+// shortfallError tells the client why the holders do not confirm its push. The caller holds c.mu.
+func (c *confirmation) shortfallError(holders []ring.Node) error {
+	written := c.quorum.Copies - ring.WriteQuorum{Copies: c.quorum.Copies}.Missing(holders)
+	switch {
+	case len(c.busyZones) > 0:
+		return oci.ErrUnavailable.Because("%v", errLinkBusy)
+	case c.needsTwoZones:
+		return oci.ErrUnavailable.Because("the blob must be durable in two zones, but no node in another zone has stored it. " +
+			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone")
+	}
+	return oci.ErrUnavailable.Because("only %d of %d required copies were written: "+
+		"start the nodes that flotilla status shows as down, free space on full ones, or remove those that are lost", written, c.quorum.Copies)
+}

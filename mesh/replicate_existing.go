@@ -1,0 +1,171 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// A client does not upload the blobs that the registry already has. This file makes sure that a push
+// can rely on them.
+
+// ConfirmInTwoZones returns once the blobs that list returns are durable in two zones, and makes the
+// missing copies at client priority. The blobs must be linked, so that no copy is evicted before all
+// owners have theirs. If pushes need only one zone, it does not call list.
+//
+// When the copies exist, this takes one round trip to the nearest other zone.
+func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Digest, error)) error {
+	if b.members.Ring().WriteQuorum().Zones < 2 {
+		return nil
+	}
+	ds, err := list()
+	if err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), maxHoldingsDigests) {
+		copying, copyCtx := errgroup.WithContext(ctx)
+		copying.SetLimit(maxConcurrentRepairs)
+		for _, d := range b.findUnconfirmed(ctx, batch) {
+			copying.Go(func() error { return b.fetchAndReplicate(copyCtx, d) })
+		}
+		if err := copying.Wait(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findUnconfirmed returns those of ds whose copies on this node and on their owners are not known to
+// form a write quorum.
+func (b *Blobs) findUnconfirmed(ctx context.Context, ds []digest.Digest) []digest.Digest {
+	r := b.members.Ring()
+	self, _ := r.Node(b.id)
+	holders, byNode := map[digest.Digest][]ring.Node{}, map[ring.Node][]digest.Digest{}
+	for _, d := range ds {
+		if b.local.Has(d) {
+			holders[d] = []ring.Node{self}
+		}
+		for _, n := range r.Owners(d) {
+			if n.ID != b.id && !n.Down && !b.silentZones.has(n.Zone) {
+				byNode[n] = append(byNode[n], d)
+			}
+		}
+	}
+	quorum, unconfirmed := r.WriteQuorum(), slices.Clone(ds)
+	b.askForHoldings(ctx, byNode, func(n ring.Node, held []digest.Digest) bool {
+		for _, d := range held {
+			holders[d] = append(holders[d], n)
+		}
+		unconfirmed = slices.DeleteFunc(unconfirmed, func(d digest.Digest) bool { return quorum.Missing(holders[d]) == 0 })
+		return len(unconfirmed) == 0
+	})
+	return unconfirmed
+}
+
+// fetchAndReplicate stores d on this node, and replicates it as if a client had uploaded it.
+func (b *Blobs) fetchAndReplicate(ctx context.Context, d digest.Digest) error {
+	if err := b.refuseIfStranded(ctx, d); err != nil {
+		return err
+	}
+	b.unthrottle(d)
+	switch err := b.local.ObtainFrom(ctx, d, b.newDownload(d, true)); {
+	case errors.Is(err, oci.ErrBlobUnknown):
+		return oci.ErrManifestBlobUnknown.Because("no node holds the blob %s: push it again", d)
+	case err != nil:
+		return asOCIError(err)
+	}
+	return b.replicate(ctx, d, "")
+}
+
+// HasLiveCopy reports whether a node that can be reached holds d, which must be linked. If not, a
+// pushing client should upload it again.
+//
+// In a healthy mesh this costs at most one request to each owner in this zone, and none to another
+// zone: a zone without an owner trusts the link, because a blob that no member holds is recorded as
+// lost.
+func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
+	if b.local.Has(d) {
+		return true
+	}
+	r := b.members.Ring()
+	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.zone })
+	isFailing := func(n ring.Node) bool {
+		return n.Zone != b.zone && n.Weight > 0 && b.silentZones.has(n.Zone) || n.Down && (n.Weight > 0 || n.Out || n.Leaves)
+	}
+	if len(localOwners) == 0 && !slices.ContainsFunc(r.Nodes(), isFailing) {
+		return true
+	}
+	return b.isHeldByAny(ctx, localOwners, d) || b.isHeldByAny(ctx, r.Nodes(), d)
+}
+
+// isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
+// d.
+func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool) {
+	byNode := map[ring.Node][]digest.Digest{}
+	for _, n := range nodes {
+		if n.ID != b.id && !n.Down {
+			byNode[n] = []digest.Digest{d}
+		}
+	}
+	b.askForHoldings(ctx, byNode, func(_ ring.Node, held []digest.Digest) bool {
+		isHeld = len(held) > 0
+		return isHeld
+	})
+	return isHeld
+}
+
+// askForHoldings asks each node which of its listed blobs it holds, and passes the answers to
+// onAnswer in the caller's goroutine. It returns when onAnswer returns true, all nodes have answered
+// or failed, silenceTimeout has passed, or ctx has ended.
+//
+// Requests that are under way then finish in the background, because cancelling one would close a
+// connection that the next push needs.
+func (b *Blobs) askForHoldings(ctx context.Context, byNode map[ring.Node][]digest.Digest, onAnswer func(n ring.Node, held []digest.Digest) (isEnough bool)) {
+	type answer struct {
+		node ring.Node
+		held []digest.Digest
+	}
+	waiting, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
+	answers := make(chan answer, len(byNode))
+	askAll := func(ctx context.Context) {
+		defer close(answers)
+		var asking sync.WaitGroup
+		defer asking.Wait()
+		slots := make(chan struct{}, maxPlacements)
+		for n, ds := range byNode {
+			select {
+			case slots <- struct{}{}:
+			case <-waiting.Done():
+				return
+			}
+			asking.Go(func() {
+				defer func() { <-slots }()
+				if held, err := b.HeldBy(ctx, n.ID, ds); err == nil {
+					b.silentZones.remove(n.Zone)
+					answers <- answer{n, held}
+				}
+			})
+		}
+	}
+	if len(byNode) == 0 || !b.tasks.start(ctx, askAll) {
+		return
+	}
+	for {
+		select {
+		case a, more := <-answers:
+			if !more || onAnswer(a.node, a.held) {
+				return
+			}
+		case <-waiting.Done():
+			return
+		}
+	}
+}
