@@ -66,6 +66,14 @@ func (o operated) Restore(_ context.Context, r io.Reader) (any, error) {
 
 func (o operated) SetCopies(_ context.Context, _ string, n int) error { return o.note("copies %d", n) }
 
+func (o operated) SetSurviveZone(_ context.Context, _ string, on bool) error {
+	return o.note("survive zone %t", on)
+}
+
+func (o operated) SetMainZone(_ context.Context, _, zone string) error {
+	return o.note("main zone %q", zone)
+}
+
 func (o operated) DropUnneeded(context.Context) (api.Dropped, error) {
 	return api.Dropped{Links: 1}, o.note("drop unneeded")
 }
@@ -98,7 +106,7 @@ func TestAdmin(t *testing.T) {
 	var did []string
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
 		o := operated{did: &did}
-		cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, Check: func(token string) error {
+		cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, ZoneTuner: o, Check: func(token string) error {
 			if token != "1.good" {
 				return oci.ErrUnauthorized
 			}
@@ -122,6 +130,13 @@ func TestAdmin(t *testing.T) {
 		{"POST", "gc?deleted=", "", http.StatusAccepted, "drop unneeded"},
 		{"PUT", "settings/copies?value=3", "", http.StatusAccepted, "copies 3"},
 		{"PUT", "settings/copies?value=x", "", http.StatusBadRequest, ""},
+		{"PUT", "settings/survive?value=zone", "", http.StatusAccepted, "survive zone true"},
+		{"PUT", "settings/survive?value=node", "", http.StatusAccepted, "survive zone false"},
+		{"PUT", "settings/survive?value=region", "", http.StatusBadRequest, ""},
+		{"PUT", "settings/main-zone?value=b", "", http.StatusAccepted, `main zone "b"`},
+		{"PUT", "settings/main-zone", "", http.StatusBadRequest, ""},
+		{"PUT", "settings/main-zone?value=%ff", "", http.StatusBadRequest, ""},
+		{"DELETE", "settings/main-zone", "", http.StatusAccepted, `main zone ""`},
 		{"PUT", "gc/untagged?after=24h", "", http.StatusAccepted, "keep 24h0m0s"},
 		{"PUT", "gc/untagged?after=0", "", http.StatusAccepted, "keep 0s"},
 		{"PUT", "gc/untagged?after=-1h", "", http.StatusBadRequest, ""},

@@ -31,18 +31,16 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 	return now.Sub(d.firstAttempt) < d.electionTimeout && d.hasPreferredVoter()
 }
 
-// hasVoterInPreferredZone reports whether a live voter is in a preferred zone while this node is
-// not.
+// hasVoterInPreferredZone reports whether a live voter has a better leadRank than this node.
 func (c *Catalog) hasVoterInPreferredZone() bool {
 	members, alive := c.state.Members(), c.cfg.Alive()
 	voters, _ := c.servers()
-	e := newVoterPlan(members, voters)
-	found := false
-	for _, m := range members {
-		if m.ID == c.cfg.ID && e.preferredZones[m.Zone] {
-			return false
-		}
-		found = found || e.preferredZones[m.Zone] && slices.Contains(voters, m.ID) && slices.Contains(alive, m.ID)
+	e := newVoterPlan(c.state.Cluster(), members, voters)
+	var self Member // outside every zone, until this node has learned of its own membership
+	if at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID }); at >= 0 {
+		self = members[at]
 	}
-	return found
+	return slices.ContainsFunc(members, func(m Member) bool {
+		return e.leadRank(m) < e.leadRank(self) && slices.Contains(voters, m.ID) && slices.Contains(alive, m.ID)
+	})
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // TestHistory: while a member does not know the history, no member writes any; then
@@ -12,7 +14,7 @@ import (
 func TestHistory(t *testing.T) {
 	ctx := context.Background()
 	m := newMesh(t)
-	old := m.addLevel("z", FeatureLevel-1)
+	old := m.addLevel("z", state.LevelHistory-1)
 	m.add("z")
 	m.add("z")
 	m.settle(3)

@@ -68,12 +68,33 @@ func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, re
 	return "", false, false
 }
 
-// reconcileOwnership proposes at most one change from nextOwnershipChange. Outages are counted only
-// from this node's election.
+// nextOwnerOfLostZone returns an owner to mark as out because all owners outside one zone are down.
+// Once none of them is left, pushes no longer wait for a second zone (Cluster.SurviveZone), and the
+// remaining zone replaces the copies. That zone must have two owners, because a push needs two copies.
+func nextOwnerOfLostZone(members []Member, isUp, isDown func(id string) bool) (id string, ok bool) {
+	remaining := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Owns() || isDown(m.ID) })
+	if countZones(remaining, nil) != 1 || countMembers(remaining, func(m Member) bool { return isUp(m.ID) }) < 2 {
+		return "", false
+	}
+	for _, m := range members {
+		if m.Owns() && m.Zone != remaining[0].Zone {
+			return m.ID, true
+		}
+	}
+	return "", false
+}
+
+// reconcileOwnership proposes at most one change from nextOwnershipChange or nextOwnerOfLostZone.
+// Outages are counted only from this node's election.
 func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, members []Member, now time.Time) (changed bool, err error) {
 	isUp := func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) }
 	isDown := func(id string) bool { return t.hasBeenInStateFor(id, false, now, c.cfg.OutAfter) }
-	id, out, ok := nextOwnershipChange(members, isUp, isDown, c.state.Cluster().Replicas)
+	cluster := c.state.Cluster()
+	id, out, ok := nextOwnershipChange(members, isUp, isDown, cluster.Replicas)
+	if !ok && cluster.SurviveZone {
+		id, ok = nextOwnerOfLostZone(members, isUp, isDown)
+		out = true
+	}
 	if !ok {
 		return false, nil
 	}

@@ -211,11 +211,12 @@ func (c *Catalog) isCaughtUpLeader() bool {
 func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, members []Member, voters, nonVoters []string, stableAlive map[string]bool) (changed bool, err error) {
 	now := time.Now()
 	staying := c.demotions.excludeFrom(members, now)
-	picked := pickVoters(staying, stableAlive, voters)
+	cluster := c.state.Cluster()
+	picked := pickVoters(cluster, staying, stableAlive, voters)
 	if len(picked) == 0 { // all members are being demoted, which is impossible
 		return false, nil
 	}
-	better := leaderCandidates(staying, picked, voters, func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) })
+	better := leaderCandidates(cluster, staying, picked, voters, func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) })
 	if len(better) > 0 && (!slices.Contains(picked, c.cfg.ID) || now.After(t.keepLeadUntil)) {
 		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
 		return true, c.transferLeadership(ctx, better)
@@ -243,40 +244,36 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	})
 }
 
-// liveVotersByPreference returns the live voters, those in the preferred zones first.
+// liveVotersByPreference returns the live voters, the best leaders under the default settings first.
 func liveVotersByPreference(members []Member, voters []string, isAlive func(id string) bool) []string {
-	e := newVoterPlan(members, voters)
-	var preferred, others []string
-	for _, m := range members {
-		switch {
-		case !slices.Contains(voters, m.ID) || !isAlive(m.ID):
-		case e.preferredZones[m.Zone]:
-			preferred = append(preferred, m.ID)
-		default:
-			others = append(others, m.ID)
-		}
-	}
-	return append(preferred, others...)
+	return newVoterPlan(Cluster{}, members, voters).rankLiveVoters(members, voters, isAlive)
 }
 
-// leaderCandidates returns the live, picked voters that should take over from the leader, voters[0].
-// If the leader is not picked, that is all of them. If it is outside the preferred zones, it is
-// those inside. Otherwise there are none.
-func leaderCandidates(members []Member, picked, voters []string, isAlive func(id string) bool) []string {
-	candidates := slices.DeleteFunc(liveVotersByPreference(members, voters, isAlive), func(id string) bool {
+// rankLiveVoters returns the live voters, the best leaders first.
+func (e voterPlan) rankLiveVoters(members []Member, voters []string, isAlive func(id string) bool) (ids []string) {
+	live := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !slices.Contains(voters, m.ID) || !isAlive(m.ID) })
+	slices.SortStableFunc(live, func(a, b Member) int { return cmp.Compare(e.leadRank(a), e.leadRank(b)) })
+	for _, m := range live {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
+// leaderCandidates returns the live, picked voters that should take over from the leader, voters[0],
+// the best first. If the leader is not picked, that is all of them. Otherwise it is those with a
+// better leadRank.
+func leaderCandidates(cluster Cluster, members []Member, picked, voters []string, isAlive func(id string) bool) []string {
+	e := newVoterPlan(cluster, members, voters)
+	candidates := slices.DeleteFunc(e.rankLiveVoters(members, voters, isAlive), func(id string) bool {
 		return id == voters[0] || !slices.Contains(picked, id)
 	})
 	if !slices.Contains(picked, voters[0]) {
 		return candidates
 	}
-	preferred := newVoterPlan(members, voters).preferredZones
-	inPreferredZone := func(id string) bool {
-		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id && preferred[m.Zone] })
+	rank := func(id string) int { // picked lists only members
+		return e.leadRank(members[slices.IndexFunc(members, func(m Member) bool { return m.ID == id })])
 	}
-	if inPreferredZone(voters[0]) {
-		return nil
-	}
-	return slices.DeleteFunc(candidates, func(id string) bool { return !inPreferredZone(id) })
+	return slices.DeleteFunc(candidates, func(id string) bool { return rank(id) >= rank(voters[0]) })
 }
 
 // checkQuorumReachable returns nil if a majority of the given voters responds now. A configuration

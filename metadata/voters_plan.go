@@ -10,6 +10,10 @@ import (
 // that small sites neither slow the mesh down nor stop it when they are unreachable. Voters are
 // spread over zones only if no zone is the largest, or three or more are of similar size; the mesh
 // then survives the loss of any zone.
+//
+// Three settings change that. With Cluster.SurviveZone, voters are spread whenever three zones may
+// vote. Cluster.MainZone takes the place of the largest zone. Members that share a failure domain
+// count as one node, and get a second vote only if no other member can take it.
 
 // targetVoterCount returns the number of voters for n members. It is odd, because an even number
 // tolerates no more failures than the odd number below it.
@@ -29,24 +33,30 @@ func targetVoterCount(n int) int {
 type voterPlan struct {
 	members        []Member        // members that are eligible to vote
 	hasWeights     bool            // at least one eligible member has a weight
-	preferredZones map[string]bool // zones that should hold the voters and the leader
+	mainZone       string          // Cluster.MainZone, or "" if no member of that zone can lead
+	largeZones     map[string]bool // zones that should hold the voters, after mainZone
+	preferredZones map[string]bool // zones that should hold the leader
 	totalVoters    int             // always odd
 	maxPerZone     int             // voter limit per zone, exceeded only if other zones lack members
+	survivesZone   bool            // the goal asks for spread voters, so maxPerZone outranks weights
 }
 
 // newVoterPlan decides how to distribute the voters across zones. voters lists the current ones,
 // with the leader first. Larger zones are preferred, and ties go to the zone with more voters.
-func newVoterPlan(members []Member, voters []string) voterPlan {
+func newVoterPlan(cluster Cluster, members []Member, voters []string) voterPlan {
 	e := voterPlan{members: slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.NoVote })}
 	if len(e.members) == 0 { // all members have NoVote, but the mesh needs a voter
 		e.members = members
 	}
 	e.hasWeights = slices.ContainsFunc(e.members, func(m Member) bool { return m.Weight > 0 })
 	size, votes, leader := make(map[string]int), make(map[string]int), ""
-	for _, m := range e.members {
-		if !e.isLastResort(m) {
+	weighted := slices.DeleteFunc(slices.Clone(e.members), e.isLastResort)
+	for i, m := range weighted {
+		if m.Domain == "" || !slices.ContainsFunc(weighted[:i], m.SharesDomain) {
 			size[m.Zone]++
 		}
+	}
+	for _, m := range e.members {
 		switch i := slices.Index(voters, m.ID); {
 		case i == 0:
 			leader = m.Zone
@@ -58,12 +68,21 @@ func newVoterPlan(members []Member, voters []string) voterPlan {
 	zones := slices.SortedFunc(maps.Keys(size), func(a, b string) int { // most preferred zone first
 		return cmp.Or(cmp.Compare(size[b], size[a]), cmp.Compare(votes[b], votes[a]), btoi(b == leader)-btoi(a == leader), cmp.Compare(a, b))
 	})
-	return e.allocateVotes(zones, size)
+	e = e.allocateVotes(zones, size, len(weighted))
+	if cluster.SurviveZone && countZones(members, hasWeight) >= 2 && countZones(e.members, nil) >= 3 {
+		e = e.spreadOverZones(size)
+	}
+	e.preferredZones = e.largeZones
+	if size[cluster.MainZone] > 0 && cluster.MainZone != "" {
+		e.mainZone, e.preferredZones = cluster.MainZone, map[string]bool{cluster.MainZone: true}
+	}
+	return e
 }
 
-// allocateVotes returns e with the preferred zones and the voter counts set. zones is sorted by
-// preference, and size counts their members.
-func (e voterPlan) allocateVotes(zones []string, size map[string]int) voterPlan {
+// allocateVotes returns e with the large zones and the voter counts set. zones is sorted by
+// preference, and size counts their failure domains. weighted is the number of members that are not
+// a last resort.
+func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted int) voterPlan {
 	if len(zones) == 0 { // the mesh has no members yet
 		return e
 	}
@@ -72,18 +91,15 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int) voterPlan 
 	if !spread {
 		large = zones[:1]
 	}
-	e.preferredZones = make(map[string]bool)
-	inMain, all := 0, 0
-	for _, z := range zones {
-		all += size[z]
-		if slices.Contains(large, z) {
-			e.preferredZones[z] = true
-			inMain += size[z]
-		}
+	e.largeZones = make(map[string]bool)
+	inLarge := 0
+	for _, z := range large {
+		e.largeZones[z] = true
+		inLarge += size[z]
 	}
 	// The last bound keeps members without weight a minority of the voters, even in a mesh with few
 	// other members.
-	e.totalVoters = min(targetVoterCount(len(e.members)), max(3, targetVoterCount(inMain)), 2*all-1)
+	e.totalVoters = min(targetVoterCount(len(e.members)), max(3, targetVoterCount(inLarge)), 2*weighted-1)
 	e.maxPerZone = e.totalVoters
 	if spread {
 		e.maxPerZone = max(1, e.totalVoters/2)
@@ -91,29 +107,86 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int) voterPlan 
 	return e
 }
 
+// spreadOverZones returns e with voter counts that leave no zone a quorum: five voters if that takes
+// at most two failure domains of each zone, and otherwise three. At least three zones must be
+// eligible. Where only two of them have weights, one member of another zone votes as the witness.
+func (e voterPlan) spreadOverZones(size map[string]int) voterPlan {
+	seats, largest := btoi(len(size) < 3), 0
+	for _, domains := range size {
+		seats, largest = seats+min(2, domains), max(largest, domains)
+	}
+	e.largeZones = make(map[string]bool)
+	for zone, domains := range size {
+		e.largeZones[zone] = 2*domains > largest
+	}
+	e.survivesZone, e.totalVoters, e.maxPerZone = true, 3, 1
+	if seats >= 5 {
+		e.totalVoters, e.maxPerZone = 5, 2
+	}
+	return e
+}
+
+func hasWeight(m Member) bool { return m.Weight > 0 }
+
+// countZones returns the number of zones with a member that matches. A nil match counts all zones.
+func countZones(members []Member, match func(Member) bool) int {
+	zones := make(map[string]bool)
+	for _, m := range members {
+		if match == nil || match(m) {
+			zones[m.Zone] = true
+		}
+	}
+	return len(zones)
+}
+
 // isLastResort reports whether m votes only when there are too few members with a weight.
 func (e voterPlan) isLastResort(m Member) bool { return e.hasWeights && m.Weight == 0 }
+
+// leadRank orders the voters as leaders; the lowest rank should lead. A witness ranks last, because
+// it is usually a small machine far from the clients.
+func (e voterPlan) leadRank(m Member) int {
+	switch {
+	case e.survivesZone && e.isLastResort(m):
+		return 2
+	case e.preferredZones[m.Zone]:
+		return 0
+	}
+	return 1
+}
 
 // pickVoters returns the desired voters, an odd number, given the current voters with the leader
 // first. Among equal candidates it prefers the leader, then current voters. A voter that is down
 // keeps its vote if no live member can replace it.
-func pickVoters(members []Member, alive map[string]bool, voters []string) []string {
-	e := newVoterPlan(members, voters)
-	var picked []string
-	zones := make(map[string]int)
+func pickVoters(cluster Cluster, members []Member, alive map[string]bool, voters []string) []string {
+	e := newVoterPlan(cluster, members, voters)
+	picked := e.pick(alive, voters)
+	if e.survivesZone && !quorumSurvivesAnyZone(picked, alive) { // with members down, three voters may still survive a zone where five do not
+		e.totalVoters, e.maxPerZone = 3, 1
+		if fewer := e.pick(alive, voters); quorumSurvivesAnyZone(fewer, alive) {
+			picked = fewer
+		}
+	}
+	ids := make([]string, len(picked))
+	for i, m := range picked {
+		ids[i] = m.ID
+	}
+	return ids
+}
+
+// pick returns an odd number of members, at most e.totalVoters, the best voter first.
+func (e voterPlan) pick(alive map[string]bool, voters []string) (picked []Member) {
 	take := func(usable func(Member) bool) bool {
 		best := -1
 		for i, m := range e.members {
-			if slices.Contains(picked, m.ID) || !usable(m) {
+			if isMember(picked, m.ID) || !usable(m) {
 				continue
 			}
-			if best < 0 || e.isBetterVoter(m, e.members[best], zones, voters) {
+			if best < 0 || e.isBetterVoter(m, e.members[best], picked, voters) {
 				best = i
 			}
 		}
 		if best >= 0 {
-			picked = append(picked, e.members[best].ID)
-			zones[e.members[best].Zone]++
+			picked = append(picked, e.members[best])
 		}
 		return best >= 0
 	}
@@ -128,23 +201,65 @@ func pickVoters(members []Member, alive map[string]bool, voters []string) []stri
 	return picked
 }
 
-// isBetterVoter reports whether a should be picked before b, given the voters already picked in each
-// zone.
-func (e voterPlan) isBetterVoter(a, b Member, votesPerZone map[string]int, voters []string) bool {
-	for _, worse := range []func(Member) bool{
-		e.isLastResort,
-		func(m Member) bool { return votesPerZone[m.Zone] >= e.maxPerZone },
-		func(m Member) bool { return !e.preferredZones[m.Zone] },
-	} {
-		if x, y := worse(a), worse(b); x != y {
-			return y
-		}
+// quorumSurvivesAnyZone reports whether the live voters outside each zone are a majority of voters.
+func quorumSurvivesAnyZone(voters []Member, alive map[string]bool) bool {
+	return !slices.ContainsFunc(voters, func(lost Member) bool {
+		return 2*countMembers(voters, func(m Member) bool { return alive[m.ID] && m.Zone != lost.Zone }) <= len(voters)
+	})
+}
+
+func countMembers(members []Member, match func(Member) bool) (n int) {
+	for _, m := range members {
+		n += btoi(match(m))
 	}
-	rank := func(m Member) int { // 0 for the leader, 1 for other voters, 2 for non-voters
-		if i := slices.Index(voters, m.ID); i >= 0 {
-			return min(i, 1)
-		}
-		return 2
+	return n
+}
+
+// isBetterVoter reports whether a should be picked before b, given the members already picked.
+func (e voterPlan) isBetterVoter(a, b Member, picked []Member, voters []string) bool {
+	x, y := e.voterCosts(a, picked, voters), e.voterCosts(b, picked, voters)
+	return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(a.ID, b.ID)) < 0
+}
+
+// voterCosts returns the reasons against making m the next voter, the weightiest first.
+func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int {
+	votesIn := func(zone string) int { return countMembers(picked, func(p Member) bool { return p.Zone == zone }) }
+	isZoneFull := votesIn(m.Zone) >= e.maxPerZone
+	isOutsideMain := e.mainZone != "" && m.Zone != e.mainZone
+	incumbency := 2 // 0 for the leader, 1 for other voters, 2 for non-voters
+	if i := slices.Index(voters, m.ID); i >= 0 {
+		incumbency = min(i, 1)
 	}
-	return cmp.Or(cmp.Compare(votesPerZone[a.Zone], votesPerZone[b.Zone]), cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID)) < 0
+	return [...]int{
+		btoi(isZoneFull && e.survivesZone),
+		btoi(e.isLastResort(m)),
+		btoi(isZoneFull),
+		// The main zone gets the leader and, unless voters are spread, a quorum, even on one machine:
+		// the operator may be about to stop the other zone.
+		btoi(isOutsideMain && (votesIn(e.mainZone) == 0 || e.maxPerZone == e.totalVoters && 2*votesIn(e.mainZone) < e.totalVoters)),
+		countMembers(picked, m.SharesDomain),
+		btoi(isOutsideMain),
+		btoi(!e.largeZones[m.Zone]),
+		votesIn(m.Zone),
+		incumbency,
+	}
+}
+
+// VotesInPlace reports whether the voters and the leader are where the mesh's settings want them, as
+// far as the members that are up allow. It is false while no leader is known.
+func (c *Catalog) VotesInPlace() bool {
+	leader := c.leader()
+	voters, _ := c.servers()
+	if !slices.Contains(voters, leader) {
+		return false
+	}
+	voters = slices.Insert(without(voters, []string{leader}), 0, leader)
+	alive := map[string]bool{leader: true}
+	for _, id := range c.cfg.Alive() {
+		alive[id] = true
+	}
+	cluster, members := c.state.Cluster(), c.state.Members()
+	picked := pickVoters(cluster, members, alive, voters)
+	return len(picked) == len(voters) && len(without(picked, voters)) == 0 &&
+		len(leaderCandidates(cluster, members, picked, voters, func(id string) bool { return alive[id] })) == 0
 }

@@ -58,12 +58,12 @@ func TestElectorate(t *testing.T) {
 			for _, m := range members {
 				alive[m.ID] = !gone[m.ID]
 			}
-			got := pickVoters(members, alive, voters)
+			got := pickVoters(Cluster{}, members, alive, voters)
 			slices.Sort(got)
 			if strings.Join(got, " ") != tc.want {
 				t.Errorf("voters %v, want %s", got, tc.want)
 			}
-			e := newVoterPlan(members, voters)
+			e := newVoterPlan(Cluster{}, members, voters)
 			for _, m := range members {
 				if e.preferredZones[m.Zone] != set(tc.main)[m.Zone] {
 					t.Errorf("the lead belongs to %v, want %s", e.preferredZones, tc.main)
@@ -98,7 +98,7 @@ func TestElectorateHolds(t *testing.T) {
 		if len(voters) > 0 {
 			alive[voters[0]] = true // it leads
 		}
-		picked := pickVoters(members, alive, voters)
+		picked := pickVoters(Cluster{}, members, alive, voters)
 		if len(picked)%2 == 0 && len(picked) > 0 || len(picked) > 5 {
 			t.Fatalf("%d voters", len(picked))
 		}
@@ -149,12 +149,12 @@ func TestElectorateRests(t *testing.T) {
 		voters := []string{members[0].ID}
 		alive[voters[0]] = true
 		for range 4 {
-			picked := pickVoters(members, alive, voters)
+			picked := pickVoters(Cluster{}, members, alive, voters)
 			if len(picked) == 0 {
 				return
 			}
 			there := func(id string) bool { return alive[id] }
-			if better := leaderCandidates(members, picked, append(voters[:1:1], picked...), there); len(better) > 0 {
+			if better := leaderCandidates(Cluster{}, members, picked, append(voters[:1:1], picked...), there); len(better) > 0 {
 				picked = slices.Insert(without(picked, better[:1]), 0, better[0])
 			} else if i := slices.Index(picked, voters[0]); i > 0 {
 				picked[0], picked[i] = picked[i], picked[0]

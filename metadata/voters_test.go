@@ -60,7 +60,7 @@ func TestPickVoters(t *testing.T) {
 			for id := range set(tc.gone) {
 				delete(alive, id)
 			}
-			got := pickVoters(people(tc.members), alive, strings.Fields(tc.voters))
+			got := pickVoters(Cluster{}, people(tc.members), alive, strings.Fields(tc.voters))
 			slices.Sort(got)
 			if fmt.Sprint(got) != fmt.Sprint(strings.Fields(tc.want)) {
 				t.Errorf("%v, want %s", got, tc.want)
