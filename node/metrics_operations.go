@@ -1,9 +1,13 @@
 package node
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
 
-// operationsCollector exports the metrics about elections, backups, pending releases, the audit log and refused logins
-// at scrape time.
+	"github.com/flotilla-registry/flotilla/node/internal/survival"
+)
+
+// operationsCollector exports the metrics about elections, the survival goal, backups, pending releases,
+// the audit log and refused logins at scrape time.
 type operationsCollector struct{ n *Node }
 
 // Describe implements prometheus.Collector. It describes nothing, because some metrics appear later
@@ -16,6 +20,11 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
 	}
 	emit(prometheus.CounterValue, "raft_elections_total", "Raft elections that this node has won. The sum over all nodes is that of the mesh.", float64(w.n.catalog.Status().Elections))
+	if cluster := w.n.catalog.Cluster(); cluster.SurviveZone {
+		s := Status{Cluster: ClusterStatus{Survive: survivalGoal(cluster)}, Members: w.n.buildMemberStatuses(w.n.catalog.Status(), meshSnapshot{})}
+		s.Votes = summarizeVoters(s.Members)
+		emit(prometheus.GaugeValue, "survival_goal_met", "0 while this node sees that new pushes would not survive the loss of a zone, otherwise 1. Only with the setting survive zone.", boolToFloat(len(survival.GoalWarnings(s)) == 0))
+	}
 	if at := w.n.archiver.LastTime(); at != 0 {
 		emit(prometheus.GaugeValue, "backup_last_timestamp_seconds", "Unix time of the last complete backup that was taken through this node. The highest value of all nodes is that of the mesh.", float64(at))
 	}

@@ -38,6 +38,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
 	s.Votes = summarizeVoters(s.Members)
+	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
 		s.Health = err.Error()

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // summarizeVoters counts the voters and works out which failures the quorum survives.
@@ -137,8 +139,8 @@ func voterPlacementWarnings(s Status) []string {
 			which = "one more voter"
 		}
 		return []string{fmt.Sprintf("pushes stop if %s is lost, although %d more members could vote: %s", which, eligible+optedOut, adviceForMoreVoters(up, eligible, owners))}
-	case len(s.Votes.NeededZones) > 0 && len(zones) > 2:
-		return []string{fmt.Sprintf("the loss of zone %s stops pushes, although members in %d zones could vote: votes are spread over zones once three of them have about as many nodes",
+	case len(s.Votes.NeededZones) > 0 && len(zones) > 2 && s.Cluster.Survive != admin.SurviveZone: // with the goal, package survival warns
+		return []string{fmt.Sprintf("the loss of zone %s stops pushes, although members in %d zones could vote: votes are spread over zones once three of them have about as many nodes, or after flotilla settings set survive zone",
 			joinWithConjunction(s.Votes.NeededZones, "or"), len(zones))}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
 
 // warning is one entry of Status.Notes, with the details that the web pages add.
@@ -43,6 +44,8 @@ func (n *Node) collectWarnings(s Status, snapshot meshSnapshot) []warning {
 		n.peerProblemWarnings(s, snapshot),
 		newWarnings(n.duplicateMemberWarnings(), "a node runs twice", seeNodes),
 		memberAndReplicationWarnings(s, snapshot.backlog),
+		newWarnings(survival.GoalWarnings(s), "the mesh would not survive the loss of a zone", seeStatus),
+		newWarnings(survival.PlacementWarnings(s), "", seeStatus),
 		newWarnings(n.incompletePinWarnings(s), "", seePins),
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),

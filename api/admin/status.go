@@ -21,6 +21,8 @@ type Status struct {
 	Votes   VotesStatus    `json:"votes"`
 	Zones   []ZoneTraffic  `json:"zones,omitempty"`
 	Members []MemberStatus `json:"members"`
+	// VotesMoving reports that the voters or the leader are not yet where the mesh wants them.
+	VotesMoving bool `json:"votesMoving,omitempty"`
 	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
 	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`
 	// BrokenLinks lists the pairs of members that are up but cannot connect, sorted by zones and

@@ -2,11 +2,13 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -47,14 +49,15 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	if s.UntaggedAfter > 0 {
 		keep = s.UntaggedAfter.Round(time.Second).String()
 	}
-	_, err := fmt.Fprintf(out, "copies         %d of each blob\nsurvive        %s\nmain-zone      %s\nkeep-untagged  %s; change it with flotilla gc --keep-untagged\nallow-sparse   %v; it was set when the mesh was created\n",
-		s.Replicas, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"), keep, s.AllowSparse)
+	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla gc --keep-untagged\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
+		s.Replicas, keep, s.AllowSparse, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"))
 	return err
 }
 
 func setMeshSettingCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
+	var wait time.Duration
 	c := &cobra.Command{
 		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE)",
 		Short: "Change the number of copies, the survival goal or the main zone",
@@ -72,30 +75,24 @@ survive node|zone
 
 main-zone ZONE
   The zone that holds the leader, and the votes unless they are spread over zones.
-  An empty name ("") clears the setting.`,
+  The command returns when they have moved; pushes go on meanwhile. After an outage
+  of the zone, they return to it. An empty name ("") clears the setting.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
 			name, value := args[0], args[1]
-			var err error
-			switch name {
-			case "copies":
-				copies, _ := strconv.Atoi(value) // Args has checked it
-				err = r.client().SetCopies(c.Context(), copies)
-			case "survive":
-				err = r.client().SetSurvivalGoal(c.Context(), value)
-			default:
-				err = r.client().SetMainZone(c.Context(), value)
-			}
-			if err != nil {
+			if err := r.setMeshSetting(c.Context(), name, value); err != nil {
 				return err
 			}
-			s, err := r.client().Status(c.Context())
-			if err != nil {
+			var s admin.Status
+			var err error
+			if name == "main-zone" && value != "" && wait > 0 {
+				if s, err = r.awaitSwitchover(c.Context(), value, wait, messageWriter(c, asJSON)); err != nil {
+					return err
+				}
+			} else if s, err = r.client().Status(c.Context()); err != nil {
 				return fmt.Errorf("%s was set, but the status could not be read: %w", name, err)
 			}
-			if n := countOwningMembers(s); name == "copies" && n < s.Cluster.Replicas {
-				fmt.Fprintf(c.ErrOrStderr(), "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
-			}
+			warnOfChangedSetting(c.ErrOrStderr(), name, s)
 			return printResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
 				_, err := fmt.Fprintln(out, describeChangedSetting(name, s))
 				return err
@@ -104,7 +101,32 @@ main-zone ZONE
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
+	c.Flags().DurationVar(&wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
 	return c
+}
+
+// setMeshSetting sends a setting that checkMeshSetting has accepted.
+func (r *remote) setMeshSetting(ctx context.Context, name, value string) error {
+	switch name {
+	case "copies":
+		copies, _ := strconv.Atoi(value)
+		return r.client().SetCopies(ctx, copies)
+	case "survive":
+		return r.client().SetSurvivalGoal(ctx, value)
+	}
+	return r.client().SetMainZone(ctx, value)
+}
+
+// warnOfChangedSetting says where the members of the mesh limit the effect of the setting.
+func warnOfChangedSetting(out io.Writer, name string, s admin.Status) {
+	main := s.Cluster.MainZone
+	needed := slices.DeleteFunc(slices.Clone(s.Votes.NeededZones), func(zone string) bool { return zone == main })
+	switch n := countOwningMembers(s); {
+	case name == "copies" && n < s.Cluster.Replicas:
+		fmt.Fprintf(out, "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
+	case name == "main-zone" && main != "" && !s.VotesMoving && len(needed) > 0:
+		fmt.Fprintf(out, "warning: pushes still stop without zone %s, because the other zones have too few nodes to hold most votes\n", strings.Join(needed, " or "))
+	}
 }
 
 // checkMeshSetting validates the arguments of flotilla settings set.

@@ -32,6 +32,10 @@ func TestMeshSettings(t *testing.T) {
 		{"set copies 3", "", "PUT /flotilla/v1/settings/copies?value=3", false},
 		{"set copies many", "", "", true},
 		{"set copies", "", "", true},
+		{"", "survive        node\nmain-zone      not set", "GET /flotilla/v1/status", false},
+		{"set survive zone", "", "PUT /flotilla/v1/settings/survive?value=zone", false},
+		{"set survive region", "", "", true},
+		{"set main-zone b --wait 0", "", "PUT /flotilla/v1/settings/main-zone?value=b", false},
 		{"set weight 3", "", "", true},
 	} {
 		asked = ""

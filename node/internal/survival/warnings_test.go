@@ -1,0 +1,85 @@
+package survival
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// parseMembers reads "a1Lv@m b1d". The first letter is the zone. The flags are L leader, v voter,
+// d down, o out, w weight 0 and n --voter=false. The failure domain follows the @.
+func parseMembers(text string) (members []admin.MemberStatus) {
+	for _, field := range strings.Fields(text) {
+		flags, domain, _ := strings.Cut(field[2:], "@")
+		m := admin.MemberStatus{Name: field[:2], Zone: field[:1], Weight: 1, Role: "replica", State: "up", Standing: "in", FailureDomain: domain}
+		for _, flag := range flags {
+			switch flag {
+			case 'L':
+				m.Role = "leader"
+			case 'v':
+				m.Role = "voter"
+			case 'd':
+				m.State = "down"
+			case 'o':
+				m.Standing = "out"
+			case 'w':
+				m.Weight = 0
+			case 'n':
+				m.NoVote = true
+			}
+		}
+		members = append(members, m)
+	}
+	return members
+}
+
+func checkLines(t *testing.T, name string, lines []string, want string) {
+	t.Helper()
+	if got := strings.Join(lines, "\n"); (got == "") != (want == "") || !strings.Contains(got, want) {
+		t.Errorf("%s: %q, want %q", name, got, want)
+	}
+}
+
+func TestGoalWarnings(t *testing.T) {
+	for _, row := range []struct{ name, members, neededZones, want string }{
+		{"three zones", "a1L b1v c1v", "", ""},
+		{"two zones fail over by hand", "a1L a2v a3v b1", "a", ""},
+		{"a third zone that may not vote", "a1L a2v b1v c1n", "a", ""},
+		{"the second zone is down", "a1L a2v a3v b1d", "a", "pushes are refused"},
+		{"a site that may not vote is no witness", "a1L a2v a3v b1d c1wn", "a", "pushes are refused"},
+		{"the second zone is out", "a1L a2v a3v b1do", "a", "confirmed without a second one"},
+		{"the second zone was removed", "a1L a2v a3v", "a", "confirmed without a second one"},
+		{"one zone and the witness are left", "a1d b1L b2v c1vw", "b", "only one zone that owns blobs is up"},
+		{"the witness is down", "a1L a2v b1v c1dw", "a", "pushes stop without zone a"},
+	} {
+		s := admin.Status{Members: parseMembers(row.members), Votes: admin.VotesStatus{NeededZones: strings.Fields(row.neededZones)}}
+		checkLines(t, row.name+", without the goal", GoalWarnings(s), "")
+		s.Cluster.Survive = admin.SurviveZone
+		checkLines(t, row.name, GoalWarnings(s), row.want)
+	}
+}
+
+func TestPlacementWarnings(t *testing.T) {
+	for _, row := range []struct {
+		name, members, main string
+		spare               int
+		want                string
+	}{
+		{"nothing is stated", "a1L a2v a3v", "", 1, ""},
+		{"the leader is in the main zone", "a1L b1", "a", 0, ""},
+		{"no leader", "a1v b1", "b", 0, ""},
+		{"the votes are on their way", "a1L b1", "b", 0, "once its nodes have caught up"},
+		{"the main zone is down", "a1L b1d", "b", 0, "its nodes are down"},
+		{"the main zone was removed", "a1L", "b", 0, "no member that can lead"},
+		{"separate domains", "a1L@x a2v@y a3v@z a4@x", "", 1, ""},
+		{"the same name in two zones", "a1L@x b1v@x c1v@x", "", 1, ""},
+		{"two of three votes", "a1L@x a2v@x a3v@y", "", 1, "a1, a2 share the failure domain a/x, so pushes stop"},
+		{"two of five votes", "a1L@x a2v@x a3v a4v a5v", "", 2, "a/x; run"},
+		{"all owners", "a1L@x a2@x a3w@y", "", 0, "takes every copy"},
+		{"a single node", "a1L@x", "", 0, ""},
+	} {
+		s := admin.Status{Members: parseMembers(row.members), Cluster: admin.ClusterStatus{MainZone: row.main}, Votes: admin.VotesStatus{Spare: row.spare}}
+		checkLines(t, row.name, PlacementWarnings(s), row.want)
+	}
+}
