@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -36,6 +37,8 @@ type Catalog struct {
 	trans   *transport
 	raft    *raft.Raft
 	tasks   *taskGroup
+
+	commitMark *os.File // written by Raft's FSM goroutine; see raft_commit_mark.go
 
 	futures        sync.WaitGroup // goroutines that wait on Raft futures
 	leaderWatchers leaderWatchers

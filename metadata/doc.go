@@ -35,9 +35,11 @@
 //	members_remove.go      removal of a member
 //
 //	raft_fsm.go            adapts the state to raft.FSM
+//	raft_commit_mark.go    replays committed entries after a crash, without a leader
 //	raft_log.go            the Raft log on disk, with a watchdog for hung writes
 //	raft_log_checksums.go  detects and repairs corrupt log entries
 //	raft_transport.go      outbound RPCs, retried when a member returns
+//	raft_batch.go          sizes each request to the member's link
 //	raft_heartbeats.go     throttles heartbeats between zones
 //	raft_inbound.go        checks inbound RPCs for diverged logs
 //	raft_conns.go          Raft connections and their deadlines

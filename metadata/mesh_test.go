@@ -39,13 +39,14 @@ const patience = 30 * time.Second
 // testMesh is members in one process: real raft, real sockets, and a switch
 // between any two of them.
 type testMesh struct {
-	t      testing.TB
-	id     string
-	bounds limits
-	reads  TagReads
-	timing Timing
-	out    time.Duration // Config.OutAfter
-	noVote int           // Config.NoVote of so many nodes, the first ones
+	t         testing.TB
+	id        string
+	bounds    limits
+	reads     TagReads
+	timing    Timing
+	out       time.Duration // Config.OutAfter
+	roundTrip time.Duration // of all connections between zones
+	noVote    int           // Config.NoVote of so many nodes, the first ones
 
 	mu    sync.Mutex
 	nodes []*testNode
@@ -83,6 +84,8 @@ type testNode struct {
 	epoch Epoch
 	pins  map[string]bool
 	skew  atomic.Int64 // of its clock
+
+	appends atomic.Int64 // writes to its log
 }
 
 func newMesh(t testing.TB) *testMesh {
@@ -274,6 +277,9 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 	if err != nil {
 		return nil, err
 	}
+	if o := m.node(from); o != nil && o.zone != n.zone {
+		conn = newDelayedConn(conn, m.roundTrip)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.conns[conn] = line{[2]string{from, to}, web}
@@ -350,6 +356,7 @@ func (n *testNode) start(found *Cluster) {
 		Alive:     func() []string { return m.alive(n.id) },
 		OnMembers: func(members []Member, _ Cluster) { n.pin(members) },
 		Body:      m.body,
+		OnLogged:  func(time.Duration) { n.appends.Add(1) },
 		Fatal:     func(err error) { n.fatal <- err },
 		Now:       func() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) },
 		TagReads:  m.reads, Timing: m.timing, Log: testLog(),

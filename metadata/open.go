@@ -111,7 +111,7 @@ func (c *Catalog) raftConfig(log raftLogger) *raft.Config {
 	conf.ElectionTimeout = c.cfg.Timing.Election
 	conf.LeaderLeaseTimeout = c.cfg.Timing.Election // the maximum that Raft allows; reads do not rely on the lease
 	conf.CommitTimeout = c.cfg.Timing.Commit        // can be long because barriers announce commits; see announceCommitsLoop
-	conf.MaxAppendEntries = 64
+	conf.MaxAppendEntries = raftBatchEntries
 	conf.BatchApplyCh = true
 	conf.TrailingLogs = c.limits.trailingLogs
 	conf.SnapshotThreshold = c.limits.snapshotThreshold
@@ -154,7 +154,11 @@ func (c *Catalog) startRaft(snaps *snapshotStore) error {
 	if err != nil {
 		return fmt.Errorf("cache raft log: %w", err)
 	}
-	if c.raft, err = raft.NewRaft(conf, fsm{c.state}, cached, c.logs, snaps, c.trans); err != nil {
+	c.trans.readEntry = func(index uint64) (*raft.Log, bool) { return c.readAppendedEntry(cached, index) }
+	if c.commitMark, err = openCommitMark(c.cfg.Dir); err != nil {
+		return err
+	}
+	if c.raft, err = raft.NewRaft(conf, markingFSM{fsm{c.state}, c.commitMark}, cached, c.logs, snaps, c.trans); err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
@@ -333,6 +337,9 @@ func (c *Catalog) close() error {
 	c.closeTransport()
 	c.streams.wait()
 	var errs []error
+	if c.commitMark != nil {
+		errs = append(errs, c.commitMark.Close())
+	}
 	if c.state != nil {
 		errs = append(errs, c.state.Close())
 	}

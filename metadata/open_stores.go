@@ -82,6 +82,9 @@ func (c *Catalog) openStores(fatal func(error)) (*snapshotStore, error) {
 	if err := checkAndRepairStores(c.state, c.logs, snaps); err != nil {
 		return nil, state.Damaged(err)
 	}
+	if err := replayToCommitMark(c.cfg.Dir, c.state, c.logs); err != nil {
+		return nil, state.Damaged(err)
+	}
 	if mesh := c.state.Cluster(); mesh.ID != "" && c.cfg.Epoch != 0 && mesh.Epoch != c.cfg.Epoch {
 		return nil, fmt.Errorf("the metadata is of epoch %s of the mesh, and this node of epoch %s: one of them is from before a recovery", mesh.Epoch, c.cfg.Epoch)
 	}

@@ -12,7 +12,8 @@ import (
 
 // transport wraps Raft's network transport. When replication to a member fails, it waits for the
 // next successful heartbeat and retries. Raft alone would back off for up to 10 s, and would not
-// stop waiting when the member returns. The transport also throttles heartbeats between zones.
+// stop waiting when the member returns. The transport also sizes batches (raft_batch.go), and
+// throttles heartbeats between zones.
 type transport struct {
 	*raft.NetworkTransport
 	self                string
@@ -23,19 +24,17 @@ type transport struct {
 	sendBarrier         func()                 // makes Raft replicate again
 	done                <-chan struct{}        // closed when the stream layer is closed
 	abortStalledCalls   func(id string, since time.Time)
-	inbox               chan raft.RPC                    // inbound RPCs that passed filterInboundRPCs
-	isEligibleLeader    func(end state.Position) bool    // see Catalog.isEligibleLeader
-	attachPrevEntryTime func(*raft.AppendEntriesRequest) // see logStore.attachPrevEntryTime
+	inbox               chan raft.RPC                        // inbound RPCs that passed filterInboundRPCs
+	isEligibleLeader    func(end state.Position) bool        // see Catalog.isEligibleLeader
+	attachPrevEntryTime func(*raft.AppendEntriesRequest)     // see logStore.attachPrevEntryTime
+	readEntry           func(index uint64) (*raft.Log, bool) // see Catalog.readAppendedEntry
+	budgets             batchBudgets
 
 	mu               sync.Mutex
 	heartbeatSignals map[raft.ServerID]chan struct{} // closed at the member's next successful heartbeat
 	removed          map[raft.ServerID]bool          // servers removed from the configuration; RPCs to them are not retried
 	failedHeartbeats map[raft.ServerID]time.Time     // start time of the member's last heartbeat, if it failed
 }
-
-// maxBatchBytes limits an AppendEntries request with more than one entry, because an unstable link
-// must carry the whole request between two interruptions.
-const maxBatchBytes = 1 << 20
 
 // AppendEntries implements raft.Transport for both heartbeats and replication.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
@@ -54,11 +53,18 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		}
 		return err
 	}
-	args.Entries = limitBatchSize(args.Entries) // Raft resumes after the last entry left in args
+	batch := limitBatchSize(args.Entries)
+	args.Entries = t.extendBatch(id, args.Term, batch) // Raft resumes after the last entry left in args
 	t.attachPrevEntryTime(args)
 	for {
-		next := t.nextHeartbeat(id)
+		next, begun := t.nextHeartbeat(id), time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+		if err == nil && resp.Success {
+			t.budgets.recordSuccess(id, encodedSize(args.Entries...), time.Since(begun))
+			return nil
+		}
+		t.budgets.reset(id)
+		args.Entries = batch
 		if err == nil || !t.waitForHeartbeat(id, args.Term, next) {
 			return err
 		}
@@ -109,17 +115,6 @@ func (t *transport) nextHeartbeat(id raft.ServerID) <-chan struct{} {
 	return t.heartbeatSignals[id]
 }
 
-// limitBatchSize returns the leading entries that fit into maxBatchBytes; at least one.
-func limitBatchSize(entries []*raft.Log) []*raft.Log {
-	size := 0
-	for i, l := range entries {
-		if size += len(l.Data); size > maxBatchBytes && i > 0 {
-			return entries[:i]
-		}
-	}
-	return entries
-}
-
 // onHeartbeatSuccess releases the RPCs that wait for id. If the previous heartbeat failed, it also
 // aborts stalled RPCs.
 func (t *transport) onHeartbeatSuccess(id raft.ServerID) {
@@ -158,6 +153,7 @@ func (t *transport) onPeerChange(id raft.ServerID, removed bool) {
 		return
 	}
 	t.removed[id] = true
+	t.budgets.reset(id)
 	t.releaseWaitersLocked(id)
 }
 

@@ -68,12 +68,14 @@ func TestHold(t *testing.T) {
 	})
 }
 
-// thinPort is a port whose lines carry thinRate bytes a second each.
+// thinPort is a port whose lines carry rate bytes a second each.
 type thinPort struct {
 	silent
-	calls chan net.Conn
-	cut   atomic.Bool
-	cuts  atomic.Int32 // a connection from before the last carries nothing any more
+	rate      int
+	roundTrip time.Duration // delay of each response
+	calls     chan net.Conn
+	cut       atomic.Bool
+	cuts      atomic.Int32 // a connection from before the last carries nothing any more
 }
 
 const thinRate = 16 << 10
@@ -108,14 +110,19 @@ func (c *thinConn) Read(b []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	n, err := c.Conn.Read(b[:min(len(b), 4<<10)])
-	time.Sleep(time.Duration(n) * time.Second / thinRate)
+	time.Sleep(time.Duration(n) * time.Second / time.Duration(c.port.rate))
 	return n, err
+}
+
+func (c *thinConn) Write(b []byte) (int, error) {
+	time.Sleep(c.port.roundTrip)
+	return c.Conn.Write(b)
 }
 
 // thinLine returns the transport of a leader to one other member, over the lines
 // of that port.
 func thinLine(t *testing.T) (*transport, *thinPort) {
-	port := &thinPort{silent: silent{make(chan struct{})}, calls: make(chan net.Conn)}
+	port := &thinPort{silent: silent{make(chan struct{})}, rate: thinRate, calls: make(chan net.Conn)}
 	here, there := newStreamLayer("here", silent{make(chan struct{})}, port.dial), newStreamLayer("there", port, nil)
 	over := func(s *streamLayer) *raft.NetworkTransport {
 		return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: s, MaxPool: 3, Timeout: rpcTimeout, Logger: newRaftLogger(testLog())})

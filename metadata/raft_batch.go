@@ -1,0 +1,111 @@
+package metadata
+
+import (
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Raft has one AppendEntries request in flight per member, so the size of a request limits the
+// entries per round trip. Raft's own batches are small, and the transport extends them for members
+// whose link has proved fast enough. A larger MaxAppendEntries would make Raft read that many entries
+// for every request, whatever their size, and would burden thin links too.
+const (
+	// raftBatchEntries is Raft's MaxAppendEntries.
+	raftBatchEntries = 64
+	// maxBatchEntries limits an extended batch, which the member stores and queues before it responds.
+	maxBatchEntries = 4096
+	// maxBatchBytes limits an AppendEntries request with more than one entry, because an unstable link
+	// must carry the whole request between two interruptions.
+	maxBatchBytes = 1 << 20
+	// entryOverhead is about the encoded size of an entry without its data, in bytes.
+	entryOverhead = 80
+	// targetBatchDuration is how long a request with an extended batch should take at most.
+	targetBatchDuration = 2 * time.Second
+)
+
+// limitBatchSize returns the leading entries that fit into maxBatchBytes; at least one.
+func limitBatchSize(entries []*raft.Log) []*raft.Log {
+	size := 0
+	for i, l := range entries {
+		if size += len(l.Data); size > maxBatchBytes && i > 0 {
+			return entries[:i]
+		}
+	}
+	return entries
+}
+
+func encodedSize(entries ...*raft.Log) (size int) {
+	for _, l := range entries {
+		size += len(l.Data) + entryOverhead
+	}
+	return size
+}
+
+// batchBudgets estimates how many bytes the link to each member carries within targetBatchDuration.
+// The zero value is ready for use.
+type batchBudgets struct {
+	mu    sync.Mutex
+	bytes map[raft.ServerID]int
+}
+
+func (b *batchBudgets) get(id raft.ServerID) int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.bytes[id]
+}
+
+// recordSuccess updates the estimate from a request of size bytes. took includes the round trip, so
+// the estimate is too low, above all for small requests. Therefore only a slow request lowers it.
+func (b *batchBudgets) recordSuccess(id raft.ServerID, size int, took time.Duration) {
+	estimate := int(min(maxBatchBytes, int64(size)*int64(targetBatchDuration)/int64(max(took, 1))))
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if took <= targetBatchDuration && estimate <= b.bytes[id] {
+		return
+	}
+	if b.bytes == nil {
+		b.bytes = make(map[raft.ServerID]int)
+	}
+	b.bytes[id] = estimate
+}
+
+// reset returns member id to Raft's own batches.
+func (b *batchBudgets) reset(id raft.ServerID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.bytes, id)
+}
+
+// extendBatch returns Raft's batch for member id, followed by as many later entries as the member's
+// budget allows. term is the term of the request.
+func (t *transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log) []*raft.Log {
+	if len(batch) < raftBatchEntries || t.isRemoved(id) {
+		return batch
+	}
+	extended := batch
+	for room := t.budgets.get(id) - encodedSize(batch...); room > 0 && len(extended) < maxBatchEntries; {
+		next, ok := t.readEntry(extended[len(extended)-1].Index + 1)
+		if !ok {
+			break
+		}
+		if room -= encodedSize(next); room >= 0 {
+			extended = append(extended, next)
+		}
+	}
+	if !t.isLeaderInTerm(term) { // another leader may have replaced entries while they were read
+		return batch
+	}
+	return extended
+}
+
+// readAppendedEntry returns the entry at index from logs, if Raft has finished appending it.
+func (c *Catalog) readAppendedEntry(logs raft.LogStore, index uint64) (*raft.Log, bool) {
+	r := c.startedRaft.Load()
+	if r == nil || index > r.LastIndex() {
+		return nil, false
+	}
+	l := new(raft.Log)
+	return l, logs.GetLog(index, l) == nil
+}

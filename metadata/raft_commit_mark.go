@@ -1,0 +1,83 @@
+package metadata
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// A killed process loses the last writes to its state, which pebble buffers. The entries are still
+// in the log, but Raft applies them again only when a leader says that they are committed. So that a
+// node without a leader serves all that it served before, it records the last committed entry, and
+// replays the log up to there when it starts.
+//
+// The mark is written with one system call and never synced, so it costs no disk latency. After a
+// power cut it may be old, and the state is then up to stateSyncInterval behind. A mark counts only
+// if the log has exactly that entry, which makes a torn mark or one from a discarded log harmless.
+
+const commitMarkFile = "committed"
+
+// commitMarkSize is the size of the mark in bytes: the entry's index, term and append time.
+const commitMarkSize = 24
+
+// markingFSM writes the commit mark before it applies entries.
+type markingFSM struct {
+	fsm
+	mark *os.File
+}
+
+// ApplyBatch implements raft.BatchingFSM. Raft never calls Apply on such an FSM.
+func (f markingFSM) ApplyBatch(logs []*raft.Log) []any {
+	if len(logs) > 0 {
+		last := logs[len(logs)-1]
+		mark := make([]byte, 0, commitMarkSize)
+		for _, n := range []uint64{last.Index, last.Term, uint64(last.AppendedAt.UnixNano())} {
+			mark = binary.BigEndian.AppendUint64(mark, n)
+		}
+		_, _ = f.mark.WriteAt(mark, 0) // with an older mark, the entries wait for a leader
+	}
+	return f.fsm.ApplyBatch(logs)
+}
+
+// openCommitMark opens the commit mark in dir, or creates an empty one.
+func openCommitMark(dir string) (*os.File, error) {
+	return os.OpenFile(filepath.Join(dir, commitMarkFile), os.O_RDWR|os.O_CREATE, 0o600)
+}
+
+// replayToCommitMark applies the entries up to the commit mark in dir that s lacks. The stores must
+// have passed checkAndRepairStores, and Raft must not be running.
+func replayToCommitMark(dir string, s *state.State, logs *logStore) error {
+	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
+	if err != nil || len(mark) != commitMarkSize {
+		return nil
+	}
+	index := binary.BigEndian.Uint64(mark)
+	term, appendedAt := logs.termAndAppendTime(index)
+	if term == 0 || term != binary.BigEndian.Uint64(mark[8:]) || uint64(appendedAt) != binary.BigEndian.Uint64(mark[16:]) {
+		return nil
+	}
+	first, err := logs.FirstIndex()
+	if err != nil {
+		return fmt.Errorf("read raft log: %w", err)
+	}
+	for next := max(first, s.Applied()+1); next <= index; {
+		var batch []state.Entry
+		for ; next <= index && len(batch) < raftBatchEntries; next++ {
+			var l raft.Log
+			if err := logs.GetLog(next, &l); err != nil {
+				return fmt.Errorf("read raft log: %w", err)
+			}
+			batch = append(batch, toStateEntry(&l))
+		}
+		s.ApplyBatch(batch)
+		if err := s.Failure(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
