@@ -35,6 +35,13 @@ func (c *Catalog) Remove(ctx context.Context, id string) error {
 	return wrapWrite("remove member", err)
 }
 
+// WasRemoved reports whether id belonged to a member that has been removed, according to the local
+// replica.
+func (c *Catalog) WasRemoved(id string) (bool, error) {
+	removed, err := c.state.WasRemoved(id)
+	return removed, wrapRead("member", err)
+}
+
 func isMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -147,6 +148,7 @@ func (n *Node) StateHash(ctx context.Context) (index uint64, hash string, err er
 func (n *Node) memberHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
+	mux.HandleFunc("GET "+rejoin.RosterPath, n.rejoin.RosterHandler(writePeerError))
 	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
 	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))

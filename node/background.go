@@ -22,6 +22,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"retry what did not fit", 10 * time.Second, nil, func(context.Context) { n.blobs.RetryWithRoom(n.disk.Fits) }},
 		{"scrub", 6 * time.Hour, n.scrubDue, n.scrubBlobs},
 		{"expire uploads", time.Minute, nil, func(context.Context) { n.disk.Sweep(time.Now()) }},
+		{"find an unknown leader", n.minTaskInterval(), nil, n.rejoin.Check},
 		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
@@ -64,7 +65,7 @@ func (n *Node) minTaskInterval() time.Duration {
 	return 5 * time.Second
 }
 
-// dropProvisionalKeys forgets the member keys from the join response once this node's own metadata
+// dropProvisionalKeys forgets the member keys from a join or a rejoin once this node's own metadata
 // is current, so that a member that is removed later is rejected.
 func (n *Node) dropProvisionalKeys() {
 	if n.catalog.Proven() && n.Ready() == nil {

@@ -8,6 +8,7 @@
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
 //	wiring_mirror.go          connects package mirror
 //	wiring_prefetch.go        connects package prefetch
+//	wiring_rejoin.go          connects package rejoin
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
 //	shutdown_delay.go         keeps serving while clients move to other nodes

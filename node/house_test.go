@@ -66,11 +66,13 @@ var (
 		"node": {
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
 			"node/disk", "node/durable", "node/internal/backup", "node/internal/prefetch", "node/mirror", "node/trust",
+			"node/internal/rejoin",
 		},
 		"node/disk":               {"api/oci", "node/durable"},
 		"node/durable":            {},
 		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable"},
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
+		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata"},
 		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
 		"node/loglimit":           {},
 		"node/mirror": {

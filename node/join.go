@@ -294,7 +294,8 @@ type helloResponse struct {
 	Name    string         `json:"name"`
 	Cluster string         `json:"cluster"`
 	Epoch   metadata.Epoch `json:"epoch,omitempty"`
-	Gone    bool           `json:"gone,omitempty"` // the caller was removed from this mesh
+	Gone    bool           `json:"gone,omitempty"`   // the caller was removed from this mesh
+	Gossip  string         `json:"gossip,omitempty"` // host:port of the gossip port; older versions omit it
 }
 
 // joinRequest asks a member to admit the sender.

@@ -28,7 +28,10 @@ func isJoinPath(path string) bool {
 func (n *Node) joinHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+helloPath, func(w http.ResponseWriter, r *http.Request) {
-		writeJSON(w, helloResponse{Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.currentState().Epoch, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context()))})
+		writeJSON(w, helloResponse{
+			Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.currentState().Epoch, Gossip: n.members.Address(),
+			Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context())),
+		})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
 		isPromised, err := n.dataDir.promiseFounder(callerFromContext(r.Context()).ID)

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -43,6 +44,7 @@ type Node struct {
 	mirror   *mirror.Mirror
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
+	rejoin   *rejoin.Service
 
 	// The peer port, and connections to other nodes.
 	peerPort      *trust.Port
@@ -171,6 +173,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.mirror.Use(n.blobs)
 	n.prefetch.Connect(n.prefetchConfig())
 	n.archiver = n.openArchiver()
+	n.rejoin = n.openRejoin()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
 	n.metrics = newMetrics(n)
@@ -384,6 +387,9 @@ func (n *Node) Ready() error {
 	}
 	if why := n.joinErr.Load(); why != nil && !n.catalog.ServesAlone() {
 		return oci.ErrUnavailable.Because("this node has not joined the mesh yet: %v", *why)
+	}
+	if err := n.rejoin.Ready(); err != nil {
+		return err
 	}
 	if err := n.catalog.Ready(); err != nil {
 		return err

@@ -24,6 +24,7 @@
 //	query_newest_tags.go    tags sorted by the time they were set
 //	query_parents.go        manifests that reference a digest
 //	query_outline.go        a manifest with its tags, parents and children; digest prefixes
+//	query_removed.go        members that were removed
 //	query_wanted.go         blobs that some member must hold
 //	query_images.go         images that contain a blob, and blobs of an image
 //	query_delta_bases.go    layers that are probably earlier versions of another

@@ -1,0 +1,214 @@
+package rejoin
+
+import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	// requestTimeout limits one request, including a new connection over a satellite link and the other
+	// node's round to the leader.
+	requestTimeout = 15 * time.Second
+	// maxSources is how many non-voters, and how many unknown nodes, one attempt asks.
+	maxSources = 3
+	// maxBackoff limits the delay between attempts, as a multiple of Config.SilenceTimeout.
+	maxBackoff = 12
+)
+
+// Catalog is this node's replica of the metadata.
+type Catalog interface {
+	Status() metadata.Status
+	Members() []metadata.Member
+	WasRemoved(id string) (bool, error)
+	Sync(ctx context.Context) error
+}
+
+// Gossip discovers the other nodes.
+type Gossip interface {
+	Peers() []gossip.Peer
+	Addr(id string) (string, bool)
+	Join(ctx context.Context, addrs []string) (int, error)
+}
+
+// Config configures a Service. All fields are required.
+type Config struct {
+	ID      string // this node's UUID
+	Catalog Catalog
+	Gossip  Gossip
+	// Client reaches any node that has the mesh secret, whether or not it is a known member.
+	Client *http.Client
+	// Mesh returns the ID and epoch of this node's mesh. The ID is "" until it has joined one.
+	Mesh func() (id string, epoch metadata.Epoch)
+	// TrustMembers makes the node accept these members in addition to those in its metadata.
+	TrustMembers func([]metadata.Member)
+	// FetchGossipAddr asks a member for its gossip address, on its peer port.
+	FetchGossipAddr func(ctx context.Context, id string) (string, error)
+	// SilenceTimeout is how long the node waits for a leader before it fetches the members.
+	SilenceTimeout time.Duration
+	Log            *slog.Logger
+}
+
+// Service watches for an unknown leader, and serves the members to other nodes.
+type Service struct {
+	cfg      Config
+	isBehind atomic.Bool // the mesh has a leader that this node's metadata did not list, and the node has not caught up
+
+	// These fields belong to Check.
+	backoff     time.Duration
+	nextAttempt time.Time
+}
+
+// New returns a Service. It does nothing until Check is called.
+func New(cfg Config) *Service { return &Service{cfg: cfg} }
+
+// Ready returns an error from when the node has learned of an unknown leader until it has caught up,
+// or is disconnected again.
+func (s *Service) Ready() error {
+	if s.isBehind.Load() {
+		return oci.ErrUnavailable.Because("the mesh got a new leader while this node was away, and this node has not caught up yet; if that lasts, check that the leader can reach its peer port")
+	}
+	return nil
+}
+
+// Check takes the next step towards a leader, if one is needed. Call it periodically, from one
+// goroutine. It sends nothing while the node has a current log, or while gossip shows no unknown node.
+func (s *Service) Check(ctx context.Context) {
+	if mesh, _ := s.cfg.Mesh(); mesh == "" {
+		return
+	}
+	raft := s.cfg.Catalog.Status()
+	if raft.LastContact >= s.cfg.SilenceTimeout {
+		s.findLeader(ctx, raft.Voters)
+		return
+	}
+	s.backoff, s.nextAttempt = 0, time.Time{}
+	if s.isBehind.Load() && s.cfg.Catalog.Sync(ctx) == nil {
+		s.isBehind.Store(false)
+		s.cfg.Log.Info("this node has caught up with the new leader")
+	}
+	if raft.Leader == s.cfg.ID {
+		s.inviteUnseenMembers(ctx)
+	}
+}
+
+// findLeader fetches the members, with back-off, and trusts them if the leader is a node that this one
+// does not know.
+func (s *Service) findLeader(ctx context.Context, voters []string) {
+	known := s.cfg.Catalog.Members()
+	from := s.listSources(known, voters)
+	if len(from.unknown) == 0 {
+		s.isBehind.Store(false)
+		return
+	}
+	if time.Now().Before(s.nextAttempt) {
+		return
+	}
+	r, err := s.fetchFromBestSource(ctx, from, voters)
+	s.backoff = min(max(2*s.backoff, s.cfg.SilenceTimeout), maxBackoff*s.cfg.SilenceTimeout)
+	s.nextAttempt = time.Now().Add(s.backoff)
+	if err != nil {
+		s.cfg.Log.Info("this node has no leader, and could not fetch the current members", "reason", err)
+	}
+	if err != nil || hasMember(known, r.Leader) {
+		s.isBehind.Store(false)
+		return
+	}
+	// Set isBehind first: the node drops provisional keys whenever it is ready.
+	if !s.isBehind.Swap(true) {
+		s.cfg.Log.Info("the leader joined the mesh while this node was away; catching up", "leader", r.Leader)
+	}
+	s.cfg.TrustMembers(r.Members)
+}
+
+// sources holds the UUIDs of live nodes of this mesh, grouped by what the local metadata says of them.
+type sources struct{ voters, nonVoters, unknown []string }
+
+// listSources returns all live voters, and a random sample of the other nodes. It omits removed members.
+func (s *Service) listSources(known []metadata.Member, voters []string) (from sources) {
+	mesh, _ := s.cfg.Mesh()
+	peers := s.cfg.Gossip.Peers()
+	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	for _, p := range peers {
+		switch {
+		case p.ID == s.cfg.ID || p.Cluster != mesh:
+		case !hasMember(known, p.ID):
+			if removed, err := s.cfg.Catalog.WasRemoved(p.ID); err == nil && !removed {
+				from.unknown = append(from.unknown, p.ID)
+			}
+		case slices.Contains(voters, p.ID):
+			from.voters = append(from.voters, p.ID)
+		default:
+			from.nonVoters = append(from.nonVoters, p.ID)
+		}
+	}
+	from.nonVoters = from.nonVoters[:min(len(from.nonVoters), maxSources)]
+	from.unknown = from.unknown[:min(len(from.unknown), maxSources)]
+	return from
+}
+
+// fetchFromBestSource returns the members according to a known member, or else to an unknown node. If
+// most known voters say that they have no leader either, the mesh has merely lost its quorum, and no
+// unknown node is asked.
+func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters []string) (roster, error) {
+	results := s.fetchFromAll(ctx, slices.Concat(from.voters, from.nonVoters))
+	leaderless := 0
+	if slices.Contains(voters, s.cfg.ID) {
+		leaderless++
+	}
+	for i, r := range results {
+		if r.err == nil {
+			return r.roster, nil
+		}
+		if i < len(from.voters) && peer.StatusCode(r.err) == http.StatusServiceUnavailable {
+			leaderless++
+		}
+	}
+	err := error(oci.ErrUnavailable.Because("most voters have no leader either"))
+	if leaderless > len(voters)/2 {
+		return roster{}, err
+	}
+	for _, r := range s.fetchFromAll(ctx, from.unknown) {
+		if err = r.err; err == nil {
+			return r.roster, nil
+		}
+	}
+	return roster{}, err
+}
+
+type fetchResult struct {
+	roster roster
+	err    error
+}
+
+// fetchFromAll asks the nodes in parallel, and returns their results in the same order.
+func (s *Service) fetchFromAll(ctx context.Context, ids []string) []fetchResult {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	results := make([]fetchResult, len(ids))
+	var requests sync.WaitGroup
+	for i, id := range ids {
+		requests.Go(func() {
+			r := &results[i]
+			if r.roster, r.err = s.fetchRoster(ctx, id); r.err == nil {
+				cancel() // one answer is enough
+			}
+		})
+	}
+	requests.Wait()
+	return results
+}
+
+func hasMember(members []metadata.Member, id string) bool {
+	return slices.ContainsFunc(members, func(m metadata.Member) bool { return m.ID == id })
+}

@@ -1,0 +1,161 @@
+package rejoin
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// fakeNode is the metadata and the gossip of one node.
+type fakeNode struct {
+	mesh    string
+	epoch   metadata.Epoch
+	status  metadata.Status
+	members []metadata.Member
+	removed []string
+	syncErr error
+	isOld   bool // it does not serve RosterPath
+
+	network  map[string]*fakeNode
+	requests atomic.Int32
+	trusted  []metadata.Member
+}
+
+func (n *fakeNode) Status() metadata.Status            { return n.status }
+func (n *fakeNode) Members() []metadata.Member         { return n.members }
+func (n *fakeNode) WasRemoved(id string) (bool, error) { return slices.Contains(n.removed, id), nil }
+func (n *fakeNode) Sync(context.Context) error         { return n.syncErr }
+
+func (n *fakeNode) Addr(string) (string, bool)                  { return "", true }
+func (n *fakeNode) Join(context.Context, []string) (int, error) { return 0, nil }
+
+func (n *fakeNode) Peers() (peers []gossip.Peer) {
+	for id := range n.network {
+		peers = append(peers, gossip.Peer{ID: id, Cluster: "mesh"})
+	}
+	return peers
+}
+
+func (n *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
+	n.requests.Add(1)
+	w, to := httptest.NewRecorder(), n.network[r.URL.Host]
+	if to.isOld {
+		http.NotFound(w, r)
+		return w.Result(), nil
+	}
+	to.service(r.URL.Host).RosterHandler(func(w http.ResponseWriter, err error) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		_, _ = w.Write(oci.EncodeError(err))
+	})(w, r)
+	return w.Result(), nil
+}
+
+func (n *fakeNode) service(id string) *Service {
+	return New(Config{
+		ID: id, Catalog: n, Gossip: n, Client: &http.Client{Transport: n},
+		Mesh:           func() (string, metadata.Epoch) { return n.mesh, n.epoch },
+		TrustMembers:   func(members []metadata.Member) { n.trusted = members },
+		SilenceTimeout: time.Hour, Log: slog.New(slog.DiscardHandler),
+	})
+}
+
+func membersNamed(ids ...string) (members []metadata.Member) {
+	for _, id := range ids {
+		members = append(members, metadata.Member{ID: id, Key: []byte(id)})
+	}
+	return members
+}
+
+// newSite returns a node that knows the voters a1 to a3 and the removal of a0, and the leader a4, which
+// is the only node that gossip shows.
+func newSite() (site, leader *fakeNode) {
+	leader = &fakeNode{mesh: "mesh", epoch: 1, status: metadata.Status{Leader: "a4"}, members: membersNamed("a2", "a4", "site")}
+	return &fakeNode{
+		mesh: "mesh", epoch: 1, members: membersNamed("a1", "a2", "a3", "site"), removed: []string{"a0"}, syncErr: oci.ErrUnavailable,
+		status:  metadata.Status{LastContact: 2 * time.Hour, Voters: []string{"a1", "a2", "a3"}},
+		network: map[string]*fakeNode{"a4": leader},
+	}, leader
+}
+
+func TestWhoseMembersAreTrusted(t *testing.T) {
+	leaderless := &fakeNode{syncErr: oci.ErrUnavailable}
+	for _, tc := range []struct {
+		name   string
+		change func(site, leader *fakeNode)
+		want   int // members that the site trusts
+	}{
+		{"an unknown node, if all known ones are gone", func(_, _ *fakeNode) {}, 3},
+		{"a known member before an unknown node", func(site, _ *fakeNode) {
+			site.network["a2"] = &fakeNode{mesh: "mesh", epoch: 1, status: metadata.Status{Leader: "a5"}, members: membersNamed("a2", "a3", "a5", "site")}
+		}, 4},
+		{"an unknown node, if known members run an older version", func(site, _ *fakeNode) {
+			site.network["a2"], site.network["a3"] = &fakeNode{isOld: true}, &fakeNode{isOld: true}
+		}, 3},
+		{"an unknown node, if one known voter has no leader", func(site, _ *fakeNode) { site.network["a1"] = leaderless }, 3},
+		{"nobody, if most known voters have no leader", func(site, _ *fakeNode) { site.network["a1"], site.network["a2"] = leaderless, leaderless }, 0},
+		{"nobody, if the leader is known", func(_, leader *fakeNode) { leader.status.Leader = "a2" }, 0},
+		{"not another mesh", func(_, leader *fakeNode) { leader.mesh = "other" }, 0},
+		{"not another epoch", func(_, leader *fakeNode) { leader.epoch = 2 }, 0},
+		{"not a node without a quorum", func(_, leader *fakeNode) { leader.syncErr = oci.ErrUnavailable }, 0},
+		{"not a node that knows of its removal", func(_, leader *fakeNode) {
+			leader.members, leader.status.Leader = membersNamed("a5", "site"), "a5"
+		}, 0},
+		{"not a node that the site knows as removed", func(site, _ *fakeNode) { site.removed = []string{"a4"} }, 0},
+		{"not a list with a removed member", func(_, leader *fakeNode) { leader.members = membersNamed("a0", "a4", "site") }, 0},
+		{"not a list without the site", func(_, leader *fakeNode) { leader.members = membersNamed("a4") }, 0},
+		{"not a list that changes a key", func(_, leader *fakeNode) { leader.members[0].Key = []byte("other") }, 0},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			site, leader := newSite()
+			tc.change(site, leader)
+			s := site.service("site")
+			s.Check(t.Context())
+			if len(site.trusted) != tc.want {
+				t.Errorf("the site trusts %d members, want %d", len(site.trusted), tc.want)
+			}
+			if err := s.Ready(); (err != nil) != (tc.want > 0) {
+				t.Errorf("Ready: %v", err)
+			}
+		})
+	}
+}
+
+func TestUnreadyUntilCaughtUpOrDisconnected(t *testing.T) {
+	site, _ := newSite()
+	s := site.service("site")
+	expect := func(when string, isReady bool) {
+		t.Helper()
+		s.Check(t.Context())
+		if err := s.Ready(); (err == nil) != isReady {
+			t.Errorf("%s: Ready returns %v", when, err)
+		}
+	}
+	expect("the leader is found", false)
+	expect("the leader is still silent", false)
+	if n := site.requests.Load(); n != 1 {
+		t.Errorf("%d requests within the back-off", n)
+	}
+	site.status.LastContact = 0
+	expect("the log is arriving", false)
+	site.syncErr = nil
+	expect("caught up", true)
+
+	site.status.LastContact = 2 * time.Hour
+	expect("another unknown leader", false)
+	site.network = map[string]*fakeNode{"a1": {}}
+	before := site.requests.Load()
+	s.nextAttempt = time.Time{}
+	expect("disconnected", true)
+	if site.requests.Load() != before {
+		t.Error("a request was sent although gossip shows no unknown node")
+	}
+}
