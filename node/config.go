@@ -75,6 +75,9 @@ type Config struct {
 	// FailureDomain names the machine or rack that the node shares with other nodes of its zone. If
 	// empty, the node is taken to fail independently of the others.
 	FailureDomain string
+	// FeatureLevel is the highest feature level that the node announces, so that an upgrade can be
+	// undone. 0 announces the level of this version.
+	FeatureLevel int
 	// Drain limits how long a shutdown waits for requests in progress.
 	Drain time.Duration
 
@@ -287,6 +290,9 @@ func (c Config) validate() error {
 	}
 	if c.Replicas < 1 || c.Replicas > 15 {
 		bad("--replicas %d: must be from 1 to 15", c.Replicas)
+	}
+	if c.FeatureLevel != 0 && c.FeatureLevel < minFeatureLevel {
+		bad("--feature-level %d: must be %d or more; flotilla status shows the level of the running release", c.FeatureLevel, minFeatureLevel)
 	}
 	if c.StopDelay < 0 {
 		bad("--stop-delay %s: must be 0 or more", c.StopDelay)

@@ -21,12 +21,13 @@
 //	datadir.go                lock, node ID, private key and mesh ID
 //	datadir_mount.go          detects an empty directory whose disk is not mounted
 //	datadir_displaced.go      detects a member that was started on an empty directory
-//	os_*.go                   file locks and descriptor limits of each system
+//	os_*.go                   descriptor limits of each system
 //
 // Membership:
 //
 //	join.go                   creating, joining and rejoining a mesh
 //	join_admit.go             the member's side of the join protocol
+//	feature_level.go          holding the feature level, so that an upgrade can be undone
 //	leave.go                  leaving after a drain, a removal or a recovery
 //	recover.go                offline recovery after permanent loss of quorum
 //	address.go                choosing and watching the advertised address

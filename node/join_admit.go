@@ -195,7 +195,7 @@ func (n *Node) selfMember() metadata.Member {
 		Key:     n.trust.Public(),
 		Zone:    n.cfg.Zone,
 		Weight:  uint32(n.cfg.Weight),
-		Level:   metadata.FeatureLevel,
+		Level:   n.cfg.announcedLevel(),
 		Address: n.peerAddr,
 	}
 }

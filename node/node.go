@@ -188,7 +188,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.serveMetrics()
 	n.running.Go(func() {
 		if err := n.createOrJoinMesh(lifetime); err != nil && lifetime.Err() == nil {
-			n.fail(err)
+			n.fail(n.cfg.explainLevelRefusal(err))
 			return
 		}
 		n.warnOfInsecureAccess(lifetime)

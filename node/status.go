@@ -99,6 +99,7 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote, FailureDomain: m.Domain}
 		if a, ok := snapshot.reports[m.ID]; ok {
 			state.Version, state.Level, state.Disk, state.CertificateExpires = a.Version, a.Level, a.Disk, a.CertificateExpires
+			state.LevelHeld = a.LevelHeld
 			if len(a.Failures) > 0 {
 				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
 			}

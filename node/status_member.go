@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // selfReportPath is the peer route that returns a member's selfReport. Older versions do not serve
@@ -23,6 +22,8 @@ type selfReport struct {
 	Version string     `json:"version"`
 	Level   uint32     `json:"level"`
 	Disk    DiskStatus `json:"disk"`
+	// LevelHeld reports that --feature-level keeps Level below that of the version.
+	LevelHeld bool `json:"levelHeld,omitempty"`
 	// CertificateExpires is the expiry of the public port's certificate, or zero without TLS.
 	CertificateExpires time.Time `json:"certificateExpires,omitzero"`
 	// Troubles are the messages of the node's failing health checks.
@@ -35,7 +36,7 @@ type selfReport struct {
 const maxProblemsPerMember = 8
 
 func (n *Node) buildSelfReport() selfReport {
-	report := selfReport{Version: n.cfg.Version, Level: metadata.FeatureLevel, Failures: n.blobs.Failures()}
+	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.blobs.Failures()}
 	report.Disk.Free, report.Disk.Total, _ = n.disk.Free()
 	if c := n.publicCertificate(); c != nil {
 		report.CertificateExpires = c.NotAfter

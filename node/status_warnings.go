@@ -52,6 +52,7 @@ func (n *Node) collectWarnings(s Status, snapshot meshSnapshot) []warning {
 		newWarnings(n.mirror.Warnings(), "an upstream needs attention", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}),
 		newWarnings(n.audit.warnings(), "the audit log needs attention", seeStatus),
 		newWarnings(clockSkewWarnings(s), "a clock is wrong", seeNodes),
+		newWarnings(levelHoldWarnings(s), "", seeNodes),
 	)
 }
 

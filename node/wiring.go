@@ -183,7 +183,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 
 // gossipMeta returns the node metadata that this node announces in gossip.
 func (n *Node) gossipMeta(cluster string) mesh.Meta {
-	return mesh.Meta{Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: metadata.FeatureLevel, Machine: n.fingerprint}
+	return mesh.Meta{Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint}
 }
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
@@ -230,6 +230,9 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
 	if len(members) == 0 {
 		return
+	}
+	if err := n.cfg.checkLevelHold(members); err != nil {
+		n.fail(err)
 	}
 	n.trust.SetMembers(members)
 	n.setLogNames(members)

@@ -173,7 +173,8 @@ type MemberStatus struct {
 	// The member reports the remaining fields itself. They are empty if it did not
 	// respond, or if its version is too old to report them.
 	Version            string     `json:"version,omitempty"`
-	Level              uint32     `json:"level,omitempty"` // feature level
+	Level              uint32     `json:"level,omitempty"`     // feature level
+	LevelHeld          bool       `json:"levelHeld,omitempty"` // --feature-level keeps Level below that of the member's version
 	Disk               DiskStatus `json:"disk,omitzero"`
 	CertificateExpires time.Time  `json:"certificateExpires,omitzero"` // expiry of the public port's certificate
 	Failing            *Failing   `json:"failing,omitempty"`

@@ -58,7 +58,8 @@ rejoin with their data directories.`,
 		},
 	}
 	addJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&r.Data, "data", localDataDir, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
+	r.Data = localDataDir
+	c.Flags().Var(&dataFlag{dir: &r.Data}, "data", "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only shows what it would do")
 	return c

@@ -81,7 +81,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	*cfg = node.Defaults()
 	f.String("config", "", "YAML file with settings; its keys are the names of these flags")
 	f.StringVar(&cfg.Name, "name", "", "node name (default: the host name)")
-	f.StringVar(&cfg.Data, "data", cfg.Data, "data directory")
+	f.Var(&dataFlag{dir: &cfg.Data}, "data", "data directory")
 	f.StringVar(&cfg.Listen, "listen", cfg.Listen, "address of the public port, for clients and commands")
 	f.StringVar(&cfg.MetricsListen, "metrics-listen", "", "address of a separate plain HTTP port for /metrics; the public port then does not serve them")
 	f.StringVar(&cfg.TLSCert, "tls-cert", "", "TLS certificate of the public port, a PEM file; reloaded when it changes")
@@ -118,6 +118,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
 	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; used only when the mesh is created")
+	f.IntVar(&cfg.FeatureLevel, "feature-level", 0, "highest feature level that the node announces; set it to that of the running release before an upgrade, so that the upgrade can be undone (default: this version's)")
 	f.Lookup("weight").DefValue = "0" // hides the default in the help; the usage text describes it
 	logs := new(logOptions)
 	logs.addFlags(f)

@@ -12,6 +12,10 @@ founders: 3
 # Copies of each blob. Used at the first start only.
 replicas: 3
 
+# Holds the feature level, so that an upgrade can be undone: set it to the LEVEL in "flotilla status" together with the new image.
+# Remove it to finish the upgrade. See docs/upgrading.md.
+featureLevel: null
+
 # Container image of the nodes. Build it with deploy/Dockerfile, push it to a registry that the cluster can reach, and name it here.
 image:
   repository: ghcr.io/flotilla-registry/flotilla

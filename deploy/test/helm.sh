@@ -52,7 +52,8 @@ understood "one node" --set nodes=1,founders=1
 understood "everything" --set 'nodes=7,tls.secretName=tls,secret.existing=mesh,zone=paris,join[0]=berlin.example:5002' \
   --set 'ingress.enabled=true,ingress.className=nginx,ingress.tlsSecretName=tls,monitor.enabled=true' \
   --set 'service.type=NodePort,service.nodePort=30500,persistence.storageClass=fast,priorityClassName=high' \
-  --set 'env.FLOTILLA_CACHE_SIZE=70%,nodeSelector.disk=ssd,podLabels.team=infra,podAnnotations.a=b'
+  --set 'env.FLOTILLA_CACHE_SIZE=70%,nodeSelector.disk=ssd,podLabels.team=infra,podAnnotations.a=b,featureLevel=6'
+holds "the feature level is held" 'FLOTILLA_FEATURE_LEVEL, value: "6"'
 holds "pods of a mesh in two clusters know both" 'FLOTILLA_JOIN, value: "release-flotilla-peers:5002,berlin.example:5002"'
 holds "tokens are to be had through the Ingress" 'path: /token$'
 holds "the end of an upload may take long" 'proxy-read-timeout: "900"$'

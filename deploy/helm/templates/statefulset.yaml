@@ -83,6 +83,9 @@ spec:
             - { name: FLOTILLA_REPLICAS, value: {{ .Values.replicas | quote }} }
             - { name: FLOTILLA_EXPECT, value: {{ include "flotilla.founders" . | quote }} }
             - { name: FLOTILLA_JOIN, value: {{ join "," (prepend .Values.join (printf "%s:5002" (include "flotilla.peers" .))) | quote }} }
+            {{- with .Values.featureLevel }}
+            - { name: FLOTILLA_FEATURE_LEVEL, value: {{ . | quote }} }
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - { name: FLOTILLA_TLS_CERT, value: /etc/flotilla/tls/tls.crt }
             - { name: FLOTILLA_TLS_KEY, value: /etc/flotilla/tls/tls.key }

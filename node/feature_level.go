@@ -1,0 +1,72 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// The level of a mesh is the lowest that a member announces, and nothing of a higher level is
+// stored. So a node that announces less than it supports keeps the metadata readable for the release
+// of that level, and the operator can go back to it. The hold is a setting of the node rather than
+// of the mesh, because the release that is being left could not store such a setting.
+
+// minFeatureLevel is the level of the first release.
+const minFeatureLevel = 4
+
+// holdsLevel reports whether Config.FeatureLevel is below the level that this version supports.
+func (c Config) holdsLevel() bool {
+	return c.FeatureLevel > 0 && c.FeatureLevel < metadata.FeatureLevel
+}
+
+// announcedLevel returns the feature level that the node announces to the mesh.
+func (c Config) announcedLevel() uint32 {
+	if c.holdsLevel() {
+		return uint32(c.FeatureLevel)
+	}
+	return metadata.FeatureLevel
+}
+
+// checkLevelHold returns an error if the mesh of these members is above the held level. The level of
+// a mesh never falls, so an outdated list of members causes no false refusal.
+func (c Config) checkLevelHold(members []metadata.Member) error {
+	if !c.holdsLevel() || len(members) == 0 || slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Level <= c.announcedLevel() }) {
+		return nil
+	}
+	return c.levelHoldError()
+}
+
+// explainLevelRefusal replaces the mesh's refusal of this node's level, which advises an upgrade, if
+// the hold is the cause. The refusal has no code of its own, so its released text identifies it.
+func (c Config) explainLevelRefusal(err error) error {
+	if c.holdsLevel() && errors.Is(err, oci.ErrDenied) && strings.Contains(err.Error(), "every member runs a later version") {
+		return c.levelHoldError()
+	}
+	return err
+}
+
+func (c Config) levelHoldError() error {
+	return fmt.Errorf("%w: --feature-level %d: the mesh already uses a higher level, and may have stored what that release cannot read; remove the setting", ErrConfig, c.FeatureLevel)
+}
+
+// levelHoldWarnings names the members that hold the feature level, and says how to release it.
+func levelHoldWarnings(s Status) []string {
+	var names []string
+	level := uint32(0)
+	for _, m := range s.Members {
+		if m.LevelHeld {
+			if names = append(names, m.Name); level == 0 || m.Level < level {
+				level = m.Level
+			}
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the feature level is held at %d by %s, so the upgrade can be undone and newer features are off; to release it, restart each of them without --feature-level (FLOTILLA_FEATURE_LEVEL)",
+		level, abbreviateNames(names))}
+}
