@@ -52,6 +52,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
 	}))
 	mux.HandleFunc("POST /metadata/applied", c.jsonHandler(c.serveApplied))
+	mux.HandleFunc("POST "+secondZonePath, c.jsonHandler(c.serveSecondZone))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
 	return mux
 }

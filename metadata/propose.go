@@ -45,7 +45,7 @@ func (o proposalResult) err() error {
 
 // write commits cmd and waits until this node has applied it, so that local reads see it. The error
 // is the state's rejection, or ErrUnavailable if the outcome is unknown; the command may then still
-// take effect later.
+// take effect later. A change of a manifest or tag may also wait for a second zone (writes_zones.go).
 //
 // An attempt with an unknown outcome, such as after a lost leader or connection, is retried with the
 // same request ID, which the state applies only once. While no attempt has had an unknown outcome,
@@ -60,6 +60,12 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	defer cancel()
 	cmd.Version = 1
 	cmd.RequestId = rand.Text()
+	survivesZone := mustSurviveZone(ctx, cmd)
+	if survivesZone {
+		if err := c.awaitSecondZoneUp(ctx); err != nil {
+			return proposalResult{}, err
+		}
+	}
 	out, err := c.proposeWithRetry(ctx, cmd)
 	if err != nil {
 		return proposalResult{}, err
@@ -67,7 +73,10 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	if err := c.state.WaitApplied(ctx, out.Index); err != nil {
 		return proposalResult{}, oci.ErrUnavailable.Because("the write succeeded, but this node has not applied it yet").Wrap(err)
 	}
-	return out, out.err()
+	if err := out.err(); err != nil || !survivesZone {
+		return out, err
+	}
+	return out, c.awaitSecondZone(ctx, out.Index)
 }
 
 // proposeWithRetry sends cmd to the current leader, and retries with back-off until one returns a

@@ -29,6 +29,7 @@ type transport struct {
 	attachPrevEntryTime func(*raft.AppendEntriesRequest)     // see logStore.attachPrevEntryTime
 	readEntry           func(index uint64) (*raft.Log, bool) // see Catalog.readAppendedEntry
 	budgets             batchBudgets
+	acks                logAcks
 
 	mu               sync.Mutex
 	heartbeatSignals map[raft.ServerID]chan struct{} // closed at the member's next successful heartbeat
@@ -60,6 +61,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		next, begun := t.nextHeartbeat(id), time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 		if err == nil && resp.Success {
+			t.acks.record(id, args)
 			t.budgets.recordSuccess(id, encodedSize(args.Entries...), time.Since(begun))
 			return nil
 		}

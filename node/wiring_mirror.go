@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -21,7 +22,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Zone:      n.cfg.Zone,
 		Outside:   !n.cfg.NoOutside,
 		Version:   n.cfg.Version,
-		Catalog:   n.catalog,
+		Catalog:   mirrorCatalog{n.catalog},
 		Ring:      n.members.Ring,
 		Held:      n.disk.Has,
 		Client:    n.memberClient,
@@ -39,6 +40,18 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Linking:            n.catalog.Linking,
 		ProvenanceDir:      n.dataDir.path("provenance"),
 	})
+}
+
+// mirrorCatalog exempts the mirror's writes from the wait for a second zone. Upstreams can supply
+// these images again, and their pulls must go on while other zones are down.
+type mirrorCatalog struct{ *metadata.Catalog }
+
+func (c mirrorCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
+	return c.Catalog.PutManifest(metadata.WithSingleZone(ctx), p)
+}
+
+func (c mirrorCatalog) DeleteTag(ctx context.Context, repo, tag string) (everywhere bool, err error) {
+	return c.Catalog.DeleteTag(metadata.WithSingleZone(ctx), repo, tag)
 }
 
 // Upstreams implements api.UpstreamKeeper. It replaces the coordinators' IDs by names.

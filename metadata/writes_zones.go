@@ -1,0 +1,206 @@
+package metadata
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// With Cluster.SurviveZone, a change of a manifest or tag is confirmed only when its entry is on the
+// disk of a member outside the leader's zone. If the voters are spread over zones, the commit implies
+// that. Otherwise the write waits for Raft's replication, which is already under way. The member need
+// not know that the entry is committed, because a recovery applies its whole log.
+
+const (
+	secondZonePath = "/metadata/secondzone"
+	// secondZoneTimeout limits the wait for a second zone after the commit.
+	secondZoneTimeout = 30 * time.Second
+	// secondZoneDownPeriods is how long a write waits while gossip shows no other zone, in multiples of
+	// Timing.Stable. It covers the restart of a zone's only node.
+	secondZoneDownPeriods = 5
+)
+
+const secondZoneAdvice = "If the other zones are lost, run flotilla settings set survive node to accept pushes in one zone"
+
+var (
+	errSecondZoneDown = oci.ErrUnavailable.Because("changes must be stored in two zones, but no node of a second zone is up. %s", secondZoneAdvice)
+	errSecondZoneLags = oci.ErrUnavailable.Because("the change took effect, but is not confirmed, because no node of a second zone has stored it yet: try again. %s", secondZoneAdvice)
+)
+
+type singleZoneKey struct{}
+
+// WithSingleZone returns a context whose writes do not wait for a second zone. It is for content that
+// can be fetched again, and that must stay available while other zones are down.
+func WithSingleZone(ctx context.Context) context.Context {
+	return context.WithValue(ctx, singleZoneKey{}, true)
+}
+
+// mustSurviveZone reports whether Cluster.SurviveZone applies to cmd. Links need no wait of their
+// own, because they precede their manifest in the log. Settings never wait, so that the operator can
+// lower the goal while a zone is down.
+func mustSurviveZone(ctx context.Context, cmd *wire.Command) bool {
+	switch cmd.Op.(type) {
+	case *wire.Command_Manifest, *wire.Command_Untag, *wire.Command_Unmanifest:
+		return ctx.Value(singleZoneKey{}) == nil
+	}
+	return false
+}
+
+// secondZoneMembers returns the members whose log counts as a second zone beside that of leader: those
+// of other zones that have a weight or may vote. isRequired is false without the goal, and while the
+// log records owners of blobs in only one zone. Gossip has no part in that, so a cut link does not
+// lower the goal.
+func (c *Catalog) secondZoneMembers(leader string) (ids []string, isRequired bool) {
+	roster := c.state.Agreed()
+	if !roster.Cluster.SurviveZone || countZones(roster.Members, Member.Owns) < 2 {
+		return nil, false
+	}
+	at := slices.IndexFunc(roster.Members, func(m Member) bool { return m.ID == leader })
+	for _, m := range roster.Members {
+		if at >= 0 && m.Zone != roster.Members[at].Zone && (m.Weight > 0 || !m.NoVote) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids, true
+}
+
+// CheckSecondZone returns ErrUnavailable if changes must be stored in two zones, and gossip shows no
+// member up outside the leader's zone. It returns nil while no leader is known.
+func (c *Catalog) CheckSecondZone() error {
+	leader := c.leader()
+	ids, isRequired := c.secondZoneMembers(leader)
+	if !isRequired || leader == "" || slices.ContainsFunc(c.cfg.Alive(), func(id string) bool { return slices.Contains(ids, id) }) {
+		return nil
+	}
+	return errSecondZoneDown
+}
+
+// awaitSecondZoneUp waits briefly until CheckSecondZone passes. It precedes a proposal, so that a
+// change that cannot be confirmed does not take effect.
+func (c *Catalog) awaitSecondZoneUp(ctx context.Context) error {
+	deadline := time.Now().Add(secondZoneDownPeriods * c.cfg.Timing.Stable)
+	for {
+		if err := c.CheckSecondZone(); err == nil || ctx.Err() != nil || time.Now().After(deadline) {
+			return err
+		}
+		sleep(ctx, c.cfg.Timing.Stable/10)
+	}
+}
+
+// awaitSecondZone waits until the entry at index, which this node has applied, is stored in two zones
+// or no longer has to be. Every leader has stored all committed entries, so any leader can tell.
+func (c *Catalog) awaitSecondZone(ctx context.Context, index uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, secondZoneTimeout)
+	defer cancel()
+	for ctx.Err() == nil {
+		leader := c.leader()
+		ids, isRequired := c.secondZoneMembers(leader)
+		if !isRequired || slices.Contains(ids, c.cfg.ID) || c.leaderConfirmsSecondZone(ctx, leader, index) {
+			return nil
+		}
+		if c.awaitSecondZoneUp(ctx) != nil {
+			break
+		}
+		sleep(ctx, 20*time.Millisecond) // the leader may be unknown, or refuse at once
+	}
+	return errSecondZoneLags
+}
+
+type storedMessage struct {
+	Stored bool `json:"stored"`
+}
+
+// leaderConfirmsSecondZone calls awaitSecondZoneAck on leader, which may be this node.
+func (c *Catalog) leaderConfirmsSecondZone(ctx context.Context, leader string, index uint64) bool {
+	switch leader {
+	case "":
+		return false
+	case c.cfg.ID:
+		return c.awaitSecondZoneAck(ctx, index)
+	}
+	body, err := json.Marshal(indexMessage{index})
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	var out storedMessage
+	return c.post(ctx, leader, secondZonePath, bytes.NewReader(body), &out) == nil && out.Stored
+}
+
+func (c *Catalog) serveSecondZone(ctx context.Context, body []byte) (any, error) {
+	var in indexMessage
+	if err := json.Unmarshal(body, &in); err != nil {
+		return nil, oci.ErrUnsupported.Because("unreadable request").Wrap(err)
+	}
+	return storedMessage{c.awaitSecondZoneAck(ctx, in.Index)}, nil
+}
+
+// awaitSecondZoneAck reports whether a member of another zone acknowledges the committed entry at
+// index to this node, its leader, within Timing.Stable.
+func (c *Catalog) awaitSecondZoneAck(ctx context.Context, index uint64) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timing.Stable)
+	defer cancel()
+	// Acknowledgements of a term before the entry was applied here may be for another entry at index.
+	if c.state.WaitApplied(ctx, index) != nil {
+		return false
+	}
+	term := c.raft.CurrentTerm()
+	ids, _ := c.secondZoneMembers(c.cfg.ID)
+	return c.trans.acks.awaitAny(ctx, ids, term, index)
+}
+
+// logAcks records how far each member has stored this leader's log, which Raft does not expose. The
+// zero value is ready for use.
+type logAcks struct {
+	mu      sync.Mutex
+	term    uint64            // term of the requests that last covers
+	last    map[string]uint64 // highest acknowledged index, by member ID
+	changed chan struct{}     // closed at the next acknowledgement; nil while nothing waits
+}
+
+// record notes that member id has accepted the request, which it does only after syncing its log.
+func (a *logAcks) record(id raft.ServerID, req *raft.AppendEntriesRequest) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case req.Term < a.term:
+		return
+	case req.Term > a.term:
+		a.term, a.last = req.Term, make(map[string]uint64)
+	}
+	a.last[string(id)] = req.PrevLogEntry + uint64(len(req.Entries))
+	if a.changed != nil {
+		close(a.changed)
+		a.changed = nil
+	}
+}
+
+// awaitAny reports whether one of the members acknowledges index in term before ctx ends.
+func (a *logAcks) awaitAny(ctx context.Context, ids []string, term, index uint64) bool {
+	for {
+		a.mu.Lock()
+		if a.term == term && slices.ContainsFunc(ids, func(id string) bool { return a.last[id] >= index }) {
+			a.mu.Unlock()
+			return true
+		}
+		if a.changed == nil {
+			a.changed = make(chan struct{})
+		}
+		changed := a.changed
+		a.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
