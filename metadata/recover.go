@@ -46,7 +46,8 @@ type Recovered struct {
 	LogTime      time.Time // time of the last command; later commits by other nodes are lost
 	Voters       []string  // UUIDs of the voters before the recovery
 	Kept, Buried []Member
-	Unfinished   bool // an earlier recovery was interrupted and must be repeated
+	LastCommand  state.Position // position of the last command; the entries after it are Raft's own
+	Unfinished   bool           // an earlier recovery was interrupted and must be repeated
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a

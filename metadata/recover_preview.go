@@ -40,12 +40,25 @@ func (r *recovery) preview() (out Recovered, err error) {
 		return out, err
 	}
 	out = Recovered{Cluster: roster.Cluster, Index: r.index, Term: r.term}
-	_, out.LogTime = run.Applied()
+	out.LastCommand.Index, out.LogTime = run.Applied()
+	out.LastCommand.Term = r.commandTerm(out.LastCommand.Index, metas)
 	out.Unfinished = checkNoPendingRecovery(r.cfg.Dir) != nil
 	if out.Voters, err = r.readVoters(metas); err != nil {
 		return out, err
 	}
 	return out, r.partitionMembers(roster, &out)
+}
+
+// commandTerm returns the term of the command at index, which is in the log, the state or the newest
+// snapshot. For a snapshot it returns that snapshot's term, which may be later.
+func (r *recovery) commandTerm(index uint64, metas []snapshotMeta) uint64 {
+	if last := r.state.Last(); last.Index == index {
+		return last.Term
+	}
+	if len(metas) > 0 && index <= metas[0].Index {
+		return metas[0].Term
+	}
+	return r.logs.termAt(index)
 }
 
 // findLastEntry sets r.index and r.term to the end of the log or of the newest snapshot, whichever

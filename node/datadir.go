@@ -27,6 +27,8 @@ import (
 //   - mesh.secret: the join secret, unless --secret-file names another file
 //   - lock: locked by the running process
 //   - last-backup: the time of the last backup through this node
+//   - fenced: present if the mesh was recovered without this node
+//   - recoveries.json: where the log ended in recoveries that continued with it
 //   - raft/: the metadata
 type dataDir struct {
 	dir  string
@@ -53,6 +55,10 @@ type nodeState struct {
 	// After is this node's epoch before the recovery. Peers that are still in that epoch missed the
 	// recovery.
 	After metadata.Epoch `json:"after,omitempty"`
+	// LastChange is the last command in the metadata that this node set aside for the recovery. If
+	// MustKeepChanges is set, the node rejoins only a mesh that has that command.
+	LastChange      logPosition `json:"lastChange,omitzero"`
+	MustKeepChanges bool        `json:"mustKeepChanges,omitempty"`
 	// Displaced is the ID of another mesh whose member this node has displaced; see
 	// Node.refuseClientsIfDisplaced.
 	Displaced string `json:"displaced,omitempty"`
@@ -176,12 +182,17 @@ func (f *dataDir) isShadowed() bool {
 	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, there)
 }
 
-// savePendingRejoin records that this node must rejoin the mesh c without its metadata, in an epoch
-// other than c's.
-func (f *dataDir) savePendingRejoin(c metadata.Cluster) error {
+// savePendingRejoin records that this node must rejoin its mesh without the metadata that was found,
+// in another epoch.
+func (f *dataDir) savePendingRejoin(found metadata.Recovered, isLossAccepted bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.saveIfChanged(nodeState{ID: f.state.ID, Returning: c.ID, After: c.Epoch})
+	c := found.Cluster
+	return f.saveIfChanged(nodeState{
+		ID: f.state.ID, Returning: c.ID, After: c.Epoch,
+		LastChange:      logPosition{Epoch: c.Epoch, Term: found.LastCommand.Term, Index: found.LastCommand.Index},
+		MustKeepChanges: c.SurviveZone && !isLossAccepted,
+	})
 }
 
 // promiseFounder durably allows the node id to create a mesh. It returns false if another node

@@ -21,6 +21,7 @@
 //	datadir.go                lock, node ID, private key and mesh ID
 //	datadir_mount.go          detects an empty directory whose disk is not mounted
 //	datadir_displaced.go      detects a member that was started on an empty directory
+//	datadir_fence.go          keeps a node from starting after a recovery without it
 //	os_*.go                   descriptor limits of each system
 //
 // Membership:
@@ -30,6 +31,7 @@
 //	feature_level.go          holding the feature level, so that an upgrade can be undone
 //	leave.go                  leaving after a drain, a removal or a recovery
 //	recover.go                offline recovery after permanent loss of quorum
+//	recover_loss.go           detects changes that a recovery would discard
 //	address.go                choosing and watching the advertised address
 //
 // Ports and admin API:

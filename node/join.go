@@ -296,6 +296,8 @@ type helloResponse struct {
 	Epoch   metadata.Epoch `json:"epoch,omitempty"`
 	Gone    bool           `json:"gone,omitempty"`   // the caller was removed from this mesh
 	Gossip  string         `json:"gossip,omitempty"` // host:port of the gossip port; older versions omit it
+	// Recoveries says where this node's log ended in the epochs that were recovered from it.
+	Recoveries []logPosition `json:"recoveries,omitempty"`
 }
 
 // joinRequest asks a member to admit the sender.
@@ -355,7 +357,7 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 	case hello.Epoch == state.After || hello.Epoch.Recoveries() < state.After.Recoveries():
 		return fmt.Errorf("%s is of epoch %s of the mesh, from before the recovery", p.Name, hello.Epoch)
 	}
-	return nil
+	return n.checkRecoveryKeptChanges(state, hello)
 }
 
 // recordMeshMembership stores c as this node's mesh in the data directory, in the TLS identity and,

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -14,7 +13,7 @@ import (
 
 // ErrRemoved stops a node that is no longer a member of its mesh. Every later start fails with it
 // too.
-var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret in its data folder, and start it with --join")
+var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join")
 
 // uploadIdleTimeout returns how long a drained node waits for the next request of an open upload.
 // Uploads do not survive their node, so leaving earlier would make the client start over.
@@ -103,8 +102,8 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 	return false
 }
 
-// failOnNewerEpoch stops a node whose mesh was recovered without it. The old epoch may still have a
-// quorum of running nodes, and any pushes that they accepted would be lost.
+// failOnNewerEpoch fences and stops a node whose mesh was recovered without it. The old epoch may still
+// have a quorum of running nodes, and any pushes that they accepted would be lost.
 func (n *Node) failOnNewerEpoch(epoch metadata.Epoch) {
-	n.fail(fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; else start it with an empty data folder and --join", epoch))
+	n.fail(n.dataDir.fence(epoch))
 }

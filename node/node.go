@@ -150,6 +150,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
 		return err
 	}
+	if err := n.dataDir.checkNotFenced(); err != nil {
+		return err
+	}
 	if err := n.openTrust(); err != nil {
 		return err
 	}

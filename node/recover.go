@@ -21,6 +21,9 @@ type Recovery struct {
 	Voters []string
 	Yes    bool // apply the recovery; false is a dry run
 	Log    *slog.Logger
+	// AcceptLoss lets a node other than the first rejoin although it has changes that the first lacks.
+	// It is needed only in a mesh that must survive the loss of a zone.
+	AcceptLoss bool
 }
 
 // Recovered describes a node's data directory and what Recover did, or would do in a dry run.
@@ -72,32 +75,50 @@ func Recover(r Recovery) (Recovered, error) {
 	slices.Sort(out.Buried)
 	switch {
 	case out.First && aside != "":
-		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, move %s back to %s", aside, f.path(catalogDir))
+		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, replace %s by %s", f.path(catalogDir), aside)
 	case out.First && !r.Yes:
 		cfg.Verify = true
 		_, err := metadata.Recover(cfg)
 		return out, err
-	case !r.Yes, aside != "":
+	case !r.Yes:
 		return out, nil
 	case out.First:
-		// node.json gets the new epoch last. After an interruption the node therefore refuses to
-		// start, and this comparison shows whether the metadata was already recovered.
-		mesh := found.Cluster
-		if found.Unfinished || mesh.Epoch == epoch {
-			cfg.DryRun, cfg.Keep = false, keep
-			if found, err = metadata.Recover(cfg); err != nil {
-				return out, err
-			}
-			mesh = found.Cluster
-		}
-		out.Epoch = mesh.Epoch
-		return out, f.saveMembership(mesh, false)
-	}
-	if err := f.savePendingRejoin(found.Cluster); err != nil {
+		cfg.DryRun, cfg.Keep = false, keep
+		out.Epoch, err = f.startNewEpoch(cfg, found, epoch)
 		return out, err
 	}
-	out.Aside, err = metadata.SetAside(cfg.Dir)
-	return out, err
+	if err := f.savePendingRejoin(found, r.AcceptLoss); err != nil {
+		return out, err
+	}
+	if aside == "" {
+		if out.Aside, err = metadata.SetAside(cfg.Dir); err != nil {
+			return out, err
+		}
+	}
+	return out, f.unfence()
+}
+
+// startNewEpoch recovers the metadata that was found, which the node had in epoch, and returns the new
+// epoch. It refuses a fenced node, whose recovery would create a second mesh.
+func (f *dataDir) startNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered, epoch metadata.Epoch) (metadata.Epoch, error) {
+	if err := f.checkNotFenced(); err != nil {
+		return epoch, fmt.Errorf("this node cannot be first in --voters: %w", err)
+	}
+	// node.json gets the new epoch last. After an interruption the node therefore refuses to start,
+	// and comparing the epochs shows whether the metadata was already recovered.
+	isInOldEpoch := found.Cluster.Epoch == epoch
+	if isInOldEpoch {
+		if err := f.saveRecovery(logPosition{Epoch: epoch, Term: found.Term, Index: found.Index}); err != nil {
+			return epoch, err
+		}
+	}
+	if isInOldEpoch || found.Unfinished {
+		var err error
+		if found, err = metadata.Recover(cfg); err != nil {
+			return epoch, err
+		}
+	}
+	return found.Cluster.Epoch, f.saveMembership(found.Cluster, false)
 }
 
 // inspectMetadata reads the metadata that a recovery would start from; cfg must be a dry run. If an
@@ -135,7 +156,7 @@ func (r Recovery) resolveVoters(found metadata.Recovered, id string) (name strin
 		keep = append(keep, ids[v])
 	}
 	if !slices.Contains(keep, id) {
-		return "", nil, fmt.Errorf("this node, %s, is not among those that stay: to join again as a new node, start it with an empty data folder", name)
+		return "", nil, fmt.Errorf("this node, %s, is not among those that stay: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join", name)
 	}
 	return name, keep, nil
 }

@@ -21,7 +21,8 @@ func recoverCommand() *cobra.Command {
 		Short: "Recover after permanent loss of quorum",
 		Long: `Recover the mesh after it has permanently lost its quorum, the majority of its voters.
 
-1. Stop all remaining nodes.
+1. Make sure that the lost nodes stay off: if they are only disconnected, they keep
+confirming pushes. Run flotilla backup. Then stop all remaining nodes.
 
 2. Run this command without --yes on each of them, and compare the "log" lines.
 
@@ -32,7 +33,11 @@ nodes, starting with the one that has the most recent log.
 
 The mesh continues with the metadata of the first node, so changes that this node
 had not received are lost. Members that are not in --voters are removed, and cannot
-rejoin with their data directories.`,
+rejoin with their data directories. To add one as a new node, delete everything there
+but mesh.secret and blobs/, which may hold the only copy of an image.
+
+With the setting "survive zone", a node that has newer changes than the first refuses
+to rejoin, and says how to keep them. The full procedure is in docs/failover.md.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			if len(r.Voters) == 0 {
@@ -62,6 +67,7 @@ rejoin with their data directories.`,
 	c.Flags().Var(&dataFlag{dir: &r.Data}, "data", "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only shows what it would do")
+	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks; they are lost")
 	return c
 }
 

@@ -1,0 +1,93 @@
+package node
+
+// A recovery continues with the log of one node. The nodes are stopped then, so Recover cannot tell
+// whether another survivor has a newer one. Each therefore records where its log ended, and the others
+// compare with the first when they rejoin. Their old metadata is still on disk at that point.
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// recoveriesFile lists the latest recoveries that continued with this node's log. It has several,
+// because repeating a finished recovery starts another epoch.
+const recoveriesFile = "recoveries.json"
+
+const maxRecoveries = 8
+
+// logPosition identifies an entry of the Raft log in one epoch.
+type logPosition struct {
+	Epoch metadata.Epoch `json:"epoch"`
+	Term  uint64         `json:"term"`
+	Index uint64         `json:"index"`
+}
+
+// isAfter reports whether p is newer than q, which must be of the same epoch.
+func (p logPosition) isAfter(q logPosition) bool {
+	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index)) > 0
+}
+
+// loadRecoveries returns where this node's log ended in each epoch that it recovered from.
+func (f *dataDir) loadRecoveries() (ends []logPosition, err error) {
+	b, err := os.ReadFile(f.path(recoveriesFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &ends)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", f.path(recoveriesFile), err)
+	}
+	return ends, nil
+}
+
+// saveRecovery records that a recovery continues with this node's log, which ends at end.
+func (f *dataDir) saveRecovery(end logPosition) error {
+	ends, _ := f.loadRecoveries() // a damaged file must not prevent a recovery
+	ends = append(slices.DeleteFunc(ends, func(p logPosition) bool { return p.Epoch == end.Epoch }), end)
+	b, err := json.Marshal(ends[max(0, len(ends)-maxRecoveries):])
+	if err == nil {
+		err = durable.WriteFile(f.path(recoveriesFile), b)
+	}
+	if err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	return nil
+}
+
+// checkRecoveryKeptChanges compares this node's old log with the one that the recovered mesh continued
+// with, as reported in a member's hello. Changes that the mesh lacks are logged. If state.MustKeepChanges
+// is set they are a permanent error, and only a member that knows the recovered log will do.
+func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) error {
+	own := state.LastChange
+	if own.Index == 0 || hello.Epoch.Recoveries() == own.Epoch.Recoveries() { // this node gave up one recovery for another
+		return nil
+	}
+	i := slices.IndexFunc(hello.Recoveries, func(p logPosition) bool { return p.Epoch == own.Epoch })
+	if i < 0 {
+		if state.MustKeepChanges {
+			return fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
+		}
+		return nil
+	}
+	kept := hello.Recoveries[i]
+	if !own.isAfter(kept) {
+		return nil
+	}
+	loss := fmt.Sprintf("the recovery continued with the log of %s, which ended at entry %d of term %d, but this node has changes up to entry %d of term %d",
+		hello.Name, kept.Index, kept.Term, own.Index, own.Term)
+	if state.MustKeepChanges {
+		return permanentError{fmt.Errorf("%s: to keep them, stop all nodes and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss", loss, n.cfg.Name)}
+	}
+	n.log.Error("the recovered mesh lacks changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", metadata.Aside(n.dataDir.path(catalogDir)))
+	return nil
+}
