@@ -10,6 +10,22 @@ type challenge struct {
 	scheme  string // in lower case, such as "basic" or "bearer"
 	realm   string // URL of the token server
 	service string
+	scope   string // such as repository:NAME:pull; several are separated by spaces
+}
+
+// metadataAction is the permission to list tags at Azure Container Registry. It is the only action
+// besides pull that a challenge can make the client request.
+const metadataAction = "metadata_read"
+
+// firstRepository returns the first repository in the challenge's scope, and its actions.
+func (c challenge) firstRepository() (name string, actions []string) {
+	for scope := range strings.FieldsSeq(c.scope) {
+		if rest, ok := strings.CutPrefix(scope, "repository:"); ok {
+			name, list, _ := strings.Cut(rest, ":")
+			return name, strings.Split(list, ",")
+		}
+	}
+	return "", nil
 }
 
 // selectChallenge returns the first Bearer challenge that names a token server, or else a Basic
@@ -56,6 +72,8 @@ func parseChallenges(s string) []challenge {
 			c.realm = value
 		case "service":
 			c.service = value
+		case "scope":
+			c.scope = value
 		}
 	}
 	return all

@@ -108,7 +108,8 @@ var validHelperName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 const helperTimeout = 30 * time.Second
 
 // runCredentialHelper asks a Docker credential helper for a server's credentials. The helper reads
-// the address from its input and writes JSON to its output.
+// the address from its input and writes JSON to its output, or the reason why it fails. If it has
+// no credentials for the server, the result is anonymous.
 // https://github.com/docker/docker-credential-helpers, "Development"
 func runCredentialHelper(ctx context.Context, name, server string) (credentials, error) {
 	ctx, cancel := context.WithTimeout(ctx, helperTimeout)
@@ -119,7 +120,14 @@ func runCredentialHelper(ctx context.Context, name, server string) (credentials,
 	out := &limitedBuffer{remaining: 1 << 20}
 	cmd.Stdout = out
 	if err := cmd.Run(); err != nil {
-		return credentials{}, fmt.Errorf("docker-credential-%s: %w", name, err)
+		reason, _, _ := strings.Cut(strings.TrimSpace(out.buf.String()), "\n")
+		switch {
+		case strings.HasPrefix(reason, "credentials not found"):
+			return credentials{}, nil
+		case reason == "" || strings.ContainsAny(reason, `{"`): // a part of a JSON answer may hold a password
+			return credentials{}, fmt.Errorf("docker-credential-%s: %w", name, err)
+		}
+		return credentials{}, fmt.Errorf("docker-credential-%s: %w: %.200q", name, err, reason)
 	}
 	var answer struct{ Username, Secret string }
 	if err := json.Unmarshal(out.buf.Bytes(), &answer); err != nil || answer.Secret == "" {

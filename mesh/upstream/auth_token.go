@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -53,6 +54,10 @@ const maxCachedTokens = 10_000
 type repoAuth struct {
 	challenge challenge
 	token     Token
+	// needsMetadata is set once a challenge has asked for metadataAction. Later tokens keep it, so
+	// that lists and pulls do not replace each other's token.
+	needsMetadata bool
+	redirect      redirectToken
 }
 
 // authCache stores a repoAuth for each repository. The key is never the scope in the challenge,
@@ -153,7 +158,8 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	if err != nil {
 		return Token{}, r.credentialsError(err)
 	}
-	token, err := r.fetchToken(ctx, c, repository, creds)
+	scope := tokenScope(repository, r.authCache.get(repository).needsMetadata)
+	token, err := r.fetchToken(ctx, c, scope, creds)
 	switch {
 	case IsRefusedLogin(err):
 		r.credentials.lockOut(creds, repository)
@@ -164,7 +170,7 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusBadRequest:
 		// The helper's password may have expired, so ask the helper for a new one.
 		if other, helperErr := r.credentials.get(ctx, func(l credentials) bool { return l == creds }); helperErr == nil {
-			return r.fetchToken(ctx, c, repository, other)
+			return r.fetchToken(ctx, c, scope, other)
 		}
 	}
 	return token, err
@@ -220,25 +226,24 @@ func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *
 			return oci.ErrDenied.Because("%s does not say how to log in", r.cfg.Host)
 		}
 	}
-	r.authCache.update(repository, func(g *repoAuth) { g.challenge = c })
+	_, actions := c.firstRepository()
+	r.authCache.update(repository, func(g *repoAuth) {
+		g.challenge, g.needsMetadata = c, g.needsMetadata || slices.Contains(actions, metadataAction)
+	})
 	return nil
 }
 
-// fetchToken requests a token for pulling from one repository. The token server may be on another
+// fetchToken requests a token for a scope. The token server may be on another
 // host. It is the only host besides the registry that receives the password.
-func (r *Registry) fetchToken(ctx context.Context, c challenge, repository string, creds credentials) (Token, error) {
+func (r *Registry) fetchToken(ctx context.Context, c challenge, scope string, creds credentials) (Token, error) {
 	release, err := acquireSlot(ctx, r.requestSlots)
 	if err != nil {
 		return Token{}, err
 	}
 	defer release()
-	req, err := r.newTokenRequest(ctx, c, repository, creds)
+	resp, err := r.sendTokenRequest(ctx, c, scope, creds)
 	if err != nil {
 		return Token{}, err
-	}
-	resp, err := r.transport.RoundTrip(req)
-	if err != nil {
-		return Token{}, oci.ErrUnavailable.Because("the token server of %s cannot be reached", r.cfg.Host).Wrap(errors.Join(errNoResponse, err))
 	}
 	if resp.StatusCode != http.StatusOK {
 		drainAndClose(resp)
@@ -255,16 +260,41 @@ func (r *Registry) fetchToken(ctx context.Context, c challenge, repository strin
 	return token, nil
 }
 
-// tokenServerError converts a token server's response that is not 200 into an error. Redirects are
-// errors too, because their target must not receive the password.
+// sendTokenRequest returns the token server's response. It follows redirects only within that
+// server's origin, because no other must receive the password.
+func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope string, creds credentials) (*http.Response, error) {
+	for redirects := 0; ; redirects++ {
+		req, err := r.newTokenRequest(ctx, c, scope, creds)
+		if err != nil {
+			return nil, err
+		}
+		resp, err := r.transport.send(req, responseHeaderTimeout)
+		if err != nil {
+			return nil, oci.ErrUnavailable.Because("the token server of %s cannot be reached", r.cfg.Host).Wrap(errors.Join(errNoResponse, err))
+		}
+		next, err := resp.Location()
+		if resp.StatusCode/100 != 3 || err != nil || redirects == maxRedirects {
+			return resp, nil
+		}
+		if upgradeToHTTPS(req.URL, next); !isSameOrigin(req.URL, next) {
+			return resp, nil
+		}
+		drainAndClose(resp)
+		c.realm = next.String()
+	}
+}
+
+// tokenServerError converts a token server's response that is not 200 into an error.
 func (r *Registry) tokenServerError(resp *http.Response) error {
 	_, _, hasPassword := resp.Request.BasicAuth()
-	a := &statusError{status: resp.StatusCode, retryAt: parseRetryAfter(resp.Header, time.Now())}
+	a := &statusError{status: resp.StatusCode, isTokenServer: true, retryAt: parseRetryAfter(resp.Header, time.Now())}
 	a.isLoginRefused = a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
 	switch {
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return oci.ErrTooManyRequests.Because("the token server of %s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
-	case a.status == http.StatusUnauthorized || a.status == http.StatusForbidden:
+	case a.status == http.StatusForbidden: // GitHub's answer for a repository that does not exist
+		return oci.ErrDenied.Because("%s does not have the repository, or not for this account", r.cfg.Host).Wrap(a)
+	case a.status == http.StatusUnauthorized:
 		return oci.ErrDenied.Because("the token server of %s refuses this account", r.cfg.Host).Wrap(a)
 	}
 	return oci.ErrUnavailable.Because("the token server of %s answered %d", r.cfg.Host, a.status).Wrap(a)
@@ -272,16 +302,16 @@ func (r *Registry) tokenServerError(resp *http.Response) error {
 
 // newTokenRequest builds a GET with Basic authentication, which all token servers accept, or a POST
 // if the password is a refresh token.
-func (r *Registry) newTokenRequest(ctx context.Context, c challenge, repository string, creds credentials) (*http.Request, error) {
+func (r *Registry) newTokenRequest(ctx context.Context, c challenge, scope string, creds credentials) (*http.Request, error) {
 	u, err := url.Parse(c.realm)
 	if err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http" {
 		return nil, oci.ErrUnavailable.Because("%s names a token server that has no address", r.cfg.Host)
 	}
-	if r.base.Scheme == "https" && u.Scheme != "https" {
+	if upgradeToHTTPS(r.base, u); r.base.Scheme == "https" && u.Scheme != "https" {
 		return nil, oci.ErrUnavailable.Because("%s names a token server without TLS", r.cfg.Host)
 	}
 	form := u.Query()
-	form.Set("scope", tokenScope(repository))
+	form.Set("scope", scope)
 	if c.service != "" {
 		form.Set("service", c.service)
 	}

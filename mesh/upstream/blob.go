@@ -21,8 +21,17 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 	if err != nil {
 		return 0, err
 	}
-	q.method = http.MethodHead
-	resp, err := r.doWithAuth(ctx, q)
+	if r.refusesBlobHead.Load() {
+		return r.blobSizeByGet(ctx, q)
+	}
+	head := q
+	head.method = http.MethodHead
+	resp, err := r.do(ctx, head)
+	if mayRefuseOnlyHead(err) {
+		size, err := r.blobSizeByGet(ctx, q)
+		r.refusesBlobHead.Store(err == nil)
+		return size, err
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -30,9 +39,33 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 	if resp.ContentLength >= 0 {
 		return resp.ContentLength, nil
 	}
-	q.method, q.byteRange = http.MethodGet, "bytes=0-0" // the Content-Range of the response has the total size
-	if resp, err = r.doWithAuth(ctx, q); err != nil {
-		return -1, nil // the HEAD has already shown that the blob exists
+	if size, err := r.blobSizeByGet(ctx, q); err == nil {
+		return size, nil
+	}
+	return -1, nil // the HEAD has already shown that the blob exists
+}
+
+// mayRefuseOnlyHead reports whether a GET may succeed where a HEAD failed with err. Amazon ECR Public
+// answers 401 to every HEAD for a blob, and some storage signs its URLs only for GET.
+func mayRefuseOnlyHead(err error) bool {
+	switch statusCode(err) {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+		return !IsRefusedLogin(err) && !isFromTokenServer(err)
+	}
+	return false
+}
+
+// blobSizeByGet requests the first byte of a blob, because the Content-Range has the total size. It
+// returns -1 if the response does not report the size.
+func (r *Registry) blobSizeByGet(ctx context.Context, q request) (int64, error) {
+	q.byteRange = "bytes=0-0"
+	resp, err := r.do(ctx, q)
+	if statusCode(err) == http.StatusRequestedRangeNotSatisfiable { // the blob may be empty
+		q.byteRange = ""
+		resp, err = r.do(ctx, q)
+	}
+	if err != nil {
+		return 0, err
 	}
 	defer resp.Body.Close()
 	contentRange := resp.Header.Get("Content-Range")
@@ -79,24 +112,20 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 	if off > 0 && off < blob.Size {
 		q.byteRange += strconv.FormatInt(blob.Size-1, 10)
 	}
-	release, err := acquireSlot(ctx, r.blobSlots)
-	if err != nil {
-		return nil, 0, nil, r.unreachableError(err)
-	}
-	resp, err := r.doWithAuth(ctx, q)
+	q.downloadSlots = r.downloadSlotsFor(blob.Size)
+	resp, err := r.do(ctx, q)
 	if s := statusCode(err); len(q.deltaHeader) > 0 && s >= 300 && s < 500 && errors.Is(err, oci.ErrUnavailable) {
 		q.deltaHeader = nil // a proxy may have rejected the delta headers
-		resp, err = r.doWithAuth(ctx, q)
+		resp, err = r.do(ctx, q)
 	}
 	if off > 0 && statusCode(err) == http.StatusRequestedRangeNotSatisfiable {
 		q.byteRange = ""
-		resp, err = r.doWithAuth(ctx, q)
+		resp, err = r.do(ctx, q)
 	}
 	if err != nil {
-		release()
 		return nil, 0, nil, err
 	}
-	content = &slotBody{resp.Body, release}
+	content = resp.Body
 	if isDelta(resp) {
 		if size, err = strconv.ParseInt(resp.Header.Get(oci.SizeHeader), 10, 64); err == nil && size <= off {
 			err = fmt.Errorf("a delta to a blob of %d bytes, asked for those from %d on", size, off)
@@ -110,6 +139,17 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 		return nil, 0, nil, r.badResponseError(err)
 	}
 	return content, size, resp.Header, nil
+}
+
+// downloadSlotsFor returns the semaphore for the download of a blob; size 0 means unknown.
+func (r *Registry) downloadSlotsFor(size int64) chan struct{} {
+	switch {
+	case size <= 0 || size > mediumBlobSize:
+		return r.largeBlobSlots
+	case size > smallBlobSize:
+		return r.mediumBlobSlots
+	}
+	return r.smallBlobSlots
 }
 
 func (r *Registry) newBlobRequest(repository string, d digest.Digest) (request, error) {

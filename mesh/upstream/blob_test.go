@@ -167,9 +167,10 @@ func TestHeadBlob(t *testing.T) {
 		if size, err := r.HeadBlob(t.Context(), app, want.Digest); size != want.Size || err != nil {
 			t.Errorf("%s: %d, %v; want %d", system, size, err, want.Size)
 		}
-		if len(s.Counts().Sent) > 0 {
+		if len(s.Counts().Sent) > 0 && system != registrytest.AmazonPublic { // which answers only GET
 			t.Errorf("%s: bytes were sent", system)
 		}
+		s.Reset()
 		s.Break(registrytest.Fault{NoLength: true}) // as through many proxies
 		if size, err := r.HeadBlob(t.Context(), app, want.Digest); size != want.Size || err != nil {
 			t.Errorf("%s, which tells no length: %d, %v; want %d", system, size, err, want.Size)

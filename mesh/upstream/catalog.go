@@ -17,9 +17,12 @@ const maxRepositories = 100_000
 const catalogRepository = "_catalog"
 
 // tokenScope returns the scope to request from the token server for a repository.
-func tokenScope(repository string) string {
-	if repository == catalogRepository {
+func tokenScope(repository string, withMetadata bool) string {
+	switch {
+	case repository == catalogRepository:
 		return "registry:catalog:*"
+	case withMetadata:
+		return "repository:" + repository + ":pull," + metadataAction
 	}
 	return "repository:" + repository + ":pull"
 }

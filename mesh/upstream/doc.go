@@ -9,8 +9,10 @@
 //	response_body.go     reading a response with a size limit and an idle timeout
 //	auth_token.go        obtaining and caching a token for each repository
 //	auth_challenge.go    parsing WWW-Authenticate
+//	auth_redirect.go     anonymous tokens for a registry to which requests are redirected
 //	auth_credentials.go  passwords and Docker credential helpers
 //	ratelimit.go         remaining pulls and Retry-After
+//	ratelimit_retry.go   back-off and retries after a 429
 //	mesh_detect.go       whether the registry is another mesh, which can send deltas
 //	transport.go         connections, and the guard against redirects to local addresses
 //	errors.go            mapping responses to the errors of api/oci

@@ -1,13 +1,16 @@
 package upstream
 
 import (
+	"cmp"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"strings"
 	"time"
+	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -18,6 +21,27 @@ type statusError struct {
 	retryAt        time.Time // from Retry-After; zero if that header is absent
 	message        string
 	isLoginRefused bool // the token server refused the password
+	isTokenServer  bool
+	isOtherHost    bool // the response came from a host to which the registry had referred
+	isMeshVerdict  bool // an upstream mesh cannot serve this name, which says nothing about its others
+	isPullLimit    bool // the registry reported that no pulls are left, which a short wait does not change
+}
+
+// Is reports whether the response came from another host, if target is errOtherHost.
+func (a *statusError) Is(target error) bool { return target == errOtherHost && a.isOtherHost }
+
+// errOtherHost is wrapped by the failures of hosts to which the registry refers, such as blob
+// storage. They say nothing about the registry itself.
+var errOtherHost = errors.New("at another host")
+
+func isMeshVerdictError(err error) bool {
+	a, ok := errors.AsType[*statusError](err)
+	return ok && a.isMeshVerdict
+}
+
+func isFromTokenServer(err error) bool {
+	a, ok := errors.AsType[*statusError](err)
+	return ok && a.isTokenServer
 }
 
 func (a *statusError) Error() string {
@@ -43,7 +67,7 @@ var errNoResponse = errors.New("no answer")
 // gateway in front of it answers 502, 503 or 504. It is false if only this request failed, or if the
 // registry said when to retry.
 func IsSilent(err error) bool {
-	if errors.Is(err, oci.ErrTooManyRequests) {
+	if errors.Is(err, oci.ErrTooManyRequests) || errors.Is(err, errOtherHost) || isMeshVerdictError(err) {
 		return false
 	}
 	switch statusCode(err) {
@@ -71,16 +95,21 @@ func statusCode(err error) int {
 }
 
 // checkResponse returns resp if it is successful, and otherwise closes it and returns an oci error.
-// The registry's own message goes into the cause, which is logged but not shown to clients.
+// The registry's own message goes into the cause, which is logged but not shown to clients. Only a
+// mesh's reason for a 503 is passed on.
 func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response, error) {
 	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || isDelta(resp) && len(q.deltaHeader) > 0 {
 		return resp, nil
 	}
 	a := &statusError{status: resp.StatusCode, retryAt: parseRetryAfter(resp.Header, time.Now()), message: readErrorMessage(resp)}
 	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
+	remaining, _, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))
+	a.isOtherHost, a.isMeshVerdict, a.isPullLimit = !isRegistry, isRegistry && isMeshVerdict(resp), hasLimit && remaining == 0 && a.retryAt.IsZero()
 	switch {
 	case a.status == http.StatusNotFound:
 		return nil, q.notFound.Wrap(a)
+	case a.isMeshVerdict:
+		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, printable(cmp.Or(a.message, "no reason given"))).After(time.Until(a.retryAt)).Wrap(a)
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
 	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden):
@@ -90,8 +119,21 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	return nil, oci.ErrUnavailable.Because("%s answered %d", r.cfg.Host, a.status).Wrap(a)
 }
 
+// printable removes control characters and invalid bytes from an upstream's text.
+func printable(text string) string {
+	return strings.Map(func(c rune) rune {
+		if !unicode.IsPrint(c) || c == unicode.ReplacementChar {
+			return -1
+		}
+		return c
+	}, text)
+}
+
 // unreachableError wraps the error of a request that got no response, or an incomplete one.
 func (r *Registry) unreachableError(err error) error {
+	if errors.Is(err, errOtherHost) {
+		return oci.ErrUnavailable.Because("%s refers to a host that cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(err)
+	}
 	return oci.ErrUnavailable.Because("%s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 }
 

@@ -9,6 +9,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -18,7 +19,7 @@ import (
 
 // Limits of a list. The byte limits cover all pages together.
 const (
-	pageSize     = "1000" // Amazon ECR refuses larger pages
+	pageSize     = 1000 // Amazon ECR refuses larger pages
 	maxTags      = 1_000_000
 	maxReferrers = 10_000
 
@@ -72,26 +73,35 @@ func (add *entryDecoder[T]) UnmarshalJSON(array []byte) error {
 func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield func(string, error) bool,
 	decodePage func(body []byte, add entryDecoder[string]) error, validate func(string) error,
 ) {
-	q.url.RawQuery = "n=" + pageSize
+	q.url.RawQuery = "n=" + strconv.Itoa(pageSize)
 	seen := map[string]bool{}
-	err := r.forEachPage(ctx, q, maxNameListBytes, func(body []byte) (hasNew bool, err error) {
+	handlePage := func(body []byte) (page pageResult, err error) {
 		entries := 0
 		err = decodePage(body, func(name string) error {
-			entries++
+			if entries++; entries == pageSize {
+				page.fullAfter = name
+			} else {
+				page.fullAfter = ""
+			}
 			switch {
 			case entries <= limit && (seen[name] || validate(name) != nil):
 				return nil
 			case entries > limit || len(seen) == limit:
 				return fmt.Errorf("more than %d names", limit)
 			}
-			seen[name], hasNew = true, true
+			seen[name], page.hasNew = true, true
 			if !yield(name, nil) {
 				return errIterationStopped
 			}
 			return nil
 		})
-		return hasNew, err
-	})
+		return page, err
+	}
+	err := r.forEachPage(ctx, q, maxNameListBytes, handlePage)
+	if len(seen) == 0 && statusCode(err) == http.StatusBadRequest { // the registry's pages may be smaller
+		q.url.RawQuery = ""
+		err = r.forEachPage(ctx, q, maxNameListBytes, handlePage)
+	}
 	if err != nil && !errors.Is(err, errIterationStopped) {
 		yield("", err)
 	}
@@ -99,37 +109,55 @@ func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield f
 
 var errIterationStopped = errors.New("the caller has enough")
 
+// pageResult says whether a list may continue after a page.
+type pageResult struct {
+	hasNew    bool   // the page had an entry that no earlier one had
+	fullAfter string // the last name of a page with exactly pageSize names; otherwise ""
+}
+
 // forEachPage passes each page of a list to handlePage, until there is no next page or handlePage
-// reports that a page had nothing new. All pages together may have maxBytes.
-func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, handlePage func([]byte) (more bool, err error)) error {
+// reports that a page had nothing new. All pages together may have maxBytes. The specification lets
+// a registry omit the Link header, so a full page without one is followed by a request with "last".
+func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, handlePage func([]byte) (pageResult, error)) error {
 	first := *q.url
 	hasBrokenLinks := false // Artifactory's links omit a part of the repository's path
+	hasLinks, isGuess := false, false
 	for remaining := maxBytes; ; {
-		resp, err := r.doWithAuth(ctx, q)
+		resp, err := r.do(ctx, q)
 		if q.url.Path != first.Path && (errors.Is(err, q.notFound) || errors.Is(err, oci.ErrDenied)) {
 			hasBrokenLinks = true
 			q.url.Path, q.url.RawPath = first.Path, first.RawPath
-			resp, err = r.doWithAuth(ctx, q)
+			resp, err = r.do(ctx, q)
+		}
+		if s := statusCode(err); isGuess && (s == http.StatusBadRequest || s == http.StatusNotFound || s == http.StatusMethodNotAllowed) {
+			return nil // the registry takes only its own page tokens, so the list has ended
 		}
 		if err != nil {
 			return err
 		}
 		body, err := readBody(resp, remaining) // frees the request slot first: handlePage may send requests of its own
 		remaining -= int64(len(body))
-		more := false
+		var page pageResult
 		if err == nil {
-			more, err = handlePage(body)
+			page, err = handlePage(body)
 		}
 		switch {
 		case errors.Is(err, errIterationStopped):
 			return err
 		case errors.Is(err, errTooLong):
 			return oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, maxBytes>>20)
+		case err != nil && !r.transport.isRegistryURL(resp.Request.URL):
+			return r.badResponseError(errors.Join(errOtherHost, err))
 		case err != nil:
 			return r.badResponseError(err)
 		}
 		next, ok := nextPageURL(resp.Request.URL, resp.Header)
-		if !ok || !more {
+		hasLinks = hasLinks || ok
+		if isGuess = !hasLinks && page.fullAfter != ""; isGuess {
+			next = new(first)
+			next.RawQuery = url.Values{"n": {strconv.Itoa(pageSize)}, "last": {page.fullAfter}}.Encode()
+		}
+		if next == nil || !page.hasNew {
 			return nil
 		}
 		if hasBrokenLinks {
@@ -192,7 +220,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 	q.accept = oci.TypeIndex
 	var all []oci.Descriptor
 	seen := map[digest.Digest]bool{}
-	err = r.forEachPage(ctx, q, maxReferrerListBytes, func(body []byte) (bool, error) {
+	err = r.forEachPage(ctx, q, maxReferrerListBytes, func(body []byte) (pageResult, error) {
 		page, err := parseReferrers(body)
 		before := len(all)
 		for _, d := range page {
@@ -202,12 +230,16 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 			}
 		}
 		if len(all) > maxReferrers {
-			return false, fmt.Errorf("more than %d referrers", maxReferrers)
+			return pageResult{}, fmt.Errorf("more than %d referrers", maxReferrers)
 		}
-		return len(all) > before, err
+		return pageResult{hasNew: len(all) > before}, err
 	})
 	switch statusCode(err) {
 	case http.StatusNotFound, http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusNotAcceptable, http.StatusNotImplemented:
+		return r.referrersFromTag(ctx, repository, d)
+	}
+	// Older versions of Harbor answer 401 for the unknown route, and GitHub redirects it to a web page.
+	if len(all) == 0 && (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errOtherHost)) {
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	return all, err
@@ -217,7 +249,8 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 // (distribution-spec, "Referrers Tag Schema"). It sends HEAD first, because a GET counts as a pull.
 func (r *Registry) referrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
 	head, err := r.Head(ctx, repository, digestTag(d))
-	if errors.Is(err, oci.ErrManifestUnknown) || err == nil && head.MediaType != oci.TypeIndex {
+	isSubject := head.Digest == d // GitLab reads the tag as that digest
+	if errors.Is(err, oci.ErrManifestUnknown) || err == nil && (head.MediaType != oci.TypeIndex || isSubject) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err

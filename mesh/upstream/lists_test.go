@@ -157,7 +157,7 @@ func TestRepositories(t *testing.T) {
 				}
 			}
 			switch system {
-			case registrytest.DockerHub, registrytest.GitHub, registrytest.GitLab, registrytest.Huawei:
+			case registrytest.DockerHub, registrytest.GitHub, registrytest.GitLab, registrytest.Huawei, registrytest.AmazonPublic:
 				if n > 0 || !errors.Is(failed, oci.ErrNotFound) && !errors.Is(failed, oci.ErrDenied) {
 					t.Errorf("%d repositories, %v", n, failed)
 				}

@@ -11,8 +11,16 @@ import (
 type meshDetector struct{ isKnown, isMesh atomic.Bool }
 
 func (s *meshDetector) update(resp *http.Response) {
-	s.isMesh.Store(resp.Header.Get("Flotilla-Node") != "")
+	s.isMesh.Store(isFromMesh(resp))
 	s.isKnown.Store(true)
+}
+
+func isFromMesh(resp *http.Response) bool { return resp.Header.Get("Flotilla-Node") != "" }
+
+// isMeshVerdict reports whether resp is a mesh's own 503. A mesh sends that with Retry-After when one
+// of its upstreams fails, and goes on serving all other names.
+func isMeshVerdict(resp *http.Response) bool {
+	return resp.StatusCode == http.StatusServiceUnavailable && isFromMesh(resp)
 }
 
 // IsMesh reports whether the registry is another mesh. If no response has shown that yet, it

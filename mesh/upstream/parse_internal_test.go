@@ -16,10 +16,10 @@ func TestParseChallenges(t *testing.T) {
 	for s, want := range map[string][]challenge{
 		``: nil,
 		`Bearer realm="https://auth.example/token",service="registry.example",scope="repository:a:pull,push"`: {
-			{"bearer", "https://auth.example/token", "registry.example"},
+			{"bearer", "https://auth.example/token", "registry.example", "repository:a:pull,push"},
 		},
 		`Negotiate abc==, Basic realm="a, b", Bearer realm=https://x/t , service = "q\"s"`: {
-			{scheme: "negotiate"}, {scheme: "basic", realm: "a, b"}, {"bearer", "https://x/t", `q"s`},
+			{scheme: "negotiate"}, {scheme: "basic", realm: "a, b"}, {"bearer", "https://x/t", `q"s`, ""},
 		},
 		`BASIC`:                  {{scheme: "basic"}},
 		`realm="no scheme"`:      nil,
@@ -47,7 +47,7 @@ func TestChallengeProperty(t *testing.T) {
 		}
 		header += fmt.Sprintf(`Bearer service="%s", realm="%s"`, escape.Replace(service), escape.Replace(realm))
 		all := parseChallenges(header)
-		if got, want := all[len(all)-1], (challenge{"bearer", realm, service}); got != want {
+		if got, want := all[len(all)-1], (challenge{"bearer", realm, service, ""}); got != want {
 			t.Errorf("%s: got %+v, want %+v", header, got, want)
 		}
 	})

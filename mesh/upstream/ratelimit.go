@@ -72,7 +72,7 @@ func (b *budgetTracker) update(resp *http.Response) {
 		b.Told, b.Remaining, b.Window = now, remaining, window
 		b.Limit, _, _ = parseRateLimit(resp.Header.Get("RateLimit-Limit"))
 	}
-	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable {
+	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable && !isMeshVerdict(resp) {
 		b.extendWait(parseRetryAfter(resp.Header, now), now)
 	}
 }

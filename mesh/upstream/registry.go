@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/opencontainers/go-digest"
 
@@ -43,7 +44,8 @@ type Config struct {
 }
 
 // Registry is a client of one registry. It is safe for concurrent use and stores nothing on disk. It
-// repeats a request only if a new token may help; other retries are up to the caller.
+// repeats a request only if a new token may help, or as WithRateLimitRetries allows; other retries
+// are up to the caller.
 //
 // Its errors are those of api/oci. Missing content is ErrManifestUnknown, ErrBlobUnknown or
 // ErrNameUnknown. Forbidden or hidden content is ErrDenied. A rate limit is ErrTooManyRequests, for
@@ -54,8 +56,10 @@ type Registry struct {
 	isDockerHub bool
 	transport   *guardedTransport
 
-	requestSlots chan struct{} // each request holds a slot until its body is closed
-	blobSlots    chan struct{}
+	// Each request holds a slot of one of these semaphores until its body is closed.
+	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots chan struct{}
+
+	refusesBlobHead atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
 
 	credentials *credentialSource
 	authCache   authCache
@@ -63,14 +67,20 @@ type Registry struct {
 	heads       flightGroup[oci.Descriptor]
 	manifests   flightGroup[fetchedManifest]
 	budget      budgetTracker
+	pacer       pacer
 	detector    meshDetector
 }
 
-// Registries expect at most maxRequests concurrent requests from one client. Blob downloads leave
-// one slot free, so that a tag lookup never waits for a large layer.
+// Limits on concurrent requests. Downloads have their own limits by size, so that a tag lookup
+// never waits for a blob, and a small image never waits for large layers.
 const (
-	maxRequests     = 4
-	maxBlobRequests = maxRequests - 1
+	maxRequests    = 4 // all requests except downloads of blobs
+	maxSmallBlobs  = 4
+	maxMediumBlobs = 4
+	maxLargeBlobs  = 6 // including those of unknown size
+
+	smallBlobSize  = 1 << 20 // the largest small blob, in bytes
+	mediumBlobSize = 32 << 20
 )
 
 // dockerHubHosts are Docker Hub's names: in image references, in old configurations, and of its API.
@@ -99,9 +109,11 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	}
 	return &Registry{
 		cfg: cfg, base: base, isDockerHub: hub, transport: net,
-		requestSlots: make(chan struct{}, maxRequests),
-		blobSlots:    make(chan struct{}, maxBlobRequests),
-		credentials:  newCredentialSource(cfg, hub),
+		requestSlots:    make(chan struct{}, maxRequests),
+		smallBlobSlots:  make(chan struct{}, maxSmallBlobs),
+		mediumBlobSlots: make(chan struct{}, maxMediumBlobs),
+		largeBlobSlots:  make(chan struct{}, maxLargeBlobs),
+		credentials:     newCredentialSource(cfg, hub),
 	}, nil
 }
 
@@ -125,6 +137,9 @@ func parseBaseURL(cfg Config, isDockerHub bool) (*url.URL, error) {
 		return nil, errors.New("the URL must hold a host and a path only")
 	}
 	u.Path, u.RawPath = strings.TrimSuffix(u.Path, "/"), ""
+	if u.Path == "/v2" { // the API's root, which every request appends
+		u.Path = ""
+	}
 	return u, nil
 }
 
@@ -140,8 +155,9 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 		return oci.Descriptor{}, err
 	}
 	return r.heads.do(ctx, r.flightKey(ctx, q), func() (oci.Descriptor, error) {
-		resp, err := r.doWithAuth(ctx, q)
-		if s := statusCode(err); s == http.StatusMethodNotAllowed || s == http.StatusNotImplemented {
+		resp, err := r.do(ctx, q)
+		// A mesh's reason for a 503 is in the body, which a HEAD does not get.
+		if s := statusCode(err); s == http.StatusMethodNotAllowed || s == http.StatusNotImplemented || isMeshVerdictError(err) {
 			return r.headByGet(ctx, repository, reference)
 		} else if err != nil {
 			return oci.Descriptor{}, err
@@ -179,7 +195,7 @@ func (r *Registry) Manifest(ctx context.Context, repository, reference string) (
 		return oci.Manifest{}, nil, err
 	}
 	d, err := r.manifests.do(ctx, r.flightKey(ctx, q), func() (fetchedManifest, error) {
-		resp, err := r.doWithAuth(ctx, q)
+		resp, err := r.do(ctx, q)
 		if err != nil {
 			return fetchedManifest{}, err
 		}
@@ -205,6 +221,9 @@ func (r *Registry) verifyManifest(resp *http.Response, ref oci.Reference, body [
 		d = digest.FromBytes(body)
 	}
 	if d.Algorithm().FromBytes(body) != d {
+		if isSchema1(body) { // its digest leaves out its signature
+			return fetchedManifest{}, oci.ErrManifestInvalid.Because("%s has this image in Docker schema 1, which is not supported; push it there again with a current client", r.cfg.Host)
+		}
 		return fetchedManifest{}, oci.ErrUnavailable.Because("%s sent other bytes than those of %s", r.cfg.Host, d)
 	}
 	if !json.Valid(body) { // for example, the login page of a proxy
@@ -216,6 +235,11 @@ func (r *Registry) verifyManifest(resp *http.Response, ref oci.Reference, body [
 	}
 	m, err := oci.ParseManifest(mediaType, d, body)
 	return fetchedManifest{m, body}, err
+}
+
+func isSchema1(body []byte) bool {
+	var m struct{ SchemaVersion int }
+	return json.Unmarshal(body, &m) == nil && m.SchemaVersion == 1
 }
 
 // responseDigest returns the digest of the manifest in resp. For a digest reference, that is the

@@ -2,6 +2,7 @@ package upstream_test
 
 import (
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -277,42 +278,38 @@ func TestNewRefuses(t *testing.T) {
 	}
 }
 
-// TestFourRequestsAtOnce: three of them may be blobs, so that a question about a tag
-// does not wait for the end of large layers.
-func TestFourRequestsAtOnce(t *testing.T) {
+// Large layers fill only their own slots: a tag and a small image do not wait for them.
+func TestLargeBlobsDoNotDelayOthers(t *testing.T) {
 	s, app := start(t, registrytest.Plain)
 	r := client(t, s)
 	hold := make(chan struct{})
 	errs := make(chan error)
-	s.Break(registrytest.Fault{Hold: hold})
-	for i := range 8 {
+	s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs"}, Times: 6})
+	for i := range 10 {
 		b := s.Blob(app, "application/octet-stream", slices.Repeat([]byte{byte(i)}, 100_000))
+		b.Size = 1 << 30 // the slot depends on the size in the manifest
 		go func() {
-			_, _, err := fetch(t.Context(), r, app, b)
+			body, _, err := r.Blob(t.Context(), app, b, 0)
+			if err == nil {
+				_, err = io.Copy(io.Discard, body)
+				_ = body.Close()
+			}
 			errs <- err
 		}()
 	}
-	for s.Counts().AtOnce < 3 {
+	for s.Counts().Bytes < 6*50_000 { // each stalls after half of its bytes
 		time.Sleep(time.Millisecond)
 	}
-	go func() {
-		_, err := r.Head(t.Context(), app, "v1")
-		errs <- err
-	}()
-	for s.Counts().Requests["HEAD manifests"] == 0 {
-		time.Sleep(time.Millisecond)
-	}
-	if n := s.Counts().Requests["GET blobs"]; n != 3 {
-		t.Errorf("%d blobs at once, want 3", n)
+	mustFetch(t, r, app, layer(t, r, app, "v1"))
+	mustFetch(t, r, app, s.Blob(app, "application/octet-stream", make([]byte, 2<<20)))
+	if n := s.Counts().Requests["GET blobs"]; n != 6+2 {
+		t.Errorf("%d requests for blobs, want 6 large ones and the 2 others", n)
 	}
 	close(hold)
-	for range 9 {
+	for range 10 {
 		if err := <-errs; err != nil {
 			t.Error(err)
 		}
-	}
-	if n := s.Counts().AtOnce; n != 4 {
-		t.Errorf("%d requests at once, want 4", n)
 	}
 }
 

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -26,10 +28,13 @@ type request struct {
 	method      string
 	url         *url.URL
 	repository  string // selects the token
+	kind        string // manifests, blobs, tags or referrers; empty for other requests
 	accept      string
 	byteRange   string      // the Range header; empty for the whole content
 	notFound    *oci.Error  // the error to return for a 404
 	deltaHeader http.Header // headers that offer delta bases; sent only to another mesh
+	// downloadSlots is the semaphore that limits the download of a blob; nil for other requests.
+	downloadSlots chan struct{}
 }
 
 // maxRedirects is higher than any known registry needs.
@@ -55,7 +60,7 @@ func (r *Registry) newRequest(repository, kind, reference string, notFound *oci.
 	}
 	u := *r.base
 	u.Path += "/v2/" + repository + "/" + kind + "/" + reference
-	return request{method: http.MethodGet, url: &u, repository: repository, notFound: notFound}, nil
+	return request{method: http.MethodGet, url: &u, repository: repository, kind: kind, notFound: notFound}, nil
 }
 
 func (r *Registry) newManifestRequest(method, repository, reference string) (request, oci.Reference, error) {
@@ -76,13 +81,21 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 	if r.cfg.Tokens != nil {
 		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid
 	}
-	for ; ; renewals-- {
+	for hasRedirectToken := false; ; {
 		if err := r.budget.checkRetryAfter(r.cfg.Host); err != nil {
 			return nil, err
 		}
 		resp, err := r.sendWithRedirects(ctx, q, token.Value)
 		if err != nil {
 			return nil, r.unreachableError(err)
+		}
+		if c, ok := r.redirectChallenge(resp); ok && !hasRedirectToken {
+			drainAndClose(resp)
+			if err := r.renewRedirectToken(ctx, q.repository, resp.Request.URL, c); err != nil {
+				return nil, err
+			}
+			hasRedirectToken = true
+			continue
 		}
 		if renewals == 0 || !r.needsNewToken(resp, token) {
 			resp, err = r.checkResponse(resp, q)
@@ -91,6 +104,7 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 			}
 			return resp, err
 		}
+		renewals--
 		drainAndClose(resp)
 		if r.cfg.Tokens == nil && resp.StatusCode == http.StatusUnauthorized {
 			if err := r.storeChallenge(ctx, q.repository, resp); err != nil {
@@ -135,11 +149,11 @@ func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token T
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-// sendWithRedirects sends one request and follows its redirects without credentials: a signed URL
-// needs none, and other hosts must not see them. It holds a request slot until the response body is
-// closed.
+// sendWithRedirects sends one request and follows its redirects. The credentials follow only
+// within the registry's API: a signed URL needs none, and other hosts must not see them. It holds a
+// slot until the response body is closed.
 func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {
-	release, err := acquireSlot(ctx, r.requestSlots)
+	release, err := acquireSlot(ctx, cmp.Or(q.downloadSlots, r.requestSlots))
 	if err != nil {
 		return nil, err
 	}
@@ -148,9 +162,12 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 		authorization = "" // a list's next page can be on another host
 	}
 	for range maxRedirects {
-		resp, err := r.sendOnce(ctx, q, u, authorization)
+		resp, err := r.sendOnce(ctx, q, u, cmp.Or(authorization, r.redirectTokenFor(q.repository, u)))
 		if err != nil {
 			release()
+			if !r.transport.isRegistryURL(u) {
+				err = errors.Join(errOtherHost, err)
+			}
 			return nil, err
 		}
 		next, err := resp.Location()
@@ -161,10 +178,17 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 		drainAndClose(resp)
 		next.User = nil
 		upgradeToHTTPS(u, next)
-		u, authorization = next, ""
+		if u = next; !r.isAPIURL(u) {
+			authorization = ""
+		}
 	}
 	release()
 	return nil, fmt.Errorf("more than %d redirects", maxRedirects)
+}
+
+// isAPIURL reports whether u is below the registry's /v2/, as opposed to storage on the same host.
+func (r *Registry) isAPIURL(u *url.URL) bool {
+	return r.transport.isRegistryURL(u) && strings.HasPrefix(path.Clean(u.Path), r.base.Path+"/v2/")
 }
 
 // upgradeToHTTPS switches next to HTTPS if u uses HTTPS and both have the same host. A registry
@@ -194,7 +218,11 @@ func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authoriz
 	if isRegistry {
 		maps.Copy(req.Header, q.deltaHeader)
 	}
-	resp, err := r.transport.RoundTrip(req)
+	timeout := responseHeaderTimeout
+	if q.downloadSlots != nil {
+		timeout = blobHeaderTimeout
+	}
+	resp, err := r.transport.send(req, timeout)
 	if err == nil && isRegistry {
 		r.budget.update(resp)
 		r.detector.update(resp)
@@ -242,7 +270,7 @@ func acquireSlot(ctx context.Context, slots chan struct{}) (release func(), err 
 	}
 }
 
-// slotBody is a response body that releases its request slot when it is closed.
+// slotBody is a response body that calls release when it is closed, to free its slot or its context.
 type slotBody struct {
 	io.ReadCloser
 	release func()

@@ -21,6 +21,14 @@ import (
 const (
 	connectTimeout        = 10 * time.Second
 	responseHeaderTimeout = 30 * time.Second
+	// blobHeaderTimeout is longer because a virus scanner or a caching proxy reads a whole blob
+	// before it responds.
+	blobHeaderTimeout = 2 * time.Minute
+
+	// An HTTP/2 connection gets a ping after pingAfter without a frame, and is closed if no answer
+	// comes within pingTimeout. Otherwise all requests would keep using a dead connection.
+	pingAfter   = 15 * time.Second
+	pingTimeout = 10 * time.Second
 )
 
 type proxyFunc = func(*http.Request) (*url.URL, error)
@@ -89,10 +97,10 @@ func newTransport(config *tls.Config, dial dialFunc) *http.Transport {
 		ForceAttemptHTTP2:      true,
 		DisableCompression:     true, // transparent decompression would hide the length and change the bytes
 		TLSHandshakeTimeout:    connectTimeout,
-		ResponseHeaderTimeout:  responseHeaderTimeout,
+		HTTP2:                  &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout},
 		ExpectContinueTimeout:  time.Second,
 		IdleConnTimeout:        90 * time.Second,
-		MaxIdleConnsPerHost:    maxRequests,
+		MaxIdleConnsPerHost:    2 * maxRequests,
 		MaxIdleConns:           4 * maxRequests,
 		MaxResponseHeaderBytes: 1 << 20,
 	}
@@ -107,7 +115,11 @@ func (n *guardedTransport) closeIdleConnections() {
 // isRegistryURL reports whether u has the registry's scheme, host and port. Only such URLs receive
 // tokens.
 func (n *guardedTransport) isRegistryURL(u *url.URL) bool {
-	return u.Scheme == n.registryURL.Scheme && strings.EqualFold(hostPort(u), hostPort(n.registryURL))
+	return isSameOrigin(u, n.registryURL)
+}
+
+func isSameOrigin(a, b *url.URL) bool {
+	return a.Scheme == b.Scheme && strings.EqualFold(hostPort(a), hostPort(b))
 }
 
 func hostPort(u *url.URL) string {
@@ -118,8 +130,31 @@ func hostPort(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), port)
 }
 
-// RoundTrip implements http.RoundTripper. It does not follow redirects.
-func (n *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+var errHeaderTimeout = errors.New("timeout awaiting response headers")
+
+// send sends req without following redirects, and waits for the response's headers until timeout.
+// After a timeout it closes the idle connections too, because whatever broke one has probably
+// broken all of them.
+func (n *guardedTransport) send(req *http.Request, timeout time.Duration) (*http.Response, error) {
+	ctx, cancel := context.WithCancel(req.Context())
+	timer := time.AfterFunc(timeout, cancel)
+	resp, err := n.roundTrip(req.WithContext(ctx))
+	if !timer.Stop() {
+		if err == nil {
+			_ = resp.Body.Close()
+		}
+		n.closeIdleConnections()
+		err = errHeaderTimeout
+	}
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	resp.Body = &slotBody{resp.Body, cancel}
+	return resp, nil
+}
+
+func (n *guardedTransport) roundTrip(req *http.Request) (*http.Response, error) {
 	isRegistry := n.isRegistryURL(req.URL)
 	proxyURL, err := n.proxy(req)
 	switch {

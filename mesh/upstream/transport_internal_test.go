@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"context"
 	"encoding/pem"
 	"errors"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -167,8 +169,8 @@ func TestNoPasswordWithoutTLS(t *testing.T) {
 	}
 }
 
-// TestRedirectsSeeNoCredentials, not even those on the registry's own host; and a
-// token server's redirect is followed by nobody.
+// TestRedirectsSeeNoCredentials, not even on the registry's own host outside its API; and a
+// token server's redirect to another host is followed by nobody.
 func TestRedirectsSeeNoCredentials(t *testing.T) {
 	var seen atomic.Int32
 	other, reached := serve(t, func(w http.ResponseWriter, _ *http.Request) {})
@@ -259,5 +261,115 @@ func TestProxyFromEnvironment(t *testing.T) {
 	cmd.Env = append(os.Environ(), "UPSTREAM_TEST_PROXY=1", "HTTP_PROXY="+proxy.URL, "http_proxy="+proxy.URL, "NO_PROXY=", "no_proxy=")
 	if out, err := cmd.CombinedOutput(); err != nil || reached.Load() == 0 {
 		t.Errorf("%v, %d requests at the proxy: %s", err, reached.Load(), out)
+	}
+}
+
+// newTLSClient returns a client of s that trusts its certificate.
+func newTLSClient(t *testing.T, s *httptest.Server) *Registry {
+	t.Helper()
+	t.Cleanup(s.Close)
+	r, err := New(Config{URL: s.URL, CA: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(r.Close)
+	return r
+}
+
+// A registry behind a proxy that ends TLS may name its own token server with http://.
+func TestPlainRealmOnOwnHost(t *testing.T) {
+	r := newTLSClient(t, httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if q.URL.Path == "/token" {
+			_, _ = io.WriteString(w, `{"token":"a"}`)
+		} else if q.Header.Get("Authorization") != "Bearer a" {
+			w.Header().Set("WWW-Authenticate", `Bearer realm="http://`+q.Host+`/token"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	})))
+	if _, err := r.HeadBlob(t.Context(), "app", digest.FromString("blob")); err != nil {
+		t.Error(err)
+	}
+}
+
+// deafListener accepts connections that can be made to swallow all bytes, as a hung balancer does.
+type deafListener struct {
+	net.Listener
+	generation atomic.Int32 // connections from before the last increment are deaf
+}
+
+type deafConn struct {
+	net.Conn
+	listener   *deafListener
+	generation int32
+}
+
+func (l *deafListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return deafConn{conn, l, l.generation.Load()}, err
+}
+
+func (c deafConn) Read(p []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(p); err != nil || c.generation == c.listener.generation.Load() {
+			return n, err
+		}
+	}
+}
+
+func TestDeadHTTP2ConnectionIsReplaced(t *testing.T) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+		if q.ProtoMajor != 2 {
+			t.Errorf("the protocol is %s", q.Proto)
+		}
+	}))
+	listener := &deafListener{Listener: s.Listener}
+	s.Listener, s.EnableHTTP2, s.Config.ErrorLog = listener, true, log.New(io.Discard, "", 0)
+	s.StartTLS()
+	r := newTLSClient(t, s)
+	if h2 := r.transport.direct.HTTP2; h2 != nil {
+		h2.SendPingTimeout, h2.PingTimeout = h2.SendPingTimeout/100, h2.PingTimeout/100
+	}
+	awaitSuccess := func() {
+		for ctx, cancel := context.WithTimeout(t.Context(), responseHeaderTimeout/2); ; {
+			if _, err := r.HeadBlob(ctx, "app", digest.FromString("blob")); err == nil {
+				cancel()
+				return
+			} else if ctx.Err() != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	awaitSuccess()
+	listener.generation.Add(1)
+	awaitSuccess()
+}
+
+// The timeout ends the wait for headers, but not a body that has begun.
+func TestHeaderTimeout(t *testing.T) {
+	proceed := make(chan struct{})
+	s, _ := serve(t, func(w http.ResponseWriter, q *http.Request) {
+		if q.URL.Path == "/begins" {
+			_ = http.NewResponseController(w).Flush()
+		}
+		<-proceed
+		_, _ = io.WriteString(w, "blob")
+	})
+	r, err := New(Config{URL: s.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	get := func(path string, timeout time.Duration) (*http.Response, error) {
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+path, nil)
+		return r.transport.send(req, timeout)
+	}
+	resp, began := get("/begins", time.Minute)
+	_, err = get("/hangs", time.Millisecond)
+	close(proceed)
+	if began != nil || !errors.Is(err, errHeaderTimeout) || !IsSilent(r.unreachableError(err)) {
+		t.Fatalf("got %v and %v", began, err)
+	}
+	if body, err := readBody(resp, 10); string(body) != "blob" {
+		t.Errorf("the other response has %q, %v", body, err)
 	}
 }

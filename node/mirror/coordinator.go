@@ -78,6 +78,8 @@ const (
 	confirmationTTL = 30 * 24 * time.Hour // how long the time of a tag's last confirmation is kept
 	defaultBackoff  = 5 * time.Second     // default of Config.Pause; the back-off doubles up to maxBackoff
 	maxBackoff      = 5 * time.Minute
+	// rateLimitWindow is how long a request waits out a 429 if the mesh has no copy to serve instead.
+	rateLimitWindow = 10 * time.Second
 )
 
 // upstreamClient is this node's connection to one upstream, with its caches and back-off. The node
@@ -91,7 +93,7 @@ type upstreamClient struct {
 	// lookups lets concurrent identical lookups share one request.
 	lookups       flightGroup[lookupResult]
 	confirmedTags ttlCache[reference, confirmation]
-	lists         ttlCache[reference, lookupResult]
+	lists         ttlCache[reference, cachedList]
 	// failures caches 404s, and failures that affect a single key.
 	failures      ttlCache[reference, error]
 	deniedSince   ttlCache[string, time.Time] // when the upstream began to refuse the account, by repository
@@ -102,6 +104,9 @@ type upstreamClient struct {
 	mu           sync.Mutex // guards the fields below
 	backoff      time.Duration
 	backoffUntil time.Time // end of the current back-off
+	// isOnlySlow means that the back-off follows a late response, not a failure. It then only makes
+	// lookups serve their copies without waiting.
+	isOnlySlow   bool
 	lastErr      error     // result of the last request
 	lastResultAt time.Time // time of the last request
 }
@@ -115,6 +120,9 @@ type confirmation struct {
 
 // lookup handles q as the coordinator, and dispatches on its kind.
 func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
+	if q.Have == "" && !q.Listed {
+		ctx = upstream.WithRateLimitRetries(ctx, rateLimitWindow)
+	}
 	switch {
 	case q.Token:
 		return o.grantToken(ctx, q)
@@ -168,14 +176,14 @@ func (o *upstreamClient) withStaleTimeout(ctx context.Context, q lookupRequest, 
 	if q.Have == "" {
 		return lookup(ctx)
 	}
-	if err := o.backoffError(); err != nil {
+	if err := o.slowOrBackoffError(); err != nil {
 		return lookupResult{}, err
 	}
 	short, cancel := context.WithTimeout(ctx, staleTimeout)
 	defer cancel()
 	f, err := lookup(short)
 	if err != nil && short.Err() != nil && ctx.Err() == nil {
-		o.updateBackoff(err, true) // starts a back-off, which a late response ends again
+		o.updateBackoff(err, true, true) // a late response ends this back-off again
 	}
 	return f, err
 }
@@ -338,12 +346,12 @@ func (m *Mirror) storeManifest(ctx context.Context, repo string, manifest oci.Ma
 }
 
 // recordResult records the result of a request to the upstream, and updates the back-off.
-func (o *upstreamClient) recordResult(err error) { o.updateBackoff(err, upstream.IsSilent(err)) }
+func (o *upstreamClient) recordResult(err error) { o.updateBackoff(err, upstream.IsSilent(err), false) }
 
 // updateBackoff records err as the last result. It starts or doubles the back-off if isDown, and
 // ends it otherwise. Callers set isDown only if the whole upstream is failing, so that one broken
 // image does not block the others.
-func (o *upstreamClient) updateBackoff(err error, isDown bool) {
+func (o *upstreamClient) updateBackoff(err error, isDown, isOnlySlow bool) {
 	if errors.Is(err, context.Canceled) {
 		return // the caller gave up, which says nothing about the upstream
 	}
@@ -351,6 +359,7 @@ func (o *upstreamClient) updateBackoff(err error, isDown bool) {
 	defer o.mu.Unlock()
 	now := time.Now()
 	o.lastErr, o.lastResultAt = err, now
+	o.isOnlySlow = isOnlySlow && (o.isOnlySlow || now.After(o.backoffUntil))
 	switch {
 	case !isDown:
 		o.backoff, o.backoffUntil = 0, time.Time{}
@@ -360,10 +369,24 @@ func (o *upstreamClient) updateBackoff(err error, isDown bool) {
 	}
 }
 
-// backoffError returns the upstream's last error during a back-off, and nil otherwise.
+// backoffError returns the upstream's last error while it must not be asked, and nil otherwise.
 func (o *upstreamClient) backoffError() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.isOnlySlow {
+		return nil
+	}
+	return o.lastErrorInBackoffLocked()
+}
+
+// slowOrBackoffError is like backoffError, but also returns an error while the upstream is only slow.
+func (o *upstreamClient) slowOrBackoffError() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.lastErrorInBackoffLocked()
+}
+
+func (o *upstreamClient) lastErrorInBackoffLocked() error {
 	wait := time.Until(o.backoffUntil)
 	if wait <= 0 {
 		return nil

@@ -16,33 +16,48 @@ import (
 )
 
 // Lists of tags and referrers also go through the coordinator. They are not stored in the mesh. If
-// the upstream is unavailable, clients get the list of what the mesh has.
+// the upstream is unavailable, clients get its last complete list, or else that of what the mesh has.
 
 const (
 	listTags      = "tags"
 	listReferrers = "referrers"
 
-	// The coordinator caches up to maxCachedLists lists, each with up to maxCachedListLen entries.
-	maxCachedListLen = 10_000
-	maxCachedLists   = 100
+	metadataPageSize = 10_000 // entries per read of a list in the metadata
+	maxCachedLists   = 100    // per upstream; maxCacheBytes bounds their size
+
+	// lastListTTL is how long the last complete list is kept, for when the upstream is slow or fails.
+	lastListTTL = 24 * time.Hour
+	// listTimeout bounds the download of a list, which continues after its clients have given up.
+	listTimeout = 10 * time.Minute
 
 	// listIdleTimeout is how long the upstream may be silent before the mesh's own list is served.
 	// It is longer than staleTimeout, because that list may lack many entries.
 	listIdleTimeout = 2 * staleTimeout
 )
 
+// cachedList is an upstream's last complete list, and when it arrived.
+type cachedList struct {
+	lookupResult
+	at time.Time
+}
+
 // lookupList fetches a list of tags or referrers, as the coordinator.
 func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
-	if f, ok := o.lists.get(o.scopedKey(ctx, key)); ok {
-		return f, nil
+	last, hasLast := o.lists.get(o.scopedKey(ctx, key))
+	if hasLast && time.Since(last.at) < o.u.CheckAfter {
+		return last.lookupResult, nil
 	}
-	if q.Listed {
-		var stop func()
+	var stop func()
+	switch {
+	case hasLast:
+		ctx, stop = context.WithTimeout(ctx, listIdleTimeout)
+		defer stop()
+	case q.Listed:
 		ctx, stop = o.cancelWhenIdle(ctx)
 		defer stop()
 	}
-	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+	f, err := o.lookups.doWithin(ctx, o.m, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
 		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}
@@ -58,11 +73,17 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 				f.Tags = append(f.Tags, tag)
 			}
 		}
-		if o.recordResult(err); err == nil && len(f.Tags)+len(f.Referrers) <= maxCachedListLen {
-			o.lists.putSized(o.scopedKey(ctx, key), f, estimateListBytes(f), o.u.CheckAfter)
+		if o.recordResult(err); err == nil {
+			o.lists.putSized(o.scopedKey(ctx, key), cachedList{f, time.Now()}, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
+		} else if !isUnavailable(err) && !isRateLimited(err) { // the repository is gone or forbidden
+			o.lists.remove(o.scopedKey(ctx, key))
 		}
 		return f, o.cacheFailure(ctx, key, err)
 	})
+	if hasLast && (isUnavailable(err) || isRateLimited(err)) {
+		last.Warning = o.u.Host + " does not send the list now: this one is from " + time.Since(last.at).Round(time.Second).String() + " ago"
+		return last.lookupResult, nil
+	}
 	if err != nil {
 		return lookupResult{}, clientError(o.u, err)
 	}
@@ -116,7 +137,7 @@ func (o *upstreamClient) cancelWhenIdle(ctx context.Context) (_ context.Context,
 // readAllPages returns all items of a paged list in the metadata. key returns the sort key of an
 // item.
 func readAllPages[T any](page func(metadata.Page) (metadata.List[T], error), key func(T) string) (all []T, err error) {
-	for p := (metadata.Page{N: maxCachedListLen}); ; p.Last = key(all[len(all)-1]) {
+	for p := (metadata.Page{N: metadataPageSize}); ; p.Last = key(all[len(all)-1]) {
 		l, err := page(p)
 		if err != nil {
 			return nil, err
@@ -149,7 +170,7 @@ func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error
 	}
 	all := slices.Concat(f.Tags, local) // a copy, because f.Tags is shared with the cache
 	slices.Sort(all)
-	return slices.Compact(all), "", nil
+	return slices.Compact(all), f.Warning, nil
 }
 
 // Referrers implements api.Mirror. The list includes referrers that the mesh still has but the
@@ -178,5 +199,5 @@ func (m *Mirror) Referrers(ctx context.Context, repo string, subject digest.Dige
 	}
 	all := slices.Concat(f.Referrers, local)
 	slices.SortStableFunc(all, func(a, b v1.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })
-	return slices.CompactFunc(all, func(a, b v1.Descriptor) bool { return a.Digest == b.Digest }), "", nil
+	return slices.CompactFunc(all, func(a, b v1.Descriptor) bool { return a.Digest == b.Digest }), f.Warning, nil
 }

@@ -61,6 +61,8 @@ type tagCopier struct {
 	// onBlobCopied is called with the size of each blob that was linked.
 	onBlobCopied func(size int64)
 
+	absentLayers sync.Map // set of the non-distributable layers that the upstream lacks
+
 	inFlight singleflight.Group // copies of images, by digest
 	copied   sync.Map           // set of the digests that were copied with their attachments
 }
@@ -183,6 +185,9 @@ func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) er
 		}
 		manifests, err := c.copyImage(ctx, d)
 		if err == nil && c.rule.isSync {
+			err = c.copyOptionalLayers(ctx, manifests)
+		}
+		if err == nil && c.rule.isSync {
 			err = c.copyAttachments(ctx, manifests)
 		}
 		if err == nil {
@@ -191,6 +196,28 @@ func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) er
 		return nil, err
 	})
 	return err
+}
+
+// copyOptionalLayers copies those non-distributable layers of the manifests that the upstream stores.
+// Clients get the others from the URLs in the manifest.
+func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.Digest) error {
+	for _, d := range manifests {
+		parsed, _, err := c.m.readManifest(ctx, c.repo, d)
+		if err != nil {
+			return err
+		}
+		for _, b := range parsed.Optional {
+			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.isLinked(b) {
+				continue
+			}
+			if err := c.copyBlob(ctx, b); errors.Is(err, oci.ErrBlobUnknown) {
+				c.absentLayers.Store(b.Digest, nil)
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // maxAttachmentDepth bounds chains of attachments, such as the signature of an image's SBOM.

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
 // fetchRequest asks a node to download a blob from an upstream.
@@ -337,7 +338,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 		return nil, 0, nil, err
 	}
 	stats, cause := m.statsFor(u.Host), cmp.Or(j.Cause, CausePull)
-	body, size, header, err := o.storage.Delta(ctx, j.Name, oci.Descriptor{Digest: j.Digest, Size: j.Size}, off, offer, func(skipped int64) {
+	body, size, header, err := o.storage.Delta(upstream.WithRateLimitRetries(ctx, rateLimitWindow), j.Name, oci.Descriptor{Digest: j.Digest, Size: j.Size}, off, offer, func(skipped int64) {
 		j.restarts.Add(1)
 		stats.countReceived(cause, skipped, false)
 	})

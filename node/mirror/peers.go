@@ -211,7 +211,7 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 		return lookupResult{}, err
 	}
 	f, err := o.lookup(ctx, q)
-	if o.backoffError() != nil && (f.Warning != "" || errors.Is(err, oci.ErrUnavailable)) {
+	if f.Warning != "" && o.slowOrBackoffError() != nil || errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil {
 		f.Silent = o.staleResultTTL()
 	}
 	return f, err

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -22,6 +23,11 @@ type flight[T any] struct {
 }
 
 func (fs *flightGroup[T]) do(ctx context.Context, m *Mirror, key reference, f func(context.Context) (T, error)) (value T, err error) {
+	return fs.doWithin(ctx, m, key, lookupTimeout, f)
+}
+
+// doWithin is do with another limit on the attempt than lookupTimeout.
+func (fs *flightGroup[T]) doWithin(ctx context.Context, m *Mirror, key reference, timeout time.Duration, f func(context.Context) (T, error)) (value T, err error) {
 	if len(oci.Passed(ctx)) > 0 {
 		key.name += " passed" // another mesh's request must not wait for ours, or two meshes could deadlock
 	}
@@ -34,7 +40,7 @@ func (fs *flightGroup[T]) do(ctx context.Context, m *Mirror, key reference, f fu
 		}
 		fs.byKey[key] = shared
 		isStarted := m.goBackground(ctx, func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			shared.value, shared.err = f(ctx)
 			fs.mu.Lock()

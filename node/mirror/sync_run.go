@@ -198,7 +198,7 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 // listLocalRepositories returns the upstream's names of the selected repositories that the mesh has.
 func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(name string) bool) (names []string, err error) {
 	for last, more := "", true; more; {
-		page, err := r.m.Catalog.Repositories(ctx, metadata.Page{Last: last, N: maxCachedListLen}, func(repo string) bool {
+		page, err := r.m.Catalog.Repositories(ctx, metadata.Page{Last: last, N: metadataPageSize}, func(repo string) bool {
 			name, isMirrored := strings.CutPrefix(repo, r.u.LocalName(""))
 			return isMirrored && isSelected(name)
 		})
@@ -272,7 +272,7 @@ func (r *syncRun) copyAndCountTag(ctx context.Context, c *tagCopier, tag string)
 // empty list is treated as an error of the registry, and deletes nothing.
 func (r *syncRun) pruneRemovedTags(ctx context.Context, c *tagCopier) error {
 	for last, more := "", true; more && ctx.Err() == nil; {
-		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: maxCachedListLen})
+		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: metadataPageSize})
 		if errors.Is(err, oci.ErrNameUnknown) {
 			return nil
 		}

@@ -14,6 +14,7 @@ import (
 type issuedToken struct {
 	user       string // empty for an anonymous client
 	repository string
+	mayList    bool // the scope has the system's listAction
 	expires    time.Time
 }
 
@@ -109,7 +110,8 @@ func (s *Server) serveToken(w http.ResponseWriter, q *http.Request) {
 	if q.FormValue("scope") == catalogScope {
 		name, actions = catalogRepository, "pull"
 	}
-	if actions != "pull" {
+	mayList := actions == "pull,"+s.quirks.listAction
+	if actions != "pull" && !mayList {
 		s.recordStray("a token for %q", q.FormValue("scope"))
 	}
 	switch {
@@ -123,14 +125,14 @@ func (s *Server) serveToken(w http.ResponseWriter, q *http.Request) {
 	default:
 		name = "" // issue a token that grants no access
 	}
-	s.issueToken(w, user, name)
+	s.issueToken(w, user, name, mayList)
 }
 
-func (s *Server) issueToken(w http.ResponseWriter, user, name string) {
+func (s *Server) issueToken(w http.ResponseWriter, user, name string, mayList bool) {
 	text := rand.Text()
 	s.mu.Lock()
 	life := s.tokenTTL
-	s.tokens[text] = issuedToken{user, name, time.Now().Add(life)}
+	s.tokens[text] = issuedToken{user, name, mayList, time.Now().Add(life)}
 	s.counts.Tokens++
 	s.mu.Unlock()
 	a := map[string]any{}
@@ -202,12 +204,20 @@ func (s *Server) authorize(w http.ResponseWriter, q *http.Request, name string, 
 		if !known {
 			s.recordStray("a token that is not of %s", s.Host)
 		}
-		if time.Now().Before(t.expires) && (name == "" || t.repository == name) {
+		if time.Now().Before(t.expires) && (name == "" || t.repository == name) && (t.mayList || s.requiredAction(q) == "pull") {
 			return true
 		}
 	}
 	s.writeChallenge(w, q, name, f)
 	return false
+}
+
+// requiredAction returns the action that a token needs for a request to a repository.
+func (s *Server) requiredAction(q *http.Request) string {
+	if s.quirks.listAction != "" && strings.HasSuffix(q.URL.Path, "/tags/list") {
+		return s.quirks.listAction
+	}
+	return "pull"
 }
 
 // writeChallenge responds with 401 and a WWW-Authenticate header.
@@ -216,12 +226,15 @@ func (s *Server) writeChallenge(w http.ResponseWriter, q *http.Request, name str
 	if s.quirks.hasTokenHost {
 		realm = s.secondHostURL + s.quirks.realm
 	}
+	if s.quirks.redirectsToken {
+		realm = strings.TrimSuffix(realm, "/")
+	}
 	text := fmt.Sprintf("%s realm=%q,service=%q", s.quirks.scheme, realm, s.serviceName())
 	switch {
 	case name == catalogRepository:
 		text += fmt.Sprintf(",scope=%q", catalogScope)
 	case name != "":
-		text += fmt.Sprintf(",scope=%q", "repository:"+name+":pull")
+		text += fmt.Sprintf(",scope=%q", "repository:"+name+":"+s.requiredAction(q))
 	case s.quirks.hasExampleScope:
 		text += `,scope="repository:user/image:pull"`
 	}

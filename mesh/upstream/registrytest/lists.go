@@ -41,6 +41,13 @@ func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
 		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 		return
 	}
+	if most := s.quirks.maxCatalogPage; most > 0 {
+		if n, _ := strconv.Atoi(q.FormValue("n")); n > most {
+			writeError(w, http.StatusBadRequest, "PAGINATION_NUMBER_INVALID", "invalid number of results requested")
+			return
+		}
+		q.Form.Set("n", cmp.Or(q.FormValue("n"), strconv.Itoa(most)))
+	}
 	s.mu.Lock()
 	names := slices.Sorted(maps.Keys(s.repositories))
 	s.mu.Unlock()
@@ -76,7 +83,7 @@ func (s *Server) servePage(w http.ResponseWriter, q *http.Request, tags []string
 		}
 	}
 	page := tags[start:min(start+n, len(tags))]
-	if start+n < len(tags) {
+	if start+n < len(tags) && !(s.quirks.omitsTagLinks && strings.HasSuffix(q.URL.Path, "/tags/list")) {
 		w.Header().Set("Link", s.nextPageLink(q, n, page[n-1]))
 	}
 	writeJSON(w, list(page))

@@ -35,6 +35,7 @@ type Server struct {
 	servers       []*http.Server
 	serving       sync.WaitGroup
 	link          *rate.Limiter // limits the blob bytes per second
+	manifestRate  *rate.Limiter // limits the manifest downloads per second
 
 	mu               sync.Mutex
 	repositories     map[string]*repository
@@ -58,7 +59,7 @@ func StartAt(system System, ip string) (*Server, error) {
 	s := &Server{
 		Host: string(system), quirks: quirksOf(system), ip: ip,
 		repositories: map[string]*repository{}, tokens: map[string]issuedToken{}, pulls: map[string]int{}, counts: newCounts(),
-		link: rate.NewLimiter(rate.Inf, linkBurst),
+		link: rate.NewLimiter(rate.Inf, linkBurst), manifestRate: rate.NewLimiter(rate.Inf, 1),
 	}
 	s.password, s.tokenTTL = s.quirks.password, s.quirks.tokenTTL
 	api, err := s.listen(s.serveAPI)
@@ -99,6 +100,8 @@ func (s *Server) serveAPI(w http.ResponseWriter, q *http.Request) {
 	switch {
 	case q.URL.Path == s.quirks.realm && s.quirks.scheme == "Bearer" && !s.quirks.hasTokenHost:
 		s.serveToken(w, q)
+	case s.quirks.redirectsToken && q.URL.Path+"/" == s.quirks.realm:
+		http.Redirect(w, q, s.quirks.realm+"?"+q.URL.RawQuery, http.StatusMovedPermanently)
 	case strings.HasPrefix(q.URL.Path, storagePath):
 		s.serveStorage(w, q)
 	case q.URL.Path == "/v2/":
@@ -117,6 +120,8 @@ func (s *Server) serveSecondHost(w http.ResponseWriter, q *http.Request) {
 		s.serveToken(w, q)
 	case strings.HasPrefix(q.URL.Path, storagePath):
 		s.serveStorage(w, q)
+	case q.URL.Path == webPagePath:
+		http.Error(w, "<html>Slow down</html>", http.StatusTooManyRequests)
 	default:
 		http.NotFound(w, q)
 	}
@@ -144,6 +149,10 @@ func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
 		return
 	}
 	switch {
+	case kind == "blobs" && q.Method == http.MethodHead && s.quirks.refusesBlobHead, kind == "referrers" && s.quirks.referrersStatus == http.StatusUnauthorized:
+		s.writeChallenge(w, q, name, f)
+	case kind == "referrers" && s.quirks.referrersStatus == http.StatusFound:
+		http.Redirect(w, q, s.secondHostURL+webPagePath, http.StatusFound)
 	case !s.hasRepository(name):
 		writeError(w, http.StatusNotFound, "NAME_UNKNOWN", "repository name not known to registry")
 	case kind == "manifests":
@@ -170,11 +179,17 @@ func (s *Server) serveManifest(w http.ResponseWriter, q *http.Request, name, ref
 		writeError(w, http.StatusTooManyRequests, "TOOMANYREQUESTS", "You have reached your pull rate limit.")
 		return
 	}
+	if q.Method == http.MethodGet && !s.manifestRate.Allow() {
+		writeError(w, http.StatusTooManyRequests, "TOOMANYREQUESTS", "Rate exceeded")
+		return
+	}
 	var m manifest
 	d := digest.Digest(reference)
 	s.withRepository(name, func(r *repository) {
 		if tagged, ok := r.tags[reference]; ok {
 			d = tagged
+		} else if s.quirks.readsTagAsDigest {
+			d = digest.Digest(strings.Replace(reference, "sha256-", "sha256:", 1))
 		}
 		m = r.manifests[d]
 	})
@@ -232,6 +247,10 @@ func (s *Server) Pulls(n int) {
 	}
 }
 
+// LimitPullRate answers manifest downloads beyond perSecond with 429 and no Retry-After, as Amazon ECR
+// Public does.
+func (s *Server) LimitPullRate(perSecond float64) { s.manifestRate.SetLimit(rate.Limit(perSecond)) }
+
 func (s *Server) serveBlob(w http.ResponseWriter, q *http.Request, name string, d digest.Digest, f Fault) {
 	body, ok := s.lookupBlob(name, d)
 	switch {
@@ -253,6 +272,9 @@ func (s *Server) lookupBlob(name string, d digest.Digest) (body []byte, ok bool)
 	s.withRepository(name, func(r *repository) { body, ok = r.blobs[d] })
 	return body, ok
 }
+
+// webPagePath is a page on the second host that is no part of a registry.
+const webPagePath = "/web"
 
 // storagePath is the path prefix of blob redirects.
 const storagePath = "/storage/"

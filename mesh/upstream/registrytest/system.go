@@ -10,21 +10,24 @@ type System string
 
 // The systems that can be imitated.
 const (
-	DockerHub   System = "docker.io"
-	GitHub      System = "ghcr.io"
-	Google      System = "europe-docker.pkg.dev"
-	Amazon      System = "123456789012.dkr.ecr.eu-west-1.amazonaws.com"
-	Quay        System = "quay.io"
-	GitLab      System = "registry.gitlab.com"
-	Artifactory System = "acme.jfrog.io"
-	Huawei      System = "swr.cn-north-4.myhuaweicloud.com"
-	Harbor      System = "harbor.example"
-	Plain       System = "registry.example" // follows the specification and needs no login
+	DockerHub    System = "docker.io"
+	GitHub       System = "ghcr.io"
+	Google       System = "europe-docker.pkg.dev"
+	Amazon       System = "123456789012.dkr.ecr.eu-west-1.amazonaws.com"
+	Quay         System = "quay.io"
+	GitLab       System = "registry.gitlab.com"
+	Artifactory  System = "acme.jfrog.io"
+	Huawei       System = "swr.cn-north-4.myhuaweicloud.com"
+	Harbor       System = "harbor.example"
+	Azure        System = "acme.azurecr.io"
+	AmazonPublic System = "public.ecr.aws"
+	Legacy       System = "legacy.example"   // combines the habits of old versions of Harbor and distribution
+	Plain        System = "registry.example" // follows the specification and needs no login
 )
 
 // Systems returns every System.
 func Systems() []System {
-	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain}
+	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain, Azure, AmazonPublic, Legacy}
 }
 
 // quirks lists how a system differs from the specification.
@@ -45,17 +48,24 @@ type quirks struct {
 	acceptsBasic    bool   // the API accepts Basic authentication as well as tokens
 	hasExampleScope bool   // the challenge of /v2/ has a placeholder scope
 	hidesMissing    bool   // a missing repository is answered like a private one
+	listAction      string // the token's scope needs this action to list tags; "" for pull
+	redirectsToken  bool   // the realm redirects to its path with a trailing slash
+	refusesBlobHead bool   // every HEAD for a blob gets 401
 
 	storage        blobLocation
 	requiresAccept bool // an index is 404 unless the Accept header lists its type
 
-	pageSize       int    // the most names on one page
-	maxPageSize    int    // a larger n parameter is an error; 0 for no limit
-	pageTokenParam string // query parameter for an opaque page token; "" pages by the last name
-	linkOmits      string // a part of the path that Link headers omit
-	hasVerboseTags bool   // tag lists have additional fields, as Google's do
-	hasReferrers   bool   // the referrers API exists
-	hasCatalog     bool   // /v2/_catalog exists, for accounts only
+	pageSize         int    // the most names on one page
+	maxPageSize      int    // a larger n parameter is an error; 0 for no limit
+	pageTokenParam   string // query parameter for an opaque page token; "" pages by the last name
+	linkOmits        string // a part of the path that Link headers omit
+	hasVerboseTags   bool   // tag lists have additional fields, as Google's do
+	hasReferrers     bool   // the referrers API exists
+	referrersStatus  int    // status of the referrers route if the API does not exist; 0 for 404, and 302 redirects to a web page that answers 429
+	readsTagAsDigest bool   // a missing tag sha256-HEX names that digest
+	omitsTagLinks    bool   // tag lists have no Link header
+	maxCatalogPage   int    // a larger n parameter for the catalog gets 400; 0 for no limit
+	hasCatalog       bool   // /v2/_catalog exists, for accounts only
 
 	pullLimit int // manifest downloads per account or address in pullWindow; 0 for no limit
 }
@@ -82,6 +92,7 @@ func quirksOf(system System) quirks {
 		return quirks{
 			prefix: "acme/", scheme: "Bearer", user: "ann", password: "ghp_1", service: "ghcr.io", realm: "/token",
 			tokenTTL: 5 * time.Minute, omitsExpiry: true, refusesScope: true, hasExampleScope: true, hidesMissing: true, storage: storageSecondHost, requiresAccept: true, pageSize: 100,
+			referrersStatus: http.StatusFound,
 		}
 	case Google:
 		return quirks{
@@ -102,6 +113,7 @@ func quirksOf(system System) quirks {
 		return quirks{
 			prefix: "acme/shop/", scheme: "Bearer", user: "gitlab+deploy-token-1", password: "gldt-1", service: "container_registry",
 			realm: "/jwt/auth", hasTokenHost: true, tokenTTL: 5 * time.Minute, omitsExpiry: true, tokenField: "token", postStatus: http.StatusNotFound, hidesMissing: true, pageSize: 100,
+			readsTagAsDigest: true,
 		}
 	case Artifactory:
 		return quirks{
@@ -116,6 +128,21 @@ func quirksOf(system System) quirks {
 		return quirks{
 			prefix: "library/", scheme: "Bearer", user: "robot$mirror", password: "robot", service: "harbor-registry", realm: "/service/token",
 			tokenTTL: 30 * time.Minute, tokenField: "token", postStatus: http.StatusMethodNotAllowed, acceptsBasic: true, pageSize: 100, hasReferrers: true, hasCatalog: true,
+		}
+	case Azure:
+		return quirks{
+			prefix: "acme/", scheme: "Bearer", user: "scope-map-token", password: "acr-1", service: "acme.azurecr.io", realm: "/oauth2/token",
+			tokenTTL: time.Hour, omitsExpiry: true, tokenField: "access_token", listAction: "metadata_read", storage: storageSecondHost, pageSize: 1000, hasReferrers: true, hasCatalog: true,
+		}
+	case AmazonPublic:
+		return quirks{
+			prefix: "acme/", scheme: "Bearer", user: "AWS", password: "public-1", service: "public.ecr.aws", realm: "/token/",
+			tokenTTL: 12 * time.Hour, omitsExpiry: true, tokenField: "token", refusesBlobHead: true, storage: storageSecondHost, pageSize: 1000,
+		}
+	case Legacy:
+		return quirks{
+			prefix: "library/", scheme: "Bearer", user: "ann", password: "legacy-1", service: "legacy", realm: "/token/", redirectsToken: true,
+			tokenTTL: 30 * time.Minute, pageSize: 1000, omitsTagLinks: true, referrersStatus: http.StatusUnauthorized, hasCatalog: true, maxCatalogPage: 100,
 		}
 	}
 	return quirks{pageSize: 100, hasReferrers: true, hasCatalog: true}

@@ -1,0 +1,123 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// The pause after a 429 without Retry-After doubles from firstPause to maxPause. Amazon ECR
+	// Public allows an anonymous client one pull a second.
+	firstPause = time.Second
+	maxPause   = 30 * time.Second
+)
+
+type retryWindowKey struct{}
+
+// WithRateLimitRetries returns a context in which a request that meets a rate limit waits and is
+// repeated, if its turn comes within window. Otherwise it fails at once with ErrTooManyRequests.
+func WithRateLimitRetries(ctx context.Context, window time.Duration) context.Context {
+	return context.WithValue(ctx, retryWindowKey{}, window)
+}
+
+// do is doWithAuth, with the back-off and the retries after a 429.
+func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
+	window, _ := ctx.Value(retryWindowKey{}).(time.Duration)
+	deadline, class := time.Now().Add(window), q.method+" "+q.kind
+	for {
+		resp, retryAt, err := r.doPaced(ctx, q, class)
+		if retryAt.IsZero() || window == 0 || retryAt.After(deadline) {
+			return resp, err
+		}
+		select {
+		case <-time.After(time.Until(retryAt)):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// doPaced sends q unless its class is paused. After a rate limit that passes by itself, it also
+// returns the time of the next attempt.
+func (r *Registry) doPaced(ctx context.Context, q request, class string) (_ *http.Response, retryAt time.Time, _ error) {
+	sentAt := time.Now()
+	if until := r.pacer.admit(class, sentAt); !until.IsZero() {
+		return nil, until, r.pausedError(until)
+	}
+	resp, err := r.doWithAuth(ctx, q)
+	a, hasResponse := errors.AsType[*statusError](err)
+	switch {
+	case !hasResponse || !errors.Is(err, oci.ErrTooManyRequests):
+		r.pacer.reset(class)
+	case a.isPullLimit, a.isOtherHost && q.kind == "referrers": // Referrers has another source
+	case !a.retryAt.IsZero():
+		retryAt = a.retryAt
+	default:
+		retryAt = r.pacer.pause(class, sentAt, time.Now())
+		err = r.pausedError(retryAt)
+	}
+	return resp, retryAt, err
+}
+
+func (r *Registry) pausedError(until time.Time) error {
+	return oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(until)).Wrap(&statusError{status: http.StatusTooManyRequests, retryAt: until})
+}
+
+// pacer backs off after a 429 that names no time. Registries limit each class of request, a method
+// with a kind, on its own, so that blobs keep coming while manifests wait. The zero value is ready
+// to use.
+type pacer struct {
+	mu      sync.Mutex
+	byClass map[string]pause
+}
+
+// pause is the back-off of one class of request.
+type pause struct {
+	length    time.Duration
+	until     time.Time
+	doubledAt time.Time
+}
+
+// admit returns the end of the class's pause, or the zero time if a request may be sent. That
+// request starts the pause again, so that the others wait for its result.
+func (p *pacer) admit(class string, now time.Time) (until time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	current, isPaused := p.byClass[class]
+	if now.Before(current.until) {
+		return current.until
+	}
+	if isPaused {
+		current.until = now.Add(current.length)
+		p.byClass[class] = current
+	}
+	return time.Time{}
+}
+
+// pause records a 429, and returns the end of the pause. Requests that were in flight together
+// double it only once.
+func (p *pacer) pause(class string, sentAt, now time.Time) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	current := p.byClass[class]
+	if sentAt.After(current.doubledAt) {
+		length := min(max(firstPause, 2*current.length), maxPause)
+		current = pause{length, now.Add(length), now}
+	}
+	if p.byClass == nil {
+		p.byClass = map[string]pause{}
+	}
+	p.byClass[class] = current
+	return current.until
+}
+
+func (p *pacer) reset(class string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.byClass, class)
+}
