@@ -222,12 +222,13 @@ func BenchmarkFarNode(b *testing.B) {
 				return err == nil
 			})
 			first, began := far.Applied(), time.Now()
-			pushAtRate(b, leader, tc.rate, duration)
+			offered := tc.rate * 11 / 10 // the last pushes end after duration, so the exact rate would fall short
+			pushAtRate(b, leader, offered, duration)
 			pushedIn, last := time.Since(began), leader.Applied()
 			stop()
 			must(b, far.state.WaitApplied(b.Context(), last))
 			b.ReportMetric(0, "ns/op")
-			b.ReportMetric(float64(tc.rate)*duration.Seconds()/pushedIn.Seconds(), "pushes/s")
+			b.ReportMetric(float64(offered)*duration.Seconds()/pushedIn.Seconds(), "pushes/s")
 			b.ReportMetric(float64(last-first)/pushedIn.Seconds(), "entries/s")
 			b.ReportMetric(float64(slowest.Milliseconds()), "ms/slowest-read")
 			if rate := float64(last-first) / pushedIn.Seconds(); rate < float64(tc.rate) {
