@@ -45,6 +45,9 @@ func (n *Node) Drain(ctx context.Context, name string, on bool) error {
 	}) {
 		return oci.ErrDenied.Because("no other member owns blobs, so none could take over those of %s", m.Name)
 	}
+	if on && !n.members.Ring().KeepsTwoZonesWithout(m.ID) {
+		return oci.ErrDenied.Because("without %s, only one zone would own blobs: add a node to zone %s first, or run flotilla settings set survive node", m.Name, m.Zone)
+	}
 	return n.catalog.Drain(ctx, m.ID, on)
 }
 

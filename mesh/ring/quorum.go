@@ -61,3 +61,11 @@ func (r *Ring) CanConfirmPush(via Node, isUp func(Node) bool) bool {
 	others := slices.DeleteFunc(append(owners, r.StandIns()...), func(n Node) bool { return n.ID == via.ID || !isUp(n) })
 	return r.WriteQuorum().Missing(append(others, via)) == 0
 }
+
+// KeepsTwoZonesWithout reports whether the WriteQuorum would span as many zones as now if the node
+// with this id owned nothing.
+func (r *Ring) KeepsTwoZonesWithout(id string) bool {
+	rest := *r
+	rest.nodes = slices.DeleteFunc(slices.Clone(r.nodes), func(n seededNode) bool { return n.ID == id })
+	return rest.WriteQuorum().Zones == r.WriteQuorum().Zones
+}

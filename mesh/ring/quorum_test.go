@@ -131,3 +131,12 @@ func TestCanConfirmPush(t *testing.T) {
 		}
 	}
 }
+
+func TestKeepsTwoZonesWithout(t *testing.T) {
+	members := nodes(3, "a", "b") // the second node is alone in its zone
+	plain := New(members, 3)
+	r := plain.WithZoneSurvival()
+	if !plain.KeepsTwoZonesWithout(members[1].ID) || !r.KeepsTwoZonesWithout(members[0].ID) || r.KeepsTwoZonesWithout(members[1].ID) {
+		t.Error("only the last owner of the second zone is needed, and only with the goal")
+	}
+}
