@@ -412,5 +412,8 @@ func (n *Node) Writable(ctx context.Context) error {
 	if err := n.disk.Full(); err != nil {
 		return err
 	}
-	return n.catalog.Writable(ctx)
+	if err := n.catalog.Writable(ctx); err != nil {
+		return err
+	}
+	return n.catalog.CheckSecondZone()
 }
