@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-mutants lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-zones faults-status faults-mutants lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-mutants bench mirror-bench lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -94,6 +94,12 @@ kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 faults: ## break networks, disks, clocks and processes under clients, and check every answer (FAULT_SEED, FAULT_MINUTES)
 	@deploy/test/faults.sh
 
+faults-zones: ## lose a zone 104 times, in four topologies with "survive zone" (FAULT_SEED, FAULT_LOSSES, FAULT_TOPOLOGIES)
+	@FAULT_SCENARIOS=zone-loss FAULT_LOSSES=$${FAULT_LOSSES:-26} deploy/test/faults.sh
+
+faults-status: ## apply every loss that status calls survivable, and break every link among three zones (FAULT_SEED, FAULT_TOPOLOGIES)
+	@FAULT_SCENARIOS=claims,links FAULT_FULL=1 deploy/test/faults.sh
+
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
@@ -102,6 +108,9 @@ bench: ## measure every workload beside the reference registry, or beside the co
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
 	@deploy/test/mirrorbench.sh
+
+zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
+	@FAULT_SCENARIOS=price deploy/test/faults.sh
 
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)

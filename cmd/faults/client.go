@@ -131,6 +131,15 @@ func (c *client) pushBlob(ctx context.Context, n *rig.Node, repo, from string, d
 	return nil
 }
 
+// hasBlob asks whether a repository has a blob, as a client does before it uploads one.
+func (c *client) hasBlob(ctx context.Context, n *rig.Node, repo string, d digest.Digest) (bool, error) {
+	a, err := c.do(ctx, http.MethodHead, at(n, repo, "blobs", d.String()), "", nil)
+	if err = want(a, err, http.StatusOK); err != nil && !errors.Is(err, errMissing) {
+		return false, fmt.Errorf("ask for a blob: %w", err)
+	}
+	return err == nil, nil
+}
+
 func (c *client) putManifest(ctx context.Context, n *rig.Node, repo, tag string, body []byte) error {
 	a, err := c.do(ctx, http.MethodPut, at(n, repo, "manifests", tag), v1.MediaTypeImageManifest, body)
 	if err := want(a, err, http.StatusCreated); err != nil {

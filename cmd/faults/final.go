@@ -53,6 +53,14 @@ func (w *world) judge(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// judgeReplicas ends a scenario that has checked its images by itself.
+func (w *world) judgeReplicas(ctx context.Context) error {
+	w.sameState(ctx, w.mesh)
+	w.audit()
+	w.report.add(func(r *report) { r.images += w.images.acknowledged() })
+	return ctx.Err()
+}
+
 // copies looks on the disks for two copies of every blob that was acknowledged.
 // A node that left and a copy that was bad may have left work for repair.
 func (w *world) copies(ctx context.Context) {

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -30,6 +31,10 @@ type options struct {
 	nemeses   []string
 	scenarios []string
 	lacks     map[string]string // of the machine
+
+	topologies []string // of the scenarios with zones; empty selects all
+	losses     int      // zone losses in each topology
+	isFull     bool     // every case of the claims and of the broken links, not a seeded few
 }
 
 // older is what an upgrade begins with, beside what rig.Lacks tells about.
@@ -85,6 +90,9 @@ func parse(args []string) (o options, err error) {
 	f.StringVar(&o.dir, "dir", "", "folder for disks and logs, which exists")
 	names := f.String("scenarios", "", "only these, separated by commas")
 	faults := f.String("nemeses", "", "only these faults in the schedule, separated by commas")
+	topologies := f.String("topologies", "", "only these topologies in the scenarios with zones, separated by commas")
+	f.IntVar(&o.losses, "losses", 1, "zone losses in each topology")
+	f.BoolVar(&o.isFull, "full", false, "apply every loss that status calls survivable, and break every link; the default is a seeded few")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -93,6 +101,9 @@ func parse(args []string) (o options, err error) {
 	}
 	if *names != "" {
 		o.scenarios = strings.Split(*names, ",")
+	}
+	if *topologies != "" {
+		o.topologies = strings.Split(*topologies, ",")
 	}
 	if *faults != "" {
 		o.nemeses = strings.Split(*faults, ",")
@@ -122,21 +133,19 @@ func run(ctx context.Context, o options) error {
 		return nil
 	}
 	r.say("seed %d", o.seed)
-	for _, s := range scenarios() {
-		if len(o.scenarios) > 0 && !slices.Contains(o.scenarios, s.name) {
-			continue
+	for _, batch := range batchScenarios(selectScenarios(o, r)) {
+		var playing sync.WaitGroup
+		for network, s := range batch {
+			playing.Go(func() {
+				if err := play(ctx, o, s, network, r); err != nil && ctx.Err() == nil {
+					r.fail("played to the end", fmt.Sprintf("%s: %v", s.title(), err))
+				}
+			})
 		}
-		if why, lacks := o.lacking(s.needs); lacks {
-			r.lack(s.name, why)
-			continue
-		}
-		err := play(ctx, o, s, r)
+		playing.Wait()
 		if ctx.Err() != nil {
 			r.lack("the rest", "the run was interrupted")
 			break
-		}
-		if err != nil {
-			r.fail("played to the end", fmt.Sprintf("%s: %v", s.name, err))
 		}
 	}
 	r.judgeGaps()
@@ -147,10 +156,41 @@ func run(ctx context.Context, o options) error {
 	return context.Cause(ctx)
 }
 
-// play runs one scenario.
-func play(ctx context.Context, o options, s scenario, r *report) (err error) {
-	r.say("== %s: %s", s.name, s.about)
-	w, err := newWorld(ctx, o, s, r)
+// selectScenarios returns the scenarios that the command line asks for. It reports those that
+// this machine cannot run.
+func selectScenarios(o options, r *report) (selected []scenario) {
+	for _, s := range scenarios() {
+		isNamed := slices.Contains(o.scenarios, s.name)
+		if !isNamed && (len(o.scenarios) > 0 || s.isBenchmark) || s.isFullOnly && !o.isFull {
+			continue
+		}
+		if s.topology != nil && len(o.topologies) > 0 && !slices.Contains(o.topologies, s.topology.name) {
+			continue
+		}
+		if why, lacks := o.lacking(s.needs); lacks {
+			r.lack(s.name, why)
+			continue
+		}
+		selected = append(selected, s)
+	}
+	return selected
+}
+
+// batchScenarios groups the neighbours that run at the same time.
+func batchScenarios(all []scenario) (batches [][]scenario) {
+	for i, s := range all {
+		if i == 0 || s.batch == "" || s.batch != all[i-1].batch {
+			batches = append(batches, nil)
+		}
+		batches[len(batches)-1] = append(batches[len(batches)-1], s)
+	}
+	return batches
+}
+
+// play runs one scenario. Those that run at the same time have different networks.
+func play(ctx context.Context, o options, s scenario, network int, r *report) (err error) {
+	r.say("== %s: %s", s.title(), s.about)
+	w, err := newWorld(ctx, o, s, network, r)
 	if err != nil {
 		return err
 	}
@@ -161,6 +201,9 @@ func play(ctx context.Context, o options, s scenario, r *report) (err error) {
 		cancel()
 		w.working.Wait()
 		return err
+	}
+	if s.topology != nil {
+		return w.judgeReplicas(ctx)
 	}
 	return w.judge(ctx)
 }

@@ -98,6 +98,9 @@ func (r *report) close() {
 		fmt.Fprintln(r.out, table(what, r.requests[what]))
 	}
 	fmt.Fprintln(r.out, table("faults", r.faults))
+	printZoneLosses(r.out, r.zoneLosses)
+	printLinkResults(r.out, r.linkCases)
+	printPrices(r.out, r.prices)
 	fmt.Fprintln(r.out, "invariants:")
 	for _, i := range invariants() {
 		fmt.Fprintln(r.out, "  "+i.line(r.figures, r.wrong))
@@ -114,7 +117,7 @@ func (r *report) close() {
 		fmt.Fprintln(r.out, table("wrong", r.wrong))
 	}
 	fmt.Fprintf(r.out, "%s: %d faults, of which %d two at once; %d acknowledged pushes, %d lost; %d failures\n",
-		verdict, total(r.faults), r.twoAtOnce, r.images, r.wrong["lost"], failed)
+		verdict, total(r.faults), r.twoAtOnce, r.images, r.wrong["lost"]+r.wrong["zone lost"], failed)
 }
 
 func total(m map[string]int) (n int) {

@@ -19,10 +19,23 @@ type scenario struct {
 	weight func(number int) int    // of each node; nil gives all the same
 	needs  []string                // of rig.Lacks
 	run    func(ctx context.Context, w *world, o options) error
+
+	topology    *topology // replaces nodes, zone and weight, and puts shaped links between the zones
+	batch       string    // neighbours with the same batch run at the same time; "" runs alone
+	isFullOnly  bool      // runs only with -full
+	isBenchmark bool      // runs only if it is named, because it needs an idle machine
+}
+
+// title tells the scenario from all others.
+func (s scenario) title() string {
+	if s.topology == nil {
+		return s.name
+	}
+	return s.name + " " + s.topology.name
 }
 
 func scenarios() []scenario {
-	return []scenario{
+	return append([]scenario{
 		{name: "one-copy", about: "the node that took a push loses its disk before it could hand the bytes on", nodes: 5, needs: []string{rig.Shaping, rig.Disks}, run: oneCopy},
 		{name: "power", about: "the power goes with the answer to a push", nodes: 5, apart: true, needs: []string{rig.Disks}, run: power},
 		{name: "old-leader", about: "a leader that others have replaced is asked for a tag", nodes: 5, run: oldLeader},
@@ -40,7 +53,32 @@ func scenarios() []scenario {
 		{name: "snapshot", about: "a node starts with a snapshot that it never restored and that is damaged", nodes: 1, needs: []string{rig.Disks}, run: badSnapshot},
 		{name: "shops", about: "a head office and shops that go off at night", nodes: 8, zone: zoneOf, weight: weightOf, run: shops},
 		{name: "schedule", about: "clients at work, and every fault in a random order", nodes: 5, run: runSchedule},
+	}, zoneScenarios()...)
+}
+
+// zoneScenarios are the scenarios with shaped links between zones.
+func zoneScenarios() (all []scenario) {
+	add := func(s scenario, topologies ...*topology) {
+		for _, t := range topologies {
+			s.topology, s.nodes, s.needs = t, len(t.nodes), []string{rig.Links}
+			all = append(all, s)
+		}
 	}
+	witnessed := newTopology(3, 3).withWitness()
+	add(scenario{name: "zone-loss", about: "with survive zone, zones are lost while clients push", batch: "losses", run: loseZones},
+		newTopology(2, 2, 2), witnessed, newTopology(4, 2, 2), newTopology(3, 3))
+
+	claims := scenario{name: "claims", about: "what status calls survivable is lost", batch: "status", run: checkClaims}
+	add(claims, newTopology(3, 3), newTopology(1, 1), newTopology(5).withDomains(3))
+	links := scenario{name: "links", about: "one link among three zones breaks, or works in one direction only", batch: "status", run: breakLinks}
+	add(links, newTopology(2, 2, 2).withSurviveZone())
+	claims.isFullOnly, links.isFullOnly = true, true
+	add(links, newTopology(1, 1, 1))
+	add(claims, witnessed.withSurviveZone())
+
+	add(scenario{name: "price", about: "how long a push takes with survive zone, and with survive node", isBenchmark: true, run: measurePrice},
+		newTopology(3, 3), newTopology(2, 2, 2))
+	return all
 }
 
 // The schedule ends early, once it has lasted four fifths of its length, when a

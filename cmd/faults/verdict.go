@@ -27,6 +27,11 @@ type figures struct {
 	gaps      []time.Duration // from the leader's end until every node took a write again
 	states    []sameState     // times that replicas were equal
 	heals     []healing
+
+	zoneLosses []zoneLoss
+	claims     int // losses that were applied because status called them survivable
+	linkCases  []linkResult
+	prices     []price
 }
 
 // sameState is so many replicas that were equal at an index.
@@ -102,6 +107,11 @@ func invariants() []invariant {
 		{"snapshot damaged: pushes lost", []string{"snapshot"}, count("after %d starts", func(f figures) int { return f.snapshots }), nil},
 		{"mirrored images denied or lost", []string{"mirrored"}, count("of %d pulls", func(f figures) int { return f.mirrored }), nil},
 		{"shops off: no push at the office", []string{"night"}, count("of %d", func(f figures) int { return f.night }), nil},
+		{"zone lost: confirmed pushes lost", []string{"zone lost"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
+		{"zone lost: pushes or pulls late", []string{"push RTO", "pull delay", "failback"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
+		{"status claims more than is true", []string{"claim"}, count("in %d losses", func(f figures) int { return f.claims }), nil},
+		{"link broken: no pushes, no word", []string{"link"}, count("of %d cases", func(f figures) int { return len(f.linkCases) }), nil},
+		{"survive zone: pushes too slow", []string{"price"}, count("of %d kinds", func(f figures) int { return len(f.prices) }), nil},
 		{"healing", []string{"healing"}, count("of %d", func(f figures) int { return len(f.heals) }), sayHeals},
 	}
 }

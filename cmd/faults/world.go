@@ -22,6 +22,7 @@ import (
 // they did to it.
 type world struct {
 	name   string // of the scenario, and what its repositories' names begin with
+	title  string // of the scenario, with its topology
 	dir    string // of its disks and logs
 	votes  int    // how many nodes vote, at least
 	seed   uint64
@@ -29,6 +30,8 @@ type world struct {
 	mesh   []*rig.Node // the nodes that belong to it
 	client *client
 	report *report
+
+	topology *topology // nil: the scenario has no shaped links
 
 	history *check.History
 	images  ledger
@@ -53,13 +56,13 @@ type damage struct {
 
 // newWorld starts a mesh with that many nodes, of which three vote if there are
 // so many. There is room for one more node.
-func newWorld(ctx context.Context, o options, s scenario, report *report) (_ *world, err error) {
-	dir := filepath.Join(o.dir, s.name)
+func newWorld(ctx context.Context, o options, s scenario, network int, report *report) (_ *world, err error) {
+	dir := filepath.Join(o.dir, strings.ReplaceAll(s.title(), " ", "-"))
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return nil, err
 	}
 	w := &world{
-		name: s.name, dir: dir, votes: min(s.nodes, 3), seed: o.seed, client: newClient(), report: report,
+		name: s.name, title: s.title(), topology: s.topology, dir: dir, votes: min(s.nodes, 3), seed: o.seed, client: newClient(), report: report,
 		history: check.NewHistory(), rot: map[damage]bool{},
 	}
 	flags := append([]string{"--replicas", "2"}, o.flags...)
@@ -67,10 +70,14 @@ func newWorld(ctx context.Context, o options, s scenario, report *report) (_ *wo
 	if s.old {
 		binary = o.old
 	}
-	w.rig, err = rig.New(ctx, rig.Config{
-		Binary: binary, Dir: dir, Nodes: s.nodes + 1, DiskSize: 4 << 30, Flags: flags, Apart: s.apart, Zone: s.zone, Weight: s.weight,
-	})
-	if err != nil {
+	config := rig.Config{
+		Binary: binary, Dir: dir, Nodes: s.nodes + 1, DiskSize: 4 << 30, Flags: flags, Apart: s.apart, Zone: s.zone, Weight: s.weight, Network: network,
+	}
+	if s.topology != nil {
+		s.topology.configure(&config)
+		w.votes = 1 // how many vote is for the scenario to check
+	}
+	if w.rig, err = rig.New(ctx, config); err != nil {
 		return nil, err
 	}
 	w.mesh = w.rig.Nodes()[:s.nodes]
@@ -81,6 +88,11 @@ func newWorld(ctx context.Context, o options, s scenario, report *report) (_ *wo
 }
 
 func (w *world) startMesh(ctx context.Context) error {
+	if w.topology != nil {
+		if err := w.rig.ShapeLinks(ctx, defaultLink()); err != nil {
+			return err
+		}
+	}
 	for i, n := range w.mesh {
 		if err := n.Start(); err != nil {
 			return err
@@ -248,10 +260,13 @@ func (w *world) saw(what string, err error) {
 }
 
 func (w *world) fail(invariant, format string, args ...any) {
-	w.report.fail(invariant, w.name+": "+fmt.Sprintf(format, args...))
+	w.report.fail(invariant, w.title+": "+fmt.Sprintf(format, args...))
 }
 
 func (w *world) say(format string, args ...any) {
+	if w.topology != nil { // other scenarios print at the same time
+		format = w.title + ": " + format
+	}
 	w.report.say("%7.1f  "+format, append([]any{w.history.Now().Seconds()}, args...)...)
 }
 

@@ -119,6 +119,18 @@ func (n *Node) Wipe(ctx context.Context) error {
 	return n.format(ctx)
 }
 
+// WipeMetadata kills the node and empties its data directory, except for the blobs.
+func (n *Node) WipeMetadata() error {
+	n.Kill()
+	entries, err := os.ReadDir(n.data)
+	for _, e := range entries {
+		if e.Name() != "blobs" && e.Name() != "lost+found" {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(n.data, e.Name())))
+		}
+	}
+	return err
+}
+
 // Fill leaves so many bytes free on the node's disk, or fewer. Empty ends it.
 func (n *Node) Fill(leave int64) error {
 	var fs syscall.Statfs_t

@@ -11,5 +11,8 @@
 //
 //	router 10.77.i.1 ---- veth ---- 10.77.i.2 node i, data on <dir>/n<i>.img
 //
+// Packets between zones can take a detour through this process, which delays them and
+// limits their rate (ShapeLinks). Several rigs can exist at once (Config.Network).
+//
 // What the machine cannot do is known before it is tried (Lacks).
 package rig

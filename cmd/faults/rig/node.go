@@ -17,6 +17,7 @@ type Node struct {
 	Name   string
 	Host   string // its address
 	Zone   string // "" where the rig has none
+	Domain string // its failure domain, or ""
 	Weight int
 
 	number      int
@@ -40,6 +41,9 @@ type process struct {
 // URL is where clients reach the node.
 func (n *Node) URL() string { return "http://" + n.Host + ":5000" }
 
+// DataDir is the node's data directory.
+func (n *Node) DataDir() string { return n.data }
+
 // Start runs the node's process, with the flags it always has. It does not
 // wait until the node serves.
 func (n *Node) Start() error { return n.start(n.flags()) }
@@ -55,6 +59,9 @@ func (n *Node) ownFlags() []string {
 		"--weight", fmt.Sprint(n.Weight), "--scrub-rate", "4GiB"}
 	if n.Zone != "" {
 		flags = append(flags, "--zone", n.Zone)
+	}
+	if n.Domain != "" {
+		flags = append(flags, "--failure-domain", n.Domain)
 	}
 	if n.number == 1 {
 		flags = append(flags, n.rig.cfg.Flags...)
@@ -85,7 +92,7 @@ func (n *Node) start(flags []string) error {
 		return err
 	}
 	defer log.Close()
-	args := append([]string{"--net=/run/netns/" + n.Name, n.binary, "serve"}, flags...)
+	args := append([]string{"--net=/run/netns/" + n.namespace(), n.binary, "serve"}, flags...)
 	p := &process{cmd: exec.Command("nsenter", args...), over: make(chan struct{})}
 	p.cmd.Stdout, p.cmd.Stderr = log, log
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a Ctrl-C is for us alone

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -25,6 +26,10 @@ type Config struct {
 	Zone func(number int) string
 	// Weight is the weight of each node; nil gives all the same.
 	Weight func(number int) int
+	// Domain names the failure domain of each node; nil or "" names none.
+	Domain func(number int) string
+	// Network tells apart rigs that exist at the same time, from 0 to 99.
+	Network int
 }
 
 // Rig is one mesh, its lines and its disks. Methods may be called at once for
@@ -34,6 +39,7 @@ type Rig struct {
 	disks bool // each node's folder is on a disk of its own
 	nodes []*Node
 	lines lines
+	links *links // nil until ShapeLinks
 }
 
 // New makes lines and disks; no node runs yet. Close takes all back.
@@ -41,15 +47,18 @@ func New(ctx context.Context, cfg Config) (*Rig, error) {
 	_, none := Lacks()[Disks]
 	r := &Rig{cfg: cfg, disks: !none}
 	for i := 1; i <= cfg.Nodes; i++ {
-		zone, weight := "", 16
+		zone, domain, weight := "", "", 16
 		if cfg.Zone != nil {
 			zone = cfg.Zone(i)
 		}
 		if cfg.Weight != nil {
 			weight = cfg.Weight(i)
 		}
+		if cfg.Domain != nil {
+			domain = cfg.Domain(i)
+		}
 		r.nodes = append(r.nodes, &Node{
-			Name: fmt.Sprint("n", i), Zone: zone, Weight: weight, Host: fmt.Sprintf("10.77.%d.2", i), number: i, rig: r, binary: cfg.Binary,
+			Name: fmt.Sprint("n", i), Zone: zone, Domain: domain, Weight: weight, Host: r.address(i, 2), number: i, rig: r, binary: cfg.Binary,
 			data: filepath.Join(cfg.Dir, fmt.Sprint("n", i)), image: filepath.Join(cfg.Dir, fmt.Sprintf("n%d.img", i)),
 		})
 	}
@@ -70,7 +79,12 @@ func (r *Rig) Nodes() []*Node { return r.nodes }
 
 // Router is an address of this process's namespace that all nodes reach, whatever is cut
 // between them.
-func (r *Rig) Router() string { return "10.77.1.1" }
+func (r *Rig) Router() string { return r.address(1, 1) }
+
+// address returns the address of one end of a node's line: 1 is the router's, 2 the node's.
+func (r *Rig) address(number, end int) string {
+	return fmt.Sprintf("10.%d.%d.%d", 77+r.cfg.Network, number, end)
+}
 
 // Close kills what runs and removes lines and disks.
 func (r *Rig) Close() error {
@@ -84,7 +98,7 @@ func (r *Rig) Close() error {
 		})
 	}
 	all.Wait()
-	return errors.Join(append(errs, r.removeLines(ctx))...)
+	return errors.Join(append(errs, r.removeLinks(ctx), r.removeLines(ctx))...)
 }
 
 // Lacks says which of the machine's means are missing, by what they are for.
@@ -102,6 +116,11 @@ func Lacks() map[string]string {
 	if _, missing := lacks[Disks]; !missing && !mayMount() {
 		lacks[Disks] = "only root can mount a disk of its own"
 	}
+	if tun, err := os.OpenFile(tunDevice, os.O_RDWR, 0); err != nil {
+		lacks[Links] = err.Error()
+	} else {
+		tun.Close()
+	}
 	if why := clockLacks(); why != "" {
 		lacks[Clocks] = why
 	}
@@ -112,6 +131,7 @@ func Lacks() map[string]string {
 const (
 	Lines   = "lines between nodes"
 	Shaping = "slow lines"
+	Links   = "links with a delay"
 	Disks   = "disks of their own"
 	Tracing = "failing system calls"
 	Clocks  = "clocks of their own"
