@@ -26,8 +26,10 @@ type meshStatus struct {
 			Domains  []string `json:"domains"` // each "zone/domain"
 		} `json:"survives"`
 	} `json:"votes"`
-	Zones   []zoneStatus `json:"zoneStatus"`
-	Members []struct {
+	// VotesMoving is absent once the votes are where the leader wants them.
+	VotesMoving json.RawMessage `json:"votesMoving"`
+	Zones       []zoneStatus    `json:"zoneStatus"`
+	Members     []struct {
 		Name  string `json:"name"`
 		Role  string `json:"role"`
 		State string `json:"state"`
@@ -72,6 +74,9 @@ func (s meshStatus) checkHealthy(members int) error {
 	}
 	if len(s.Members) != members || len(s.BrokenLinks) > 0 {
 		return fmt.Errorf("status lists %d members and %d broken links", len(s.Members), len(s.BrokenLinks))
+	}
+	if s.VotesMoving != nil {
+		return fmt.Errorf("the votes are moving: %s", s.VotesMoving)
 	}
 	for _, m := range s.Members {
 		if m.State != "up" || m.Role == "joining" {
