@@ -105,6 +105,10 @@ type Config struct {
 	// applied it. It is called with empty arguments when settings have changed or a snapshot was
 	// restored. It must not block or call the Catalog.
 	OnNamed func(repo string, d digest.Digest)
+	// OnBlobs, if set, is called with blobs whose BlobUse may have changed, before Applied covers the
+	// change. It is called with nil when a snapshot was restored. It must not block or call the
+	// Catalog.
+	OnBlobs func(ds []digest.Digest)
 	// Body reads a manifest body that is stored as a blob. Only Expire calls it.
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
@@ -204,6 +208,10 @@ type Put struct {
 	// ImmutableTags is the subset of Tags that must not move. If one of them already points to
 	// another manifest, nothing is stored.
 	ImmutableTags []string
+
+	// MovesFrom, if set, is the manifest that all of Tags must point to. Otherwise nothing is stored,
+	// and the error is ErrConflict. It needs feature level 7.
+	MovesFrom digest.Digest
 }
 
 // Status is the current state of the Raft server, for operators and metrics.

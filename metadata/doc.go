@@ -9,6 +9,7 @@
 //	tasks.go               goroutine ownership, and batching of calls
 //
 //	reads.go               reads, and the consistency that each needs
+//	reads_blobs.go         whether blobs are wanted or lost; resumable walks over all images
 //	reads_parents.go       manifests that reference a digest
 //	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
 //	reads_delta_bases.go   layers that are probably earlier versions of another

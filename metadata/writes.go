@@ -45,6 +45,11 @@ func (c *Catalog) PutManifest(ctx context.Context, p Put) error {
 		return fmt.Errorf("put manifest: %w", oci.ErrManifestTooLarge.Because("the annotations of a manifest with a subject may take %d bytes, not %d", maxInlineSize, size))
 	}
 	cmd := newManifestCommand(p)
+	if p.MovesFrom != "" { // a leader of an older version would ignore the condition
+		if err := c.checkFeatureLevel(cmd); err != nil {
+			return wrapWrite("move tag", err)
+		}
+	}
 	if p.Body == nil {
 		cmd.GetManifest().NamedBy = c.commitDeadline(p.Placed)
 	}
@@ -85,6 +90,7 @@ func newManifestCommand(p Put) *wire.Command {
 		ArtifactType: p.Manifest.ArtifactType,
 
 		ImmutableTags: p.ImmutableTags,
+		MovesFrom:     p.MovesFrom.String(),
 	}
 	if p.Manifest.Subject != nil {
 		m.Subject = p.Manifest.Subject.Digest.String()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -126,6 +127,9 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 		}
 		s.roster.Store(r)
 	}
+	if len(t.changedBlobs) > 0 {
+		s.notifyBlobs(t.changedBlobs)
+	}
 	s.publishProgress()
 	s.notifyManifests(t.storedManifests, t.settingsChanged)
 	if t.membersChanged {
@@ -161,6 +165,7 @@ type tx struct {
 	settingsChanged bool
 
 	storedManifests []manifestEvent // manifests stored or tagged in this batch
+	changedBlobs    []digest.Digest // for Config.OnBlobs
 }
 
 // manifestEvent identifies a stored or tagged manifest for Config.OnNamed.
@@ -256,6 +261,9 @@ func (t *tx) pruneReceipts(room int) error {
 // level.
 func (t *tx) execute(cmd *wire.Command) (decision, error) {
 	outcome, err := t.dispatch(cmd)
+	if err == nil && outcome.verdict == accepted {
+		t.changedBlobs = appendChangedBlobs(t.changedBlobs, cmd)
+	}
 	if err == nil && t.membersChanged {
 		err = t.updateFeatureLevel()
 	}

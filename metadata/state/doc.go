@@ -3,6 +3,7 @@
 //
 //	state.go                State: opening, applied position, waiters
 //	apply.go                applies batches of entries and deduplicates retries
+//	notify_blobs.go         reports the blobs that a batch has changed
 //	rules.go                rules for blob links and members
 //	rules_manifest.go       rules for manifests, their references and tags
 //	rules_members.go        rules for blob ownership, voting and recovery

@@ -25,7 +25,7 @@ const LevelOptional = 5
 const LevelHistory = 6
 
 // LevelZones added the survival goal, the main zone and the members' failure domains
-// (rules_policy.go).
+// (rules_policy.go), and the conditional move of a tag.
 const LevelZones = 7
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
@@ -60,6 +60,9 @@ func Needs(cmd *wire.Command) uint32 {
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:
+		if op.Manifest.MovesFrom != "" { // an older member would move the tag without comparing
+			return LevelZones
+		}
 		if len(op.Manifest.ImmutableTags) > 0 { // an older member would move the tag
 			return LevelSettings
 		}

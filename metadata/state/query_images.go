@@ -228,7 +228,21 @@ func (s *State) manifestParts(repo string, m rawDigest) (blobs []digest.Digest, 
 // Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
 // fn returns false.
 func (s *State) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	for last, more := "", true; more; {
+	return s.ImagesAfter(ctx, "", "", visible, fn)
+}
+
+// ImagesAfter is like Images, but starts behind the manifest after of the repository from.
+func (s *State) ImagesAfter(ctx context.Context, from string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
+	if from != "" && (visible == nil || visible(from)) {
+		id, ok := parseDigest(string(after))
+		if !ok {
+			return oci.ErrDigestInvalid
+		}
+		if on, err := s.visitRepoImages(from, id, fn); !on || err != nil {
+			return err
+		}
+	}
+	for last, more := from, true; more; {
 		var repos []string
 		var err error
 		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize}, visible); err != nil {
@@ -236,7 +250,7 @@ func (s *State) Images(ctx context.Context, visible func(repo string) bool, fn f
 		}
 		for _, repo := range repos {
 			last = repo
-			if on, err := s.visitRepoImages(repo, fn); !on || err != nil {
+			if on, err := s.visitRepoImages(repo, "", fn); !on || err != nil {
 				return err
 			}
 		}
@@ -244,9 +258,10 @@ func (s *State) Images(ctx context.Context, visible func(repo string) bool, fn f
 	return nil
 }
 
-// visitRepoImages runs Images for one repository. keepGoing is false if fn stopped the iteration.
-func (s *State) visitRepoImages(repo string, fn func(repo string, d digest.Digest, tags []string) bool) (keepGoing bool, err error) {
-	for last, more := "", true; more; {
+// visitRepoImages runs Images for the manifests of one repository that sort behind after. keepGoing
+// is false if fn stopped the iteration.
+func (s *State) visitRepoImages(repo string, after rawDigest, fn func(repo string, d digest.Digest, tags []string) bool) (keepGoing bool, err error) {
+	for last, more := string(after), true; more; {
 		var page []rawDigest
 		page, more, err = listPage(s, repoKey(repo, kindManifest), last, defaultPageSize, func(d, _ []byte) (rawDigest, bool, error) {
 			return rawDigest(d), true, nil

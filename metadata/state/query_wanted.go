@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
@@ -85,6 +86,53 @@ func readNextWant(r pebble.Reader, it *pebble.Iterator) (w Want, wanted, more bo
 		more = it.Next()
 	}
 	return w, wanted, more, err
+}
+
+// BlobUse tells whether some member must hold a blob, and since when.
+type BlobUse struct {
+	IsWanted bool      // a repository links the blob, or stores a manifest's body in it
+	IsLost   bool      // the blob is marked as lost
+	LinkedAt time.Time // log time of the latest push to the first of these repositories by name
+}
+
+// BlobUses returns the use of each of ds. It reads one link per digest, however many there are.
+func (s *State) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, err
+	}
+	defer s.mu.RUnlock()
+	snap := db.NewSnapshot()
+	defer snap.Close()
+	it, err := newPrefixIter(snap, []byte{keyDigest})
+	if err != nil {
+		return nil, err
+	}
+	uses := make([]BlobUse, len(ds))
+	for i := 0; i < len(ds) && err == nil; i++ {
+		if d, ok := parseDigest(string(ds[i])); ok {
+			uses[i], err = readBlobUse(snap, it, d)
+		}
+	}
+	return uses, errors.Join(err, it.Close())
+}
+
+// readBlobUse implements BlobUses for one digest. The iterator must cover the keyDigest range of r.
+func readBlobUse(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse, err error) {
+	seek := func(prefix []byte) bool { return it.SeekGE(prefix) && bytes.HasPrefix(it.Key(), prefix) }
+	decode := func(v []byte) error {
+		l, err := decodeLink(v)
+		use.IsWanted, use.LinkedAt = true, fromLogTime(l.lastUsed)
+		return err
+	}
+	if links := linkIndexKey(d, ""); seek(links) {
+		_, err = get(r, repoKey(string(it.Key()[len(links):]), kindLink, string(d)), decode)
+	} else if it.Error() == nil && seek(bodyBlobKey(d, "")) {
+		v, readErr := it.ValueAndErr()
+		err = cmp.Or(readErr, decode(v))
+	}
+	use.IsLost = use.IsWanted && seek(lostKey(d))
+	return use, cmp.Or(err, it.Error())
 }
 
 // Referenced reports for each digest whether a link or manifest in any repository references it.

@@ -27,6 +27,9 @@ func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
 	if tag != "" {
 		return decision{verdict: tagImmutable, tag: tag}, nil
 	}
+	if moved, err := t.hasTagMoved(op); moved || err != nil {
+		return decision{verdict: tagsMismatch}, err
+	}
 	missing, err := t.findMissingBlobs(op)
 	if err != nil {
 		return decision{}, err
@@ -109,6 +112,21 @@ func (t *tx) findImmutableConflict(op *wire.Manifest, d rawDigest) (string, erro
 		}
 	}
 	return "", nil
+}
+
+// hasTagMoved reports whether op is conditional, and one of its tags no longer points to the
+// manifest that op expects.
+func (t *tx) hasTagMoved(op *wire.Manifest) (bool, error) {
+	if op.MovesFrom == "" {
+		return false, nil
+	}
+	expected, _ := parseDigest(op.MovesFrom)
+	for _, tag := range op.Tags {
+		if current, has, err := t.getTag(op.Repo, tag); err != nil || !has || current != expected {
+			return true, err
+		}
+	}
+	return false, nil
 }
 
 // findMissingBlobs returns up to maxMissingBlobs blobs of the manifest that are lost or not linked

@@ -172,6 +172,7 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 	s.tagCache.beginWrite(nil)
 	s.db, s.dbName = db, name
 	s.tagCache.endWrite()
+	s.notifyBlobs(nil)
 	s.setMemState(l)
 	s.mu.Unlock()
 	err := old.Close()

@@ -51,6 +51,7 @@ type State struct {
 
 	onMembers func()
 	onNamed   func(repo string, d digest.Digest)
+	onBlobs   func(ds []digest.Digest)
 	linkAge   time.Duration // see Config.LinkAge
 
 	// mu keeps db open: it is read-locked while db is in use, and write-locked while db is replaced
@@ -106,7 +107,7 @@ type Result struct {
 	Size int64      // blob size for a link; number of deleted links and manifests for an expiry
 }
 
-// Config configures a State. OnMembers, OnNamed and LinkAge are optional.
+// Config configures a State. OnMembers, OnNamed, OnBlobs and LinkAge are optional.
 type Config struct {
 	Dir string // created if it does not exist
 	Log *slog.Logger
@@ -119,12 +120,16 @@ type Config struct {
 	// OnNamed is called for each manifest that is stored or tagged. It is called with empty
 	// arguments when settings have changed or a snapshot was restored. It must not block.
 	OnNamed func(repo string, d digest.Digest)
+	// OnBlobs is called with blobs whose BlobUse may have changed, after reads see the change and
+	// before Applied does. It is called with nil when a snapshot was restored. It must not block or
+	// call the State.
+	OnBlobs func(ds []digest.Digest)
 	LinkAge time.Duration // affects only which links reads report as stale; 0 means the constant LinkAge
 }
 
 func newState(cfg Config) *State {
 	return &State{
-		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed,
+		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed, onBlobs: cfg.OnBlobs,
 		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
 	}
 }

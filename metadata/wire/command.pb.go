@@ -470,6 +470,7 @@ type Manifest struct {
 	Annotations   map[string]string      `protobuf:"bytes,11,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	ImmutableTags []string               `protobuf:"bytes,12,rep,name=immutable_tags,json=immutableTags,proto3" json:"immutable_tags,omitempty"` // must name no other manifest (level 3)
 	NamedBy       int64                  `protobuf:"varint,13,opt,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`                  // as in Link, where the body is placed (level 4)
+	MovesFrom     string                 `protobuf:"bytes,14,opt,name=moves_from,json=movesFrom,proto3" json:"moves_from,omitempty"`             // unless "", the manifest that every tag must name now (level 7)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -593,6 +594,13 @@ func (x *Manifest) GetNamedBy() int64 {
 		return x.NamedBy
 	}
 	return 0
+}
+
+func (x *Manifest) GetMovesFrom() string {
+	if x != nil {
+		return x.MovesFrom
+	}
+	return ""
 }
 
 type Untag struct {
@@ -1539,7 +1547,7 @@ const file_command_proto_rawDesc = "" +
 	"\bnamed_by\x18\x06 \x01(\x03R\anamedBy\"4\n" +
 	"\x06Unlink\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xe2\x03\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\x81\x04\n" +
 	"\bManifest\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x16\n" +
@@ -1555,7 +1563,9 @@ const file_command_proto_rawDesc = "" +
 	" \x01(\tR\fartifactType\x12N\n" +
 	"\vannotations\x18\v \x03(\v2,.flotilla.metadata.Manifest.AnnotationsEntryR\vannotations\x12%\n" +
 	"\x0eimmutable_tags\x18\f \x03(\tR\rimmutableTags\x12\x19\n" +
-	"\bnamed_by\x18\r \x01(\x03R\anamedBy\x1a>\n" +
+	"\bnamed_by\x18\r \x01(\x03R\anamedBy\x12\x1d\n" +
+	"\n" +
+	"moves_from\x18\x0e \x01(\tR\tmovesFrom\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
