@@ -80,6 +80,8 @@ type Admin struct {
 	Tuner          // optional
 	ZoneTuner      // optional
 
+	Broken BrokenImages // optional
+
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
 	Sections []settings.Section

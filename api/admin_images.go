@@ -192,15 +192,24 @@ func (s *server) newRepositoryFilter(w http.ResponseWriter, r *http.Request) (fu
 			return nil, s.addAuthChallenge(w, r, err, auth.Scope{})
 		}
 	}
+	matches, err := parseRepositoryPattern(r)
+	if err != nil {
+		return nil, err
+	}
+	return func(repo string) bool { return matches(repo) && isVisible(repo) }, nil
+}
+
+// parseRepositoryPattern returns a filter for the optional repo pattern in the query.
+func parseRepositoryPattern(r *http.Request) (func(repo string) bool, error) {
 	text := r.URL.Query().Get("repo")
 	if text == "" {
-		return isVisible, nil
+		return func(string) bool { return true }, nil
 	}
 	pattern, err := oci.ParsePattern(text)
 	if err != nil {
 		return nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
 	}
-	return func(repo string) bool { return pattern.Match(oci.Components(repo)) && isVisible(repo) }, nil
+	return func(repo string) bool { return pattern.Match(oci.Components(repo)) }, nil
 }
 
 // redactAccountForAnonymous returns account, or "" if the sender is anonymous. Anonymous clients

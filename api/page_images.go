@@ -219,7 +219,7 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 func toZoneCoverage(found admin.Whereabouts) (shown []web.Place) {
 	total := int64(0)
 	for _, p := range found.Parts {
-		if p.State == admin.PartPlaced {
+		if p.State == admin.PartPlaced || p.IsMissingBlob() {
 			total += p.Size
 		}
 	}

@@ -72,6 +72,8 @@ func (s *server) newRouter() http.Handler {
 		}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}/drain", methodHandlers{"PUT": s.requireAdmin(s.drainMember), "DELETE": s.requireAdmin(s.cancelDrain)}},
+		{"admin", "/flotilla/v1/broken", methodHandlers{"GET": s.requireAdmin(s.listBrokenImages)}},
+		{"admin", "/flotilla/v1/broken/rollback", methodHandlers{"POST": s.requireAdmin(s.rollBackTag)}},
 		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdmin(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
 		{"admin", "/flotilla/v1/gc/untagged", methodHandlers{"PUT": s.requireAdmin(s.setUntaggedRetention)}},
 		{"admin", "/flotilla/v1/settings/copies", methodHandlers{"PUT": s.requireAdmin(s.setCopies)}},

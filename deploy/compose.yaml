@@ -20,7 +20,7 @@ x-node: &node
     FLOTILLA_SECRET_FILE: /run/secrets/mesh
   secrets: [mesh]
   healthcheck:
-    test: ["CMD", "/flotilla", "status"]
+    test: ["CMD", "/flotilla", "status", "--node-only"]
     interval: 10s
     start_period: 30s
   restart: unless-stopped

@@ -24,6 +24,8 @@ func (n *Node) expireAndReconcile(ctx context.Context) {
 		}
 		return
 	}
+	h := n.blobs.Health()
+	n.census.OnPass(h.Short, h.ShortOnes)
 	n.leaveWhenDrained(ctx, began)
 }
 
@@ -39,6 +41,7 @@ func (n *Node) scrubBlobs(ctx context.Context) {
 func (n *Node) onDamagedBlob(d digest.Digest) {
 	n.log.Warn("a stored blob is damaged; another copy is fetched where this node owns one", "digest", d)
 	if n.blobs != nil { // nil only during startup, before any blob is read
+		n.census.OnDamaged(d)
 		n.blobs.Wake()
 	}
 }

@@ -7,6 +7,7 @@
 //	wiring.go                 constructs the components and connects them
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
 //	wiring_mirror.go          connects package mirror
+//	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_rejoin.go          connects package rejoin
 //	background.go             table of periodic tasks, and their scheduler
@@ -55,6 +56,7 @@
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
 //	metrics.go                request metrics and component statistics
+//	metrics_census.go         blobs at risk, and what the loss of each zone would cost
 //	metrics_latency.go        latency histograms
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_syncs.go          results of syncs

@@ -104,7 +104,7 @@ func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 	for zone, n := range p.inboundTransfersByZone() {
 		ch <- prometheus.MustNewConstMetric(transfersDesc(), prometheus.GaugeValue, float64(n), zone)
 	}
-	p.collectReplication(count, gauge)
+	p.collectReplication(ch, count, gauge)
 	p.collectZoneTraffic(ch)
 	p.collectUpstreams(ch)
 }
@@ -230,12 +230,10 @@ func (p *componentCollector) collectUpstreams(ch chan<- prometheus.Metric) {
 
 // collectReplication exports the results of this node's reconcile passes and scrubs. Each blob of
 // the mesh is counted on one node, so sums over all nodes give the mesh's totals.
-func (p *componentCollector) collectReplication(count, gauge emitFunc) {
+func (p *componentCollector) collectReplication(ch chan<- prometheus.Metric, count, gauge emitFunc) {
 	h, b, d := p.n.blobs.Health(), p.n.blobs.Stats(), p.n.disk.Stats()
 	gauge("blobs", "Blobs that repositories need. Each blob is counted on one node, so the sum over all nodes is that of the mesh.", float64(h.Blobs))
-	gauge("blobs_short", "Blobs with fewer copies than they should have, among flotilla_blobs.", float64(h.Short))
-	gauge("blobs_one_zone", "Blobs with all copies in one zone although the mesh has several, among flotilla_blobs.", float64(h.OneZone))
-	gauge("blobs_lost", "Blobs that no member has any more, among flotilla_blobs.", float64(h.Lost))
+	p.collectCensus(ch, gauge, h)
 	gauge("blobs_unkept", "Pinned blobs that this node must hold for its zone, but does not have yet.", float64(h.Unkept))
 	gauge("repair_bytes", "Bytes of blobs that this node still has to copy from other nodes.", float64(h.BytesToMove))
 	gauge("repair_seconds", "Estimated time to copy flotilla_repair_bytes, in seconds.", h.TimeToGo.Seconds())

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -40,6 +41,7 @@ type Node struct {
 	disk     *disk.Store
 	members  *mesh.Members
 	prefetch *prefetch.Service
+	census   *census.Census
 	catalog  *metadata.Catalog
 	mirror   *mirror.Mirror
 	blobs    *mesh.Blobs
@@ -165,7 +167,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.members, err = n.openGossip(ctx); err != nil {
 		return err
 	}
-	n.prefetch = prefetch.New()
+	n.prefetch, n.census = prefetch.New(), census.New()
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
 	}
@@ -175,6 +177,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.mirror.Use(n.blobs)
 	n.prefetch.Connect(n.prefetchConfig())
+	n.census.Connect(n.censusConfig())
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
@@ -211,6 +214,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.probeMissingMembers(lifetime) })
 	n.running.Go(func() { n.watchAddress(lifetime) })
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
+	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
 	n.startBackgroundTasks(lifetime)
 	return nil

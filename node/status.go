@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
 // statusReport is a Status together with the details of its warnings, which only the web pages show.
@@ -21,7 +23,11 @@ func (n *Node) Status(ctx context.Context) Status { return n.buildStatusReport(c
 
 func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	raft, c := n.catalog.Status(), n.catalog.Cluster()
+	var atRisk census.Summary // not part of the snapshot, which may be older than the last push
+	var counting sync.WaitGroup
+	counting.Go(func() { atRisk = n.census.Summarize(ctx) })
 	snapshot := n.cachedMeshSnapshot(ctx)
+	counting.Wait()
 	s := Status{
 		Copies:         snapshot.copies,
 		Zones:          snapshot.zones,
@@ -47,6 +53,11 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	} else if raft.Leader == "" {
 		s.Health = "no leader: pulls are served, pushes are refused"
 	}
+	atRisk.Fill(&s)
+	if problem := atRisk.Problem(s.Copies); problem != "" && s.Health == "ok" {
+		s.Health, s.IsMeshProblem = problem, true
+	}
+	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
 	notes := n.collectWarnings(s, snapshot)
 	for _, one := range notes {
 		s.Notes = append(s.Notes, one.line)

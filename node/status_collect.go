@@ -36,7 +36,12 @@ type meshSnapshot struct {
 type repairBacklog struct {
 	bytes    int64
 	timeLeft time.Duration
+	isNew    bool // no reconcile pass has missed a copy, and none has been missing for shortNoteDelay
 }
+
+// shortNoteDelay is how long a copy may be missing before the status warns. After every push, the
+// last copy is missing for a moment.
+const shortNoteDelay = time.Minute
 
 func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
 	cache := &n.snapshots

@@ -24,6 +24,7 @@ type warning struct {
 var (
 	seeNodes  = web.More{Page: "#nodes", Name: "Nodes"}
 	seePins   = web.More{Page: "/pins", Name: "Pins"}
+	seeBroken = web.More{Command: "flotilla broken"}
 	seeStatus = web.More{Command: "flotilla status"}
 )
 
@@ -88,10 +89,20 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 	c := s.Copies
 	if c.Lost > 0 {
 		add(pluralize(c.Lost, "blob is lost: no member has it; push its images again", "blobs are lost: no member has them; push their images again"),
-			pluralize(c.Lost, "blob is lost", "blobs are lost"), web.More{Command: "flotilla where IMAGE"})
+			pluralize(c.Lost, "blob is lost", "blobs are lost"), seeBroken)
 	}
-	if c.Short > 0 {
+	if c.Unavailable > 0 {
+		add(pluralize(c.Unavailable, "blob has no live copy: start the members that are down, or push its images again", "blobs have no live copy: start the members that are down, or push their images again"),
+			pluralize(c.Unavailable, "blob has no live copy", "blobs have no live copy"), seeBroken)
+	}
+	if c.Unknown != "" && len(s.ZoneStatus) > 0 {
+		add("it is unknown which blobs are in one zone only: "+c.Unknown, "", web.More{})
+	}
+	if c.Short > 0 && !backlog.isNew {
 		line := pluralize(c.Short, fmt.Sprintf("of %d blobs has too few copies", c.Blobs), fmt.Sprintf("of %d blobs have too few copies", c.Blobs))
+		if c.Short > c.Blobs { // Blobs is from the last pass, and lacks the pushes since
+			line = pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
+		}
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
 		}

@@ -77,6 +77,11 @@ func toWebMesh(s statusReport) web.Mesh {
 			From: z.From, To: z.To, Bytes: z.Pull + z.Push + z.Repair + z.Rebalance, Saved: z.Saved, Whole: int(whole), Why: why,
 		})
 	}
+	for _, z := range s.ZoneStatus {
+		m.ZoneRisks = append(m.ZoneRisks, web.ZoneRisk{
+			Name: z.Name, PushesSurvive: z.PushesSurvive, OnlyHere: z.OnlyHere, OnlyHereSince: z.OnlyHereSince, LogLag: z.LogLag,
+		})
+	}
 	for _, one := range s.Members {
 		row := web.Member{
 			Name: one.Name, Zone: one.Zone, Role: one.Role, State: one.State, Up: one.State == "up", Leads: one.Role == "leader",

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -212,6 +213,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		Alive:     n.members.Alive,
 		OnMembers: n.onMembersChanged,
 		OnNamed:   n.prefetch.OnNamed,
+		OnBlobs:   n.census.OnBlobs,
 		OnCommit:  n.latency.observeCommit,
 		OnLogged:  n.latency.observeLogWrite,
 		Fatal:     n.fail,
@@ -279,6 +281,7 @@ func (n *Node) peerRoutes() *http.ServeMux {
 	mux.Handle("/blobs/", blobs)
 	mux.Handle("/uploads/", blobs)
 	mux.Handle("/node/", n.memberHandler())
+	mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
 	return mux
 }
 
@@ -311,6 +314,7 @@ func (n *Node) servePublic() (err error) {
 			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
 			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
 			ZoneTuner: n.catalog,
+			Broken:    n.newBrokenImages(),
 			Sections:  append(n.mirror.Sections(), n.prefetch.Section()),
 		},
 		Auth:       n.auth,

@@ -10,7 +10,7 @@ import (
 type Status struct {
 	Node    NodeStatus     `json:"node"`
 	Cluster ClusterStatus  `json:"cluster"`
-	Health  string         `json:"health"`           // "ok", or the first problem of the responding node
+	Health  string         `json:"health"`           // "ok", or the first problem of the responding node or the mesh
 	Notes   []string       `json:"notes,omitempty"`  // warnings for the operator, most serious first
 	Leader  string         `json:"leader,omitempty"` // member ID of the Raft leader
 	Term    uint64         `json:"term"`
@@ -23,6 +23,8 @@ type Status struct {
 	Members []MemberStatus `json:"members"`
 	// VotesMoving reports that the voters or the leader are not yet where the mesh wants them.
 	VotesMoving bool `json:"votesMoving,omitempty"`
+	// IsMeshProblem tells that Health is about the mesh, such as lost blobs, and not about the responding node.
+	IsMeshProblem bool `json:"meshProblem,omitempty"`
 	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
 	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`
 	// BrokenLinks lists the pairs of members that are up but cannot connect, sorted by zones and

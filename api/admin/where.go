@@ -40,6 +40,12 @@ type ImagePart struct {
 	Lacking []string `json:"lacking,omitempty"`
 }
 
+// IsMissingBlob reports whether p is a config or layer that no zone can serve, because it is lost or
+// the repository is not known to have it.
+func (p ImagePart) IsMissingBlob() bool {
+	return (p.State == PartAbsent || p.State == PartUnknown) && (p.Kind == "config" || p.Kind == "layer")
+}
+
 // The values of ImagePart.State.
 const (
 	PartPlaced  = "placed"  // stored as a blob on the nodes in Holders
@@ -55,7 +61,7 @@ const AttestationPlatform = "unknown/unknown"
 type ZoneParts struct {
 	Zone    string `json:"zone"`
 	Blobs   int    `json:"blobs"`   // parts that some node of the zone holds
-	Of      int    `json:"of"`      // all placed parts of the image
+	Of      int    `json:"of"`      // all placed parts of the image, and its missing blobs
 	Missing int64  `json:"missing"` // total size in bytes of the parts that the zone lacks
 	// Unsure reports that some members of the zone did not respond, so the zone may hold more.
 	Unsure bool `json:"unsure,omitempty"`

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -60,12 +61,33 @@ func (l Latest) Zones() (some []Place) {
 
 // Mesh is the status of the mesh as one node sees it.
 type Mesh struct {
-	Notes   []Note   // problems first, then informational notes
-	Members []Member // sorted by name
-	Traffic []Traffic
+	Notes     []Note   // problems first, then informational notes
+	Members   []Member // sorted by name
+	Traffic   []Traffic
+	ZoneRisks []ZoneRisk // sorted by name; empty in a mesh with one zone
 
 	Transfers     []Transfer // running blob transfers, most remaining bytes first
 	MoreTransfers int        // number of transfers omitted from Transfers
+}
+
+// ZoneRisk tells what the loss of one zone would cost. A nil number is unknown.
+type ZoneRisk struct {
+	Name          string
+	PushesSurvive bool
+	OnlyHere      *int64 // blobs without a live copy in another zone
+	OnlyHereSince time.Time
+	LogLag        *uint64 // log entries
+}
+
+// DescribeLag returns LogLag as text.
+func (z ZoneRisk) DescribeLag() string {
+	switch {
+	case z.LogLag == nil:
+		return "unknown"
+	case *z.LogLag == 0:
+		return "current"
+	}
+	return fmt.Sprintf("%d behind", *z.LogLag)
 }
 
 // Note is a warning or hint for the operator.

@@ -19,6 +19,7 @@
 //	config_validate.go    config validate
 //	dev.go                dev: several nodes in one process
 //	status.go             status
+//	status_zones.go       the table of zones in status
 //	mesh_settings.go      settings: those that all nodes share
 //	members.go            drain and remove
 //
@@ -26,6 +27,7 @@
 //	image_host.go         the check that a reference's host is this mesh
 //	images.go             images, tags, history and tag
 //	rm.go                 rm: what is deleted with an image, and in which order
+//	broken.go             broken: images that cannot be pulled, and moving their tags back
 //	where.go              where
 //	where_wait.go         where --zone, --wait and --fetch
 //	pins.go               pin

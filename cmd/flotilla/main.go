@@ -39,7 +39,7 @@ func rootCommand() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand()}},
-		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), pinCommand(), gcCommand()}},
+		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), brokenCommand(), pinCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{policyGetCommand("Print the access policy and other mesh-wide configuration"),

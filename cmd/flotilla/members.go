@@ -70,6 +70,13 @@ type memberResult struct {
 	State string `json:"state"`
 }
 
+// removeResult is the JSON output of remove. SoleCopies is admin.MemberStatus.SoleCopies from before
+// the removal, and null if that is unknown.
+type removeResult struct {
+	memberResult
+	SoleCopies *int64 `json:"soleCopies"`
+}
+
 // findMember returns the member with this name or ID, and whether it is the node that answers the
 // command.
 func (r *remote) findMember(ctx context.Context, name string) (found admin.MemberStatus, isServer bool, err error) {
@@ -189,14 +196,18 @@ func removeNodeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Permanently remove a dead node from the mesh; the others replace its copies",
-		Args:  oneArgument("node"),
+		Long: `Permanently remove a dead node from the mesh. The other nodes replace its copies.
+The command first says how many blobs have no live copy on another node. These are lost
+with the node; flotilla broken then lists their images.`,
+		Args: oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, _, err := r.findMember(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
+			out := messageWriter(c, asJSON)
+			fmt.Fprintln(out, describeSoleCopies(member))
 			if !yes {
-				out := messageWriter(c, asJSON)
 				fmt.Fprintf(out, "%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
 					"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.\n", member.Name, member.ID, member.State)
 				if member.State == "up" {
@@ -207,7 +218,7 @@ func removeNodeCommand() *cobra.Command {
 			if err := r.client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
-			return printResult(c, asJSON, memberResult{member.Name, "removed"}, func(out io.Writer, d memberResult) error {
+			return printResult(c, asJSON, removeResult{memberResult{member.Name, "removed"}, member.SoleCopies}, func(out io.Writer, d removeResult) error {
 				_, err := fmt.Fprintf(out, "%s was removed. Its disk still holds the mesh's secret: if others may have the disk, change the secret (see SECURITY.md).\n", d.Node)
 				return err
 			})
@@ -217,4 +228,19 @@ func removeNodeCommand() *cobra.Command {
 	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&yes, "yes", false, "remove the node; without this flag, the command only shows what it would do")
 	return c
+}
+
+// describeSoleCopies says how many blobs the removal of m would lose.
+func describeSoleCopies(m admin.MemberStatus) string {
+	switch {
+	case m.SoleCopies == nil:
+		return "The number of blobs without a live copy on another node is unknown: a node has not counted them, or runs an earlier version; see flotilla status."
+	case *m.SoleCopies == 0:
+		return "0 blobs are without a live copy on another node."
+	}
+	subject := pluralize(*m.SoleCopies, "blob") + " are"
+	if *m.SoleCopies == 1 {
+		subject = "1 blob is"
+	}
+	return fmt.Sprintf("%s without a live copy on another node, and will be lost with %s unless another node that is down has a copy; see flotilla broken.", subject, m.Name)
 }

@@ -15,13 +15,16 @@ import (
 
 func statusCommand() *cobra.Command {
 	var r remote
-	var asJSON bool
+	var asJSON, nodeOnly bool
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show the members, zones, leader and health of the mesh",
 		Long: `Show the members, zones, leader and health of the mesh, as one node sees them.
-The command fails (exit code 1) if that node is not healthy. A healthy node serves
-pulls, knows a leader for pushes, and has free disk space.`,
+The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
+a leader for pushes and has free disk space, and no blob is lost or without a live copy.
+
+In a mesh with several zones, a table shows for each zone whether pushes go on without
+it, how many blobs exist only there, and how many log entries it is behind.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			s, err := r.client().Status(c.Context())
 			if err != nil {
@@ -30,7 +33,11 @@ pulls, knows a leader for pushes, and has free disk space.`,
 			if err := printResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}
-			if s.Health != "ok" {
+			switch {
+			case s.Health == "ok" || s.IsMeshProblem && nodeOnly:
+			case s.IsMeshProblem:
+				return fmt.Errorf("the mesh is not healthy: %s", s.Health)
+			default:
 				return fmt.Errorf("%s is not healthy: %s", s.Node.Name, s.Health)
 			}
 			return nil
@@ -38,6 +45,7 @@ pulls, knows a leader for pushes, and has free disk space.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
 	return c
 }
 
@@ -76,10 +84,13 @@ func printStatus(out io.Writer, s admin.Status) error {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
 	}
+	if err := w.Flush(); err != nil { // so that the next table gets its own column widths
+		return err
+	}
+	if err := printZones(out, s.ZoneStatus); err != nil {
+		return err
+	}
 	if len(s.Zones) > 0 {
-		if err := w.Flush(); err != nil { // so that the next table gets its own column widths
-			return err
-		}
 		fmt.Fprintln(w, "\nFROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED")
 	}
 	for _, z := range s.Zones {

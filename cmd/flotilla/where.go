@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -102,9 +103,13 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	for _, n := range found.Silent {
 		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", formatNodeWithZone(n))
 	}
+	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
 	var sums []string
 	for _, z := range found.Zones {
-		sums = append(sums, formatZoneSummary(z))
+		sums = append(sums, formatZoneSummary(z, hasMissingBlob))
+	}
+	if slices.ContainsFunc(found.Parts, func(p admin.ImagePart) bool { return p.IsMissingBlob() && p.State == admin.PartAbsent }) {
+		fmt.Fprintln(out, "the image cannot be pulled, because blobs are lost or were deleted; push it again")
 	}
 	absent := found.Absent()
 	if len(absent) > 0 {
@@ -167,9 +172,13 @@ func formatShortList(list []string) string {
 	return strings.Join(list, " ")
 }
 
-// formatZoneSummary says how much of the image a zone holds.
-func formatZoneSummary(z admin.ZoneParts) string {
-	if z.Blobs == z.Of {
+// formatZoneSummary says how much of the image a zone holds. hasMissingBlob tells that no zone
+// can be complete; nodes of earlier releases leave such blobs out of z.
+func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
+	switch {
+	case z.Blobs == z.Of && hasMissingBlob:
+		return z.Zone + ": incomplete"
+	case z.Blobs == z.Of:
 		return z.Zone + ": complete"
 	}
 	format := "%s: %d of %d blobs, %s missing"

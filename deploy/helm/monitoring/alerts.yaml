@@ -24,7 +24,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} blobs are on no member of the mesh. Pulls of their images fail.'
-          description: '"flotilla where IMAGE" shows which layers of an image are missing. Push these images again.'
+          description: '"flotilla broken" lists these images. Push them again, or move their tags back.'
+      - alert: FlotillaBlobsUnavailable
+        # A node without a leader is cut off, and cannot tell which members are down.
+        expr: sum by (job) (flotilla_blobs_unavailable and on (job, instance) flotilla_raft_has_leader == 1) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} blobs are only on members that are down. Pulls of their images fail.'
+          description: '"flotilla status" shows which members are down, and "flotilla broken" lists the images.'
       - alert: FlotillaErrors
         expr: |
           sum by (job) (rate(flotilla_http_requests_total{status=~"5..", route!~"ready|health|metrics|status"}[5m]))
@@ -58,12 +66,27 @@ groups:
           summary: '{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} hold blobs that the node must keep.'
           description: '"flotilla status" shows the disks of all nodes, and "flotilla gc --dry-run" what can be deleted.'
       - alert: FlotillaCopiesMissing
-        expr: sum by (job) (flotilla_blobs_short) > 0
+        # A busy mesh always has copies on their way, so one must have been missing for a while.
+        expr: sum by (job) (flotilla_blobs_short) > 0 unless max by (job) (flotilla_blobs_short_seconds) < 600
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} blobs have had too few copies for two hours.'
           description: '"flotilla status" shows which nodes cannot copy blobs, and why.'
+      - alert: FlotillaBlobsInOneZone
+        expr: sum by (job) (flotilla_blobs_one_zone) > 0 and max by (job) (flotilla_blobs_one_zone_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} blobs are in one zone only, some for over 15 minutes. They would be lost with that zone.'
+          description: '"flotilla status" shows the zone, the members that are down, and the transfers.'
+      - alert: FlotillaBlobsNotCounted
+        expr: flotilla_blobs_counted == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot count the blobs at risk, so lost blobs may go unnoticed.'
+          description: '"flotilla status" shows why.'
       - alert: FlotillaPinsIncomplete
         expr: sum by (job) (flotilla_blobs_unkept) > 0
         for: 2h

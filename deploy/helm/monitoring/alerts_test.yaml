@@ -78,6 +78,66 @@ tests:
           - {labels: '{alertname="FlotillaBlobsLost"}', value: 1}
           - {labels: '{alertname="FlotillaCopiesMissing"}', value: 1}
           - {labels: '{alertname="FlotillaPinsIncomplete"}', value: 1}
+  - name: copies of new pushes are always on their way
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_blobs_short{job="m", instance="a"}', values: '9x240'}
+      - {series: 'flotilla_blobs_short_seconds{job="m", instance="a"}', values: '20x240'}
+      - {series: 'flotilla_blobs_one_zone{job="m", instance="a"}', values: '9x240'}
+      - {series: 'flotilla_blobs_one_zone_seconds{job="m", instance="a"}', values: '20x240'}
+      - {series: 'flotilla_blobs_counted{job="m", instance="a"}', values: '1x100 0x2 1x140'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4h
+        exp_samples: []
+  - name: copies do not reach the second zone
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_blobs_short{job="m", instance="a"}', values: '9x240'}
+      - {series: 'flotilla_blobs_short_seconds{job="m", instance="a"}', values: '0+60x240'}
+      - {series: 'flotilla_blobs_one_zone{job="m", instance="a"}', values: '9x240'}
+      - {series: 'flotilla_blobs_one_zone_seconds{job="m", instance="a"}', values: '0+60x240'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - {labels: '{alertname="FlotillaBlobsInOneZone"}', value: 1}
+          - {labels: '{alertname="FlotillaCopiesMissing"}', value: 1}
+  - name: all holders of some blobs are down
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_raft_has_leader{job="m", instance="a"}', values: '1x30'}
+      - {series: 'flotilla_blobs_unavailable{job="m", instance="a"}', values: '0x5 4x25'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="FlotillaBlobsUnavailable"}', value: 1}
+  - name: a node that is cut off misses the blobs of the others
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_raft_has_leader{job="m", instance="a"}', values: '1x30'}
+      - {series: 'flotilla_raft_has_leader{job="m", instance="b"}', values: '0x30'}
+      - {series: 'flotilla_blobs_unavailable{job="m", instance="a"}', values: '0x30'}
+      - {series: 'flotilla_blobs_unavailable{job="m", instance="b"}', values: '400x30'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+  - name: a node never finishes its count
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_blobs_counted{job="m", instance="a"}', values: '0x60'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="FlotillaBlobsNotCounted"}', value: 1}
   - name: a sync is behind, as all nodes know
     interval: 1m
     input_series:

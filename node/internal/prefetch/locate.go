@@ -261,6 +261,11 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 	isMirrored := l.cfg.isMirrored(location.Repository) // one copy is enough, so no owner lacks one
 	for i := range location.Parts {
 		p := &location.Parts[i]
+		if p.IsMissingBlob() {
+			for _, z := range zones {
+				z.Of, z.Missing = z.Of+1, z.Missing+max(p.Size, 0)
+			}
+		}
 		if p.State != admin.PartPlaced {
 			continue
 		}

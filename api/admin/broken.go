@@ -1,0 +1,54 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// BrokenList is the response of GET /flotilla/v1/broken: the images that cannot be pulled, because
+// a blob is lost or has no live copy.
+type BrokenList struct {
+	Images []BrokenImage `json:"images"` // sorted by repository and digest
+	// Next, unless empty, is the parameter "after" for the next page. A page covers a limited number
+	// of images, so it may be empty although more follow.
+	Next string `json:"next,omitempty"`
+	// Degraded reports that the list was made from local metadata that may be stale.
+	Degraded bool `json:"degraded,omitempty"`
+}
+
+// BrokenImage is one tag of a broken image, or a broken image without a tag.
+type BrokenImage struct {
+	Repository  string        `json:"repository"`
+	Tag         string        `json:"tag,omitempty"`
+	Digest      digest.Digest `json:"digest"`
+	Lost        int           `json:"lost"`        // blobs that no member holds
+	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold
+	// LastComplete is the newest earlier image of the tag that can be pulled, if the history has one.
+	// Replaced is when the tag left that image.
+	LastComplete digest.Digest `json:"lastComplete,omitempty"`
+	Replaced     time.Time     `json:"replaced,omitzero"`
+	// Restriction, unless empty, is why the tag must not be moved back: RestrictionMirrored,
+	// RestrictionImmutable or RestrictionSignature.
+	Restriction string `json:"restriction,omitempty"`
+}
+
+// CanRollBack reports whether the tag can be moved back to LastComplete.
+func (b BrokenImage) CanRollBack() bool { return b.LastComplete != "" && b.Restriction == "" }
+
+// The values of BrokenImage.Restriction.
+const (
+	RestrictionMirrored  = "mirrored"  // the upstream decides the tag, and supplies the blobs again
+	RestrictionImmutable = "immutable" // the access policy forbids moving the tag
+	// RestrictionSignature marks a tag such as sha256-HEX.sig. An earlier image of it could bring
+	// back a signature that was withdrawn.
+	RestrictionSignature = "signature"
+)
+
+// Rollback is the body of POST /flotilla/v1/broken/rollback, and its response.
+type Rollback struct {
+	Repository string        `json:"repository"`
+	Tag        string        `json:"tag"`
+	From       digest.Digest `json:"from"` // the broken image, to which the tag must still point
+	To         digest.Digest `json:"to"`   // a complete image of the same repository
+}

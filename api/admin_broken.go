@@ -1,0 +1,68 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// BrokenImages finds the images that cannot be pulled, and moves their tags back.
+type BrokenImages interface {
+	// ListBroken returns one page of the broken images in the repositories that matches accepts.
+	// after is "" for the first page, and otherwise Next of the previous one.
+	ListBroken(ctx context.Context, matches func(repo string) bool, after string) (admin.BrokenList, error)
+	// RollBack moves a tag from a broken image to a complete one. It returns ErrConflict if the tag
+	// or either image is not as r says.
+	RollBack(ctx context.Context, r admin.Rollback) error
+}
+
+// listBrokenImages handles GET /flotilla/v1/broken?repo=PATTERN&after=.
+func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Broken == nil {
+		return oci.ErrUnsupported
+	}
+	matches, err := parseRepositoryPattern(r)
+	if err != nil {
+		return err
+	}
+	list, err := s.Admin.Broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// rollBackTag handles POST /flotilla/v1/broken/rollback. It moves one tag per request, so that each
+// move has its own line in the audit log.
+func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Broken == nil {
+		return oci.ErrUnsupported
+	}
+	var move admin.Rollback
+	if err := decodeJSONBody(r, &move); err != nil {
+		return err
+	}
+	if err := errors.Join(move.From.Validate(), move.To.Validate()); err != nil {
+		return oci.ErrDigestInvalid.Because("from and to must be digests").Wrap(err)
+	}
+	if err := oci.CheckName(move.Repository); err != nil {
+		return err
+	}
+	if err := oci.CheckTag(move.Tag); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("repository", move.Repository), slog.String("reference", move.Tag),
+		slog.String("digest", move.To.String()), slog.String("replaced", move.From.String()))
+	if err := s.Room(); err != nil {
+		return err
+	}
+	if err := s.Admin.Broken.RollBack(contextWithActor(r), move); err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, move)
+}

@@ -1,0 +1,189 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+func brokenCommand() *cobra.Command {
+	var r remote
+	var rollback, yes, asJSON bool
+	c := &cobra.Command{
+		Use:   "broken [PATTERN]",
+		Short: "List the images that cannot be pulled, and move their tags back",
+		Long: `List the images that cannot be pulled, each tag with the last complete image from its
+history. A blob is lost if no member has it. It is unavailable if only a member that
+is down may have it; the image works again when that member returns.
+
+With --rollback, the command moves these tags back to their last complete images, after
+it has shown them and asked for confirmation. It does not move a tag that was pushed in
+the meantime, an immutable or mirrored tag, or the tag of a signature. flotilla history
+shows each move, and flotilla tag undoes it.
+
+PATTERN is a name or a pattern, as for flotilla images. Append :TAG or @DIGEST to select
+one tag or image.`,
+		Example: `  flotilla broken
+  flotilla broken 'team/**:latest' --rollback`,
+		Args: atMostOneArgument("pattern"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if yes && !rollback {
+				return usageError{errors.New("--yes needs --rollback")}
+			}
+			filter, err := r.parseImageFilter(args)
+			if err != nil {
+				return err
+			}
+			list, err := r.fetchBrokenImages(c.Context(), filter)
+			if err != nil {
+				return err
+			}
+			if rollback {
+				return r.rollBackTags(c, list, yes, asJSON)
+			}
+			return printResult(c, asJSON, list, printBrokenWithAdvice)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	return c
+}
+
+// fetchBrokenImages returns the broken images that filter selects, sorted by repository and tag.
+func (r *remote) fetchBrokenImages(ctx context.Context, filter imageName) (admin.BrokenList, error) {
+	list, err := r.client().BrokenImages(ctx, filter.repo)
+	if client.StatusCode(err) == http.StatusNotFound {
+		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %w", r.displayServer(), err)
+	}
+	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
+		isSelected := b.Tag != "" && b.Tag == filter.ref.Tag || filter.matchesDigest(b.Digest)
+		return filter.hasRef && !isSelected
+	})
+	slices.SortStableFunc(list.Images, func(a, b admin.BrokenImage) int {
+		return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag))
+	})
+	return list, err
+}
+
+func printBroken(out io.Writer, list admin.BrokenList) error {
+	if list.Degraded {
+		fmt.Fprintln(out, "the node is disconnected from the leader; newer images may be missing")
+	}
+	if len(list.Images) == 0 {
+		_, err := fmt.Fprintln(out, "no image is broken")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "REPOSITORY\tTAG\tDIGEST\tLOST\tUNAVAILABLE\tLAST COMPLETE\tREMEDY")
+	for _, b := range list.Images {
+		last := shortDigest(b.LastComplete)
+		if b.LastComplete != "" {
+			last += " until " + formatLocalTime(b.Replaced)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", b.Repository, cmp.Or(b.Tag, "-"), shortDigest(b.Digest), b.Lost, b.Unavailable, last, describeRemedy(b))
+	}
+	return w.Flush()
+}
+
+// describeRemedy says what makes a broken image's name usable again.
+func describeRemedy(b admin.BrokenImage) string {
+	switch {
+	case b.Restriction == admin.RestrictionMirrored:
+		return "pull or sync again (mirrored)"
+	case b.Restriction == admin.RestrictionSignature:
+		return "sign again"
+	case b.Restriction == admin.RestrictionImmutable:
+		return "push again (immutable)"
+	case b.CanRollBack():
+		return "push again, or roll back"
+	}
+	return "push again, or delete"
+}
+
+func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
+	if err := printBroken(out, list); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 }) {
+		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
+	}
+	if moves := planRollbacks(list); len(moves) > 0 {
+		fmt.Fprintf(out, "Add --rollback to move %s back.\n", pluralize(len(moves), "tag"))
+	}
+	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 }) {
+		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
+	}
+	return nil
+}
+
+func planRollbacks(list admin.BrokenList) (moves []admin.Rollback) {
+	for _, b := range list.Images {
+		if b.CanRollBack() {
+			moves = append(moves, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete})
+		}
+	}
+	return moves
+}
+
+// rollbackResult is the JSON output of broken --rollback.
+type rollbackResult struct {
+	admin.BrokenList                  // as it was before the moves
+	Moved            []admin.Rollback `json:"moved"`
+}
+
+// rollBackTags shows the list and, once confirmed, moves back the tags that can be. A tag that has
+// changed since the list was made is reported, and does not stop the others.
+func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, yes, asJSON bool) error {
+	out, moves := messageWriter(c, asJSON), planRollbacks(list)
+	if err := printBroken(out, list); err != nil {
+		return err
+	}
+	if len(moves) > 0 && !yes {
+		fmt.Fprintf(out, "%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.\n", pluralize(len(moves), "tag"))
+		if err := confirmOnTerminal(c); err != nil {
+			return err
+		}
+	}
+	result := rollbackResult{BrokenList: list, Moved: []admin.Rollback{}}
+	var errs []error
+	for _, move := range moves {
+		err := r.client().RollBack(c.Context(), move)
+		if err == nil {
+			result.Moved = append(result.Moved, move)
+			continue
+		}
+		errs = append(errs, fmt.Errorf("%s:%s: %w", move.Repository, move.Tag, err))
+		if client.StatusCode(err) != http.StatusConflict {
+			break
+		}
+	}
+	return errors.Join(append(errs, printResult(c, asJSON, result, printRollbacks))...)
+}
+
+func printRollbacks(out io.Writer, result rollbackResult) error {
+	for _, move := range result.Moved {
+		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, shortDigest(move.From), shortDigest(move.To))
+	}
+	left := -len(result.Moved)
+	for _, b := range result.Images {
+		if b.Tag != "" {
+			left++
+		}
+	}
+	if left > 0 {
+		fmt.Fprintf(out, "not moved: %s\n", pluralize(left, "broken tag"))
+	}
+	return nil
+}

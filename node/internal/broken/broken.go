@@ -1,0 +1,49 @@
+package broken
+
+import (
+	"context"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// Catalog is the part of metadata.Catalog that a Service uses.
+type Catalog interface {
+	Sync(ctx context.Context) error
+	LogTime() time.Time
+	ImagesAfter(ctx context.Context, repo string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
+	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
+	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
+	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
+	History(ctx context.Context, before uint64, n int, match func(repo string, tags []string) bool) (metadata.List[metadata.NameChange], error)
+	PutManifest(ctx context.Context, p metadata.Put) error
+}
+
+// Service implements api.BrokenImages. All fields are required. It is safe for concurrent use.
+type Service struct {
+	Catalog Catalog
+	// CheckBlobs asks the members for the availability of blobs; see census.Census.Check.
+	CheckBlobs func(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
+	// ReadManifest reads a manifest body that is stored as a blob.
+	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
+	IsMirrored   func(repo string) bool
+	IsImmutable  func(repo, tag string) bool
+}
+
+// restriction returns the value of admin.BrokenImage.Restriction. tag is "" for an untagged image.
+func (s *Service) restriction(repo, tag string) string {
+	switch {
+	case s.IsMirrored(repo):
+		return admin.RestrictionMirrored
+	case mirror.AttachedTo(tag) != "":
+		return admin.RestrictionSignature
+	case tag != "" && s.IsImmutable(repo, tag):
+		return admin.RestrictionImmutable
+	}
+	return ""
+}

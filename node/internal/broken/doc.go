@@ -1,0 +1,14 @@
+// Package broken finds the images that cannot be pulled because a blob is lost or has no live copy,
+// and moves their tags back to complete images.
+//
+//	broken.go    Service and its dependencies
+//	inspect.go   whether images are broken, complete or neither
+//	list.go      one page of broken images, with their last complete ones from the history
+//	rollback.go  moves one tag back
+//
+// An image is a manifest with its blobs and, for an index, all its children. Its signatures and
+// other referrers are images of their own: a lost signature does not break what it signs.
+//
+// Every answer comes from asking the members at the time of the request. The package stores
+// nothing.
+package broken

@@ -1,0 +1,288 @@
+package census
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// topology is a ring with the facts that the census derives from it.
+type topology struct {
+	*ring.Ring
+	// view identifies everything that the counts of all blobs depend on: the owners, which of them
+	// are down, and whether there are several nodes and zones.
+	view string
+	// roster identifies all members and whether they are down, including those that own nothing.
+	roster      string
+	live        []ring.Node
+	downZones   []string // zones with a member that is down
+	isMultiZone bool
+	isMultiNode bool
+}
+
+func newTopology(r *ring.Ring) *topology {
+	nodes := r.Nodes()
+	slices.SortFunc(nodes, func(a, b ring.Node) int { return strings.Compare(a.ID, b.ID) })
+	t := &topology{Ring: r, isMultiZone: spansZones(nodes), isMultiNode: len(nodes) > 1}
+	view, roster := sha256.New(), sha256.New()
+	fmt.Fprintln(view, r.Fingerprint(), t.isMultiZone, t.isMultiNode)
+	for _, n := range nodes {
+		fmt.Fprintln(roster, n.ID, n.Zone, n.Down)
+		if !n.Down {
+			t.live = append(t.live, n)
+			continue
+		}
+		if n.Weight > 0 {
+			fmt.Fprintln(view, n.ID)
+		}
+		if !slices.Contains(t.downZones, n.Zone) {
+			t.downZones = append(t.downZones, n.Zone)
+		}
+	}
+	t.view, t.roster = fmt.Sprintf("%.16x", view.Sum(nil)), fmt.Sprintf("%.16x", roster.Sum(nil))
+	return t
+}
+
+// reporter returns the ID of the member that counts d, or "" if all that could are down. A
+// reconcile pass uses the same rule, so each node's counts refer to the blobs of its passes.
+func (t *topology) reporter(d digest.Digest) string {
+	for _, n := range t.Rank(d) {
+		if !n.Down {
+			return n.ID
+		}
+	}
+	return ""
+}
+
+func spansZones(nodes []ring.Node) bool {
+	return slices.ContainsFunc(nodes, func(n ring.Node) bool { return n.Zone != nodes[0].Zone })
+}
+
+func containsNode(nodes []ring.Node, id string) bool {
+	return slices.ContainsFunc(nodes, func(n ring.Node) bool { return n.ID == id })
+}
+
+// location is what the members answered about one blob.
+type location struct {
+	digest    digest.Digest
+	owners    []ring.Node
+	asked     []ring.Node
+	holders   []ring.Node
+	hasSilent bool // a member in asked did not answer
+}
+
+// isComplete reports whether every owner holds the blob.
+func (l *location) isComplete() bool {
+	return len(l.holders) > 0 && !slices.ContainsFunc(l.owners, func(n ring.Node) bool { return !containsNode(l.holders, n.ID) })
+}
+
+const (
+	// maxFailedRequests is the number of consecutive failures after which a locator stops asking a
+	// member. Each may cost a timeout.
+	maxFailedRequests = 3
+	// maxParallelRequests limits the members that a locator asks at once.
+	maxParallelRequests = 16
+	// maxStandIns is how many further nodes are asked for a second copy, in the zone of the known
+	// copy and again outside it.
+	maxStandIns = 4
+	// maxWitnesses is the number of members without a weight up to which they are asked for a second
+	// copy. A mesh with more has small sites, whose links are too slow for questions about many blobs.
+	maxWitnesses = 2
+	// requestBytes and digestBytes estimate the traffic of a request, with its response.
+	requestBytes, digestBytes = 600, 34
+)
+
+// locator finds the live copies of blobs under one topology. It is not safe for concurrent use.
+type locator struct {
+	cfg            *Config
+	topology       *topology
+	failures       map[string]int // consecutive failed requests, by member ID
+	crossZoneBytes int            // estimated traffic with other zones so far
+}
+
+func newLocator(cfg *Config, t *topology) *locator {
+	return &locator{cfg: cfg, topology: t, failures: map[string]int{}}
+}
+
+// locate asks the owners of each blob, then likely stand-ins if that leaves a single copy or zone,
+// and all live members if it finds no copy. It fails only if ctx ends.
+func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, error) {
+	locations := make([]location, len(ds))
+	for i, d := range ds {
+		locations[i] = location{digest: d, owners: l.topology.Owners(d)}
+	}
+	l.ask(ctx, locations, func(at *location) []ring.Node { return at.owners })
+	l.ask(ctx, locations, l.standIns)
+	l.ask(ctx, locations, func(at *location) []ring.Node {
+		if len(at.holders) > 0 {
+			return nil
+		}
+		return l.topology.live
+	})
+	return locations, context.Cause(ctx)
+}
+
+// standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the
+// second one, or the first in a second zone. No such copy is evicted while an owner lacks its own.
+func (l *locator) standIns(at *location) (nodes []ring.Node) {
+	if len(at.holders) == 0 || at.isComplete() || spansZones(at.holders) {
+		return nil
+	}
+	near, far := 0, 0
+	if len(at.holders) == 1 {
+		near = maxStandIns
+	}
+	if spansZones(at.owners) {
+		far = maxStandIns
+	}
+	if near+far == 0 {
+		return nil
+	}
+	candidates := l.topology.Rank(at.digest)
+	if unranked := slices.DeleteFunc(slices.Clone(l.topology.live), func(n ring.Node) bool { return n.Weight > 0 }); len(unranked) <= maxWitnesses {
+		candidates = append(candidates, unranked...)
+	}
+	for _, n := range candidates {
+		left := &far
+		if n.Zone == at.holders[0].Zone {
+			left = &near
+		}
+		if *left > 0 && !n.Down && !containsNode(at.asked, n.ID) {
+			nodes, *left = append(nodes, n), *left-1
+		}
+	}
+	return nodes
+}
+
+// ask sends one request to each live member that choose names and that has not been asked, and
+// records the answers in locations.
+func (l *locator) ask(ctx context.Context, locations []location, choose func(*location) []ring.Node) {
+	byNode := map[ring.Node][]*location{}
+	for i := range locations {
+		at := &locations[i]
+		for _, n := range choose(at) {
+			switch {
+			case n.Down || containsNode(at.asked, n.ID):
+			case l.failures[n.ID] >= maxFailedRequests:
+				at.hasSilent = true
+			default:
+				byNode[n] = append(byNode[n], at)
+			}
+		}
+	}
+	self, _ := l.topology.Node(l.cfg.ID)
+	var mu sync.Mutex // guards l and locations
+	var requests errgroup.Group
+	requests.SetLimit(maxParallelRequests)
+	for n, list := range byNode {
+		ds := make([]digest.Digest, len(list))
+		for i, at := range list {
+			ds[i] = at.digest
+		}
+		requests.Go(func() error {
+			held, err := l.cfg.Blobs.HeldBy(ctx, n.ID, ds)
+			slices.Sort(held)
+			mu.Lock()
+			defer mu.Unlock()
+			if l.failures[n.ID]++; err == nil {
+				delete(l.failures, n.ID)
+			}
+			if n.Zone != self.Zone {
+				l.crossZoneBytes += requestBytes + digestBytes*len(ds)
+			}
+			for _, at := range list {
+				at.asked, at.hasSilent = append(at.asked, n), at.hasSilent || err != nil
+				if _, isHeld := slices.BinarySearch(held, at.digest); isHeld {
+					at.holders = append(at.holders, n)
+				}
+			}
+			return nil
+		})
+	}
+	_ = requests.Wait() // the goroutines return no errors
+}
+
+// Availability tells whether a blob can be pulled.
+type Availability uint8
+
+// The values of Availability. Of two values, the higher is the worse.
+const (
+	Available   Availability = iota // a live member holds the blob
+	Unwanted                        // no repository links the blob, so no member has to hold it
+	Unproven                        // no copy was found, but a member that seems up did not answer
+	Unavailable                     // no live member holds the blob, and some member is down
+	Lost                            // no member holds the blob
+)
+
+// availability combines the members' answers about a blob with its record in the metadata. A blob
+// that is marked as lost cannot be pulled even if a copy has turned up.
+func (t *topology) availability(at *location, use metadata.BlobUse) Availability {
+	switch {
+	case !use.IsWanted:
+		return Unwanted
+	case use.IsLost:
+		return Lost
+	case len(at.holders) > 0:
+		return Available
+	case at.hasSilent:
+		return Unproven
+	case len(t.downZones) > 0:
+		return Unavailable
+	}
+	return Lost
+}
+
+// locateWanted returns the locations of those of ds that are wanted, with their uses. It reads the
+// uses again after the members have answered, so that a blob that was deleted meanwhile does not
+// look lost.
+func (l *locator) locateWanted(ctx context.Context, ds []digest.Digest) ([]location, []metadata.BlobUse, error) {
+	uses, err := l.cfg.Catalog.BlobUses(ds)
+	if err != nil {
+		return nil, nil, err
+	}
+	var wanted []digest.Digest
+	for i, d := range ds {
+		if uses[i].IsWanted {
+			wanted = append(wanted, d)
+		}
+	}
+	locations, err := l.locate(ctx, wanted)
+	if err == nil {
+		uses, err = l.cfg.Catalog.BlobUses(wanted)
+	}
+	return locations, uses, err
+}
+
+// Check asks the members now, and returns the availability of each of ds. It does not depend on any
+// node's counts, so it also works while some members run an older version.
+func (c *Census) Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]Availability, error) {
+	l := newLocator(&c.cfg, newTopology(c.cfg.Members.Ring()))
+	found := make(map[digest.Digest]Availability, len(ds))
+	for batch := range slices.Chunk(sortedSet(ds), batchSize) {
+		locations, uses, err := l.locateWanted(ctx, batch)
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range batch {
+			found[d] = Unwanted
+		}
+		for i := range locations {
+			found[locations[i].digest] = l.topology.availability(&locations[i], uses[i])
+		}
+	}
+	return found, nil
+}
+
+// sortedSet returns a sorted copy of ds without duplicates.
+func sortedSet(ds []digest.Digest) []digest.Digest {
+	return slices.Compact(slices.Sorted(slices.Values(ds)))
+}

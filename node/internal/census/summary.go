@@ -1,0 +1,136 @@
+package census
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+const (
+	// syncTimeout is how long a summary waits for the leader to name the latest log entry.
+	syncTimeout = 2 * time.Second
+	// summaryTTL is how long a summary is reused while the log and the members do not change.
+	summaryTTL = time.Second
+)
+
+// Summary is the sum of all members' reports. It is shared, and must not be modified.
+type Summary struct {
+	Counts
+	hasIndex bool              // the leader confirmed which log entries the reports had to cover
+	logLags  map[string]uint64 // entries that the most current member has yet to apply, by zone
+
+	// The live owners whose counts are missing or incomplete, by ID.
+	silent   []string // did not answer
+	outdated []string // run a version without a census
+	counting []string // lag behind the log, are scanning, or see other members as down
+
+	hasReporter bool // some member that owns blobs is up
+	// mayLackAllCopies is set if so many owners are down or silent that they may have every copy of
+	// a confirmed blob.
+	mayLackAllCopies bool
+}
+
+// summaryCache holds the latest Summary. mu is held during a collection, so that the load on the
+// members does not grow with the number of status requests.
+type summaryCache struct {
+	mu           sync.Mutex
+	began, ended time.Time
+	index        uint64
+	ring         *ring.Ring
+	last         Summary
+}
+
+// Summarize returns the counts of the mesh. Unless the result says that they are unknown, they
+// cover every push that was confirmed before the call. It takes a few seconds if members fail.
+func (c *Census) Summarize(ctx context.Context) Summary {
+	ctx = context.WithoutCancel(ctx) // other requests share the result
+	called := time.Now()
+	hasIndex := c.cfg.HasLeader() && c.syncCatalog(ctx)
+	index := c.cfg.Catalog.Applied()
+	cache := &c.summaries
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	r := c.cfg.Members.Ring()
+	isRecent := cache.began.After(called) || time.Since(cache.ended) < summaryTTL && cache.ring == r
+	if !isRecent || cache.index < index {
+		// The latest index lets this collection also serve the requests that wait for mu.
+		cache.began, cache.index, cache.ring = time.Now(), c.cfg.Catalog.Applied(), r
+		cache.last = c.collect(ctx, newTopology(r), cache.index)
+		cache.ended = time.Now()
+	}
+	s := cache.last
+	s.hasIndex = hasIndex
+	return s
+}
+
+func (c *Census) syncCatalog(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	return c.cfg.Catalog.Sync(ctx) == nil
+}
+
+// collect sums the reports of all live members. One that owns nothing reports only its position in
+// the log.
+func (c *Census) collect(ctx context.Context, t *topology, index uint64) Summary {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	reports, errs := make([]Report, len(t.live)), make([]error, len(t.live))
+	var wg sync.WaitGroup
+	for i, n := range t.live {
+		wg.Go(func() {
+			if n.ID == c.cfg.ID {
+				reports[i] = c.report(ctx, index)
+				return
+			}
+			errs[i] = peer.Call(ctx, c.cfg.Client, peer.Request{Node: n.ID, Path: Path, JSON: reportRequest{Index: index}, Idempotent: true}, &reports[i])
+		})
+	}
+	wg.Wait()
+	s := Summary{Counts: newCounts(), logLags: map[string]uint64{}}
+	for i, n := range t.live {
+		if errs[i] == nil {
+			s.addLogLag(n.Zone, index-min(index, reports[i].Applied))
+		}
+		if n.Weight > 0 {
+			s.addReport(n.ID, reports[i], errs[i], t.view)
+		}
+	}
+	owners, missing := 0, len(s.silent)
+	for _, n := range t.Nodes() {
+		if n.Weight == 0 {
+			continue
+		}
+		if owners++; n.Down {
+			missing++
+		}
+	}
+	s.mayLackAllCopies = missing >= max(1, min(2, t.Replicas(), owners)) // a push is confirmed with two copies
+	return s
+}
+
+func (s *Summary) addLogLag(zone string, lag uint64) {
+	if least, isKnown := s.logLags[zone]; !isKnown || lag < least {
+		s.logLags[zone] = lag
+	}
+}
+
+// addReport adds the answer of a live owner. Incomplete counts are added too, so that lost blobs
+// stay visible during a scan.
+func (s *Summary) addReport(id string, r Report, err error, view string) {
+	s.hasReporter = true
+	switch {
+	case peer.StatusCode(err) == http.StatusNotFound:
+		s.outdated = append(s.outdated, id)
+		return
+	case err != nil:
+		s.silent = append(s.silent, id)
+		return
+	case r.View != view:
+		s.counting = append(s.counting, id)
+	}
+	s.add(r.Counts)
+}

@@ -1,0 +1,34 @@
+package node
+
+import (
+	"github.com/flotilla-registry/flotilla/node/internal/broken"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
+)
+
+// censusConfig connects package census to the other components, which must all be open.
+func (n *Node) censusConfig() census.Config {
+	return census.Config{
+		ID:        n.id(),
+		Catalog:   n.catalog,
+		Blobs:     n.blobs,
+		Members:   n.members,
+		Client:    n.memberClient,
+		IsReady:   func() bool { return n.catalog.Ready() == nil },
+		HasLeader: func() bool { return n.catalog.Status().Leader != "" },
+		Log:       n.log,
+	}
+}
+
+// newBrokenImages connects package broken. n.auth must be open.
+func (n *Node) newBrokenImages() *broken.Service {
+	return &broken.Service{
+		Catalog:      n.catalog,
+		CheckBlobs:   n.census.Check,
+		ReadManifest: n.readManifest,
+		IsMirrored: func(repo string) bool {
+			_, isMirrored := n.mirror.Resolve("", repo)
+			return isMirrored
+		},
+		IsImmutable: n.auth.Immutable,
+	}
+}
