@@ -21,6 +21,7 @@
 //	status.go             status
 //	status_zones.go       the table of zones in status
 //	mesh_settings.go      settings: those that all nodes share
+//	switchover.go         settings set main-zone: waits for the votes to move
 //	members.go            drain and remove
 //
 //	image_name.go         parsing of image references
