@@ -98,6 +98,9 @@ type Config struct {
 	Client *http.Client
 	// Alive returns the UUIDs of the members that gossip reports as alive, including this node.
 	Alive func() []string
+	// IsLinkBroken, if set, reports whether member from cannot connect directly to member to.
+	// Leadership goes to a voter with the fewest such links.
+	IsLinkBroken func(from, to string) bool
 	// OnMembers is called with the members and the cluster record once before Open returns, and
 	// after each change. Calls are not concurrent. It must not call the Catalog.
 	OnMembers func([]Member, Cluster)
@@ -265,8 +268,8 @@ func (c *Catalog) Status() Status {
 }
 
 // StepDown transfers leadership to another live voter, if this node is the leader and there is one.
-// Call it before a planned stop, so that the others need not wait for an election timeout. Voters in
-// the preferred zones are tried first.
+// Call it before a planned stop, so that the others need not wait for an election timeout. Voters that
+// the most members reach are tried first, and among them those in the preferred zones.
 func (c *Catalog) StepDown(ctx context.Context) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -275,7 +278,9 @@ func (c *Catalog) StepDown(ctx context.Context) error {
 	defer leave()
 	alive := c.cfg.Alive()
 	voters, _ := c.servers()
-	return c.transferLeadership(ctx, liveVotersByPreference(c.state.Members(), voters, func(id string) bool { return slices.Contains(alive, id) }))
+	members := c.state.Members()
+	ranked := newVoterPlan(c.state.Cluster(), members, voters).rankLiveVoters(members, voters, func(id string) bool { return slices.Contains(alive, id) })
+	return c.transferLeadership(ctx, sortByReach(ranked, c.currentReach(voters)))
 }
 
 // transferLeadership hands leadership to the first of voters that accepts it. It does nothing unless

@@ -31,6 +31,7 @@
 //
 //	voters.go              reconciles the Raft configuration with the members
 //	voters_plan.go         chooses the voters and their zones
+//	voters_reach.go        moves leadership to the voter that the most members reach
 //	election_delay.go      lets voters in the preferred zones campaign first
 //	members_ownership.go   draining, and marking members as out after a long outage
 //	members_remove.go      removal of a member

@@ -55,7 +55,9 @@ type testMesh struct {
 	lag   time.Duration // that a new connection for requests to another zone takes
 	large sync.Map      // bodies of manifests that are placed as blobs, by digest
 	cut   map[[2]string]bool
-	conns map[net.Conn]line
+	// Gossip passes through third nodes and reports the cut lines, instead of showing members as down.
+	reportsLinks bool
+	conns        map[net.Conn]line
 }
 
 // line is a connection between two members.
@@ -352,6 +354,8 @@ func (n *testNode) start(found *Cluster) {
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			return m.dial(ctx, n.id, id, false)
 		},
+		IsLinkBroken: m.isLinkBroken,
+
 		Client:    &http.Client{Transport: plain{transport}},
 		Alive:     func() []string { return m.alive(n.id) },
 		OnMembers: func(members []Member, _ Cluster) { n.pin(members) },
@@ -390,7 +394,7 @@ func (m *testMesh) alive(from string) []string {
 	defer m.mu.Unlock()
 	var ids []string
 	for _, n := range m.nodes {
-		if n.up && !m.cut[[2]string{from, n.id}] || n.id == m.ghost {
+		if n.up && (m.reportsLinks || !m.cut[[2]string{from, n.id}]) || n.id == m.ghost {
 			ids = append(ids, n.id)
 		}
 	}

@@ -13,7 +13,8 @@ import (
 // Members join and leave through log entries, and the leader reconciles the Raft configuration with
 // them, one change at a time. Every member becomes at least a non-voter, the chosen ones become
 // voters (voters_plan.go), and a removed member leaves the configuration after its demotion
-// (members_remove.go). Finally, a leader outside the preferred zones transfers leadership.
+// (members_remove.go). Finally, the leader transfers leadership to a voter that more members reach
+// (voters_reach.go), or else to one in the preferred zones.
 
 // voterChange is the promotion or demotion of one server.
 type voterChange struct {
@@ -58,7 +59,8 @@ type reconcileState struct {
 	evenSince     time.Time // when the number of voters became even; zero while it is odd
 	promoted      string    // ID of the most recently promoted voter
 	removedSince  map[string]time.Time
-	keepLeadUntil time.Time // no transfer to a preferred zone before this time
+	keepLeadUntil time.Time     // no transfer to a preferred zone before this time
+	ranking       *reachRanking // shared by all terms
 }
 
 // minLeadPeriods is how long a leader outside the preferred zones keeps leadership, in multiples of
@@ -135,6 +137,7 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 	tick := time.NewTicker(c.cfg.Timing.Tick)
 	defer tick.Stop()
 	var t reconcileState
+	ranking := &reachRanking{stablePeriod: c.cfg.Timing.Stable, self: c.cfg.ID}
 	for {
 		select {
 		case <-ctx.Done():
@@ -149,8 +152,9 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 		if term := c.raft.CurrentTerm(); t.term != term {
 			t = reconcileState{
 				term: term, liveness: make(map[string]memberLiveness), removedSince: make(map[string]time.Time),
-				keepLeadUntil: time.Now().Add(minLeadPeriods * c.cfg.Timing.Stable),
+				keepLeadUntil: time.Now().Add(minLeadPeriods * c.cfg.Timing.Stable), ranking: ranking,
 			}
+			ranking.beginTerm()
 		}
 		changed, err := c.reconcileMembership(ctx, &t)
 		switch {
@@ -216,8 +220,13 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	if len(picked) == 0 { // all members are being demoted, which is impossible
 		return false, nil
 	}
-	better := leaderCandidates(cluster, staying, picked, voters, func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) })
-	if len(better) > 0 && (!slices.Contains(picked, c.cfg.ID) || now.After(t.keepLeadUntil)) {
+	isFit := func(id string) bool {
+		return slices.Contains(picked, id) && t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable)
+	}
+	mustLeave := !slices.Contains(picked, c.cfg.ID)
+	t.ranking.observe(c.currentReach(voters), now)
+	better := t.ranking.chooseSuccessors(staying, newVoterPlan(cluster, staying, voters).rankLiveVoters(staying, voters, isFit), leaderCandidates(cluster, staying, picked, voters, isFit), mustLeave, now)
+	if len(better) > 0 && (mustLeave || now.After(t.keepLeadUntil)) {
 		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
 		return true, c.transferLeadership(ctx, better)
 	}
@@ -242,11 +251,6 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	return true, c.changeRaftConfig(ctx, "demote to non-voter", next.id, func() raft.Future {
 		return c.raft.DemoteVoter(raft.ServerID(next.id), 0, enqueueTimeout)
 	})
-}
-
-// liveVotersByPreference returns the live voters, the best leaders under the default settings first.
-func liveVotersByPreference(members []Member, voters []string, isAlive func(id string) bool) []string {
-	return newVoterPlan(Cluster{}, members, voters).rankLiveVoters(members, voters, isAlive)
 }
 
 // rankLiveVoters returns the live voters, the best leaders first.

@@ -1,0 +1,153 @@
+package metadata
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// isLinkBroken is Config.IsLinkBroken.
+func (m *testMesh) isLinkBroken(from, to string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.reportsLinks && m.cut[[2]string{from, to}]
+}
+
+// brokenZones takes links such as "a>b b>a" between the zones that begin the members' IDs.
+func brokenZones(links string) func(from, to string) bool {
+	return func(from, to string) bool { return slices.Contains(strings.Fields(links), from[:1]+">"+to[:1]) }
+}
+
+func TestCountReach(t *testing.T) {
+	for _, c := range []struct{ name, alive, voters, links, want string }{
+		{"all linked", "a1 b1 c1", "a1 b1 c1", "", "map[a1:3 b1:3 c1:3]"},
+		{"one link of a triangle", "a1 a2 b1 b2 c1 c2", "a1 b1 c1", "a>b b>a", "map[a1:4 b1:4 c1:6]"},
+		{"one direction", "a1 b1 c1", "a1 b1 c1", "b>a", "map[a1:2 b1:2 c1:3]"},
+		{"no connections into a zone", "a1 b1 c1", "a1 b1 c1", "b>a c>a", "map[a1:0 b1:2 c1:2]"},
+		{"sites reach only the centre", "h1 h2 h3 s1 s2 t1 t2", "h1 s1 t1", "s>t t>s", "map[h1:7 s1:5 t1:5]"},
+		{"many members but no quorum", "a1 b1 c1 c2 c3 c4", "a1 b1 c1", "c>a c>b", "map[a1:2 b1:2 c1:0]"},
+	} {
+		if got := fmt.Sprint(countReach(strings.Fields(c.alive), strings.Fields(c.voters), brokenZones(c.links))); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+// simulateLeadership returns the seconds at which leadership moves among a1, b1 and c1, where the plan
+// prefers a1, and the last leader.
+func simulateLeadership(seconds int, level uint32, linksAt func(second int) string) (moves []int, leader string) {
+	voters, leader, start := []string{"a1", "b1", "c1"}, "a1", time.Now()
+	var members []Member
+	rankings := map[string]*reachRanking{}
+	for _, id := range voters {
+		members = append(members, Member{ID: id, Level: level})
+		rankings[id] = &reachRanking{stablePeriod: 2 * time.Second, self: id}
+	}
+	for second := range seconds {
+		now, r := start.Add(time.Duration(second)*time.Second), rankings[leader]
+		r.observe(countReach(voters, voters, brokenZones(linksAt(second))), now)
+		if next := r.chooseSuccessors(members, voters, without(voters[:1], []string{leader}), false, now); len(next) > 0 {
+			moves, leader = append(moves, second), next[0]
+			rankings[leader].beginTerm()
+		}
+	}
+	return moves, leader
+}
+
+func TestLeadershipIsPaced(t *testing.T) {
+	during := func(links string, isBroken func(second int) bool) func(int) string {
+		return func(second int) string {
+			if isBroken(second) {
+				return links
+			}
+			return ""
+		}
+	}
+	for _, c := range []struct {
+		name    string
+		level   uint32
+		linksAt func(int) string
+		want    string
+	}{
+		{"a lasting break", state.LevelZones, during("a>b", func(int) bool { return true }), "[8] c1"},
+		{"the link returns", state.LevelZones, during("a>b", func(s int) bool { return s < 100 }), "[8 159] a1"},
+		{"short breaks", state.LevelZones, during("a>b", func(s int) bool { return s%20 < 5 }), "[] a1"},
+		{"a break every minute", state.LevelZones, during("a>b", func(s int) bool { return s%60 < 20 }), "[8] c1"},
+		{"a break every three minutes", state.LevelZones, during("a>b", func(s int) bool { return s%180 < 20 }), "[8 79 188 319 368] c1"},
+		{"a link that the leader does not need", state.LevelZones, during("b>c", func(int) bool { return true }), "[] a1"},
+		{"no voter has a quorum", state.LevelZones, during("a>b b>c c>a", func(int) bool { return true }), "[] a1"},
+		{"an older version", state.LevelZones - 1, during("a>b", func(int) bool { return true }), "[] a1"},
+	} {
+		moves, leader := simulateLeadership(3600, c.level, c.linksAt)
+		if got := fmt.Sprintf("%v %s", moves, leader); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+// TestLeadershipGoesToTheVoterThatAllReach has no relays, so a member accepts pushes only if it has both
+// directions of its link to the leader.
+func TestLeadershipGoesToTheVoterThatAllReach(t *testing.T) {
+	t.Parallel()
+	m := newMesh(t)
+	m.reportsLinks = true
+	for _, zone := range []string{"a", "b", "c"} {
+		m.add(zone)
+	}
+	m.settle(3)
+	for i, c := range []struct{ outbound, inbound bool }{{true, true}, {true, false}, {false, true}} {
+		old := m.leader()
+		others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == old })
+		cutOff, bridge := others[0], others[1]
+		m.mu.Lock()
+		clear(m.cut)
+		m.cut[[2]string{old.id, cutOff.id}], m.cut[[2]string{cutOff.id, old.id}] = c.outbound, c.inbound
+		m.mu.Unlock()
+		m.part(nil, nil, true) // closes the connections on the cut lines
+		eventually(t, fmt.Sprintf("leadership to move with %+v", c), func() error {
+			if slices.ContainsFunc(m.running(), func(n *testNode) bool { return n.Status().Leader != bridge.id }) {
+				return errors.New("not all follow the voter that all reach")
+			}
+			return nil
+		})
+		for _, n := range m.running() {
+			must(t, n.push("app", "latest", i))
+		}
+	}
+}
+
+// TestCutOffVoterDoesNotDisturbTheLeader lets a voter campaign that hears no leader, but reaches all.
+func TestCutOffVoterDoesNotDisturbTheLeader(t *testing.T) {
+	t.Parallel()
+	m := newMesh(t)
+	m.reportsLinks, m.timing.Election = true, 2*time.Second // a busy CPU must not cause an election
+	for range 3 {
+		m.add("a")
+	}
+	m.settle(3)
+	leader, cutOff := m.leader(), m.follower()
+	term := leader.Status().Term
+	m.mu.Lock()
+	for _, n := range m.nodes {
+		m.cut[[2]string{n.id, cutOff.id}] = n != cutOff
+	}
+	m.mu.Unlock()
+	m.part(nil, nil, true)
+	eventually(t, "the voter to campaign", func() error {
+		if s := cutOff.Status(); s.State != "candidate" || s.LastContact < 2*m.timing.Election {
+			return fmt.Errorf("it is a %s", s.State)
+		}
+		return nil
+	})
+	m.part(m.running(), m.running(), false)
+	must(t, leader.push("app", "latest", 1))
+	eventually(t, "the voter to catch up", func() error { return cutOff.pull("app", "latest", 1) })
+	if now := leader.Status().Term; now != term {
+		t.Errorf("the term went from %d to %d", term, now)
+	}
+}
