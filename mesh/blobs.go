@@ -115,8 +115,11 @@ type BlobsConfig struct {
 	// Client sends requests to https://<UUID>/... over mutual TLS. Its transport must have a dial
 	// timeout, and an ExpectContinueTimeout of a few seconds. Without the latter, a copy is sent in
 	// full even to a node that already has it.
-	Client   *http.Client
-	Patience Patience // zero fields take their defaults
+	Client *http.Client
+	// IsUnreachable, if set, reports whether this node has no direct link to a member. Such a member
+	// is tried last.
+	IsUnreachable func(id string) bool
+	Patience      Patience // zero fields take their defaults
 	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
 	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see linkLimits.
 	ZoneRate int64
@@ -186,9 +189,10 @@ type Blobs struct {
 	stats          statsCounters
 	traffic        trafficCounters
 	linkLimits     linkLimits
-	placementSlots chan struct{} // semaphore: one token per blob being replicated within this zone
-	linkQueues     linkQueues    // copies waiting to be sent to other zones
-	unresponsive   sync.Map      // node ID -> time of its last unanswered request; at most one entry per member
+	placementSlots chan struct{}        // semaphore: one token per blob being replicated within this zone
+	linkQueues     linkQueues           // copies waiting to be sent to other zones
+	isUnreachable  func(id string) bool // may be nil
+	unresponsive   sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
 	silentZones    silentZones
 	suspects       suspectList
 	recentPushes   recentPushes
@@ -228,7 +232,7 @@ type Blobs struct {
 func NewBlobs(cfg BlobsConfig) *Blobs {
 	b := &Blobs{
 		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, upstreams: cfg.Outside,
-		timeouts: cfg.Patience.withDefaults(), log: cfg.Log,
+		timeouts: cfg.Patience.withDefaults(), log: cfg.Log, isUnreachable: cfg.IsUnreachable,
 		placementSlots: make(chan struct{}, maxPlacements), linkQueues: linkQueues{log: cfg.Log},
 		verifiedSizes: newVerifiedSizes(),
 		chains:        newChainRegistry(cfg.ID),

@@ -75,7 +75,11 @@ func (b *Blobs) requestBlob(ctx context.Context, method string, q blobRequest) (
 
 // isUnresponsive reports whether node failed to answer within the last unresponsiveTTL. Gossip takes
 // longer to mark a node as down, and meanwhile each blob of an image would wait for its own timeout.
+// A node to which the direct link is broken also counts, because a relay costs two links.
 func (b *Blobs) isUnresponsive(node string) bool {
+	if b.isUnreachable != nil && b.isUnreachable(node) {
+		return true
+	}
 	at, ok := b.unresponsive.Load(node)
 	return ok && time.Since(at.(time.Time)) < unresponsiveTTL
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -87,6 +88,8 @@ type Config struct {
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
+
+	dialPeer func(ctx context.Context, id, addr string) (net.Conn, error) // replaces TCP to peer ports, for tests that break links
 
 	suspicionMult      int  // minimum for mesh.Timing.Suspicion, for tests
 	toleratesSlowNodes bool // lengthens failure detection, for tests in which no node fails

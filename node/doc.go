@@ -10,6 +10,7 @@
 //	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_rejoin.go          connects package rejoin
+//	wiring_reach.go           connects package reach
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
 //	shutdown_delay.go         keeps serving while clients move to other nodes
@@ -52,6 +53,7 @@
 //	status_warnings.go        assembles the warnings
 //	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
 //	status_quorum.go          which failures the quorum survives
+//	status_survival.go        broken links, and the losses that pushes survive
 //	status_clocks.go          clock skew
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
@@ -59,6 +61,7 @@
 //	metrics_census.go         blobs at risk, and what the loss of each zone would cost
 //	metrics_latency.go        latency histograms
 //	metrics_operations.go     elections, backups, the audit log and refused logins
+//	metrics_links.go          broken links, and the work as a relay
 //	metrics_syncs.go          results of syncs
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log

@@ -99,6 +99,7 @@ func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS certificate of the public port expires.", float64(c.NotAfter.Unix()))
 	}
 	p.collectRaft(count, gauge)
+	p.collectLinks(ch, count, gauge)
 	p.collectDisk(count, gauge)
 	p.collectTransfers(count)
 	for zone, n := range p.inboundTransfersByZone() {

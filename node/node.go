@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -51,9 +52,10 @@ type Node struct {
 	// The peer port, and connections to other nodes.
 	peerPort      *trust.Port
 	peerServer    *http.Server
-	peerAddr      string   // host:port at which other nodes reach the peer port
-	isAddrGuessed bool     // the host of peerAddr did not come from a route
-	addrHints     sync.Map // UUID -> peer address from the Raft log or a join response
+	peerAddr      string         // host:port at which other nodes reach the peer port
+	isAddrGuessed bool           // the host of peerAddr did not come from a route
+	addrHints     sync.Map       // UUID -> peer address from the Raft log or a join response
+	links         *reach.Monitor // finds broken links, and routes the connections of dialer around them
 	dialer        *trust.Dialer
 	memberClient  *http.Client // for requests to members about blobs and garbage collection
 	joinClient    *http.Client // for the join protocol, which needs no membership
@@ -212,6 +214,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.running.Go(func() { n.processDisplacementNotices(lifetime) })
 	n.running.Go(func() { n.probeMissingMembers(lifetime) })
+	n.running.Go(func() { n.runLinkMonitor(lifetime) })
 	n.running.Go(func() { n.watchAddress(lifetime) })
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })

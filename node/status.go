@@ -43,7 +43,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Applied: raft.Applied,
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
-	s.Votes = summarizeVoters(s.Members)
+	linkWarnings := n.assessLinksAndLosses(&s)
 	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
@@ -58,7 +58,10 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		s.Health, s.IsMeshProblem = problem, true
 	}
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
-	notes := n.collectWarnings(s, snapshot)
+	if len(linkWarnings) > 0 && s.Health == "ok" {
+		s.Health, s.IsMeshProblem = linkWarnings[0].problem, true
+	}
+	notes := append(linkWarnings, n.collectWarnings(s, snapshot)...)
 	for _, one := range notes {
 		s.Notes = append(s.Notes, one.line)
 	}

@@ -84,7 +84,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 		notes = append(notes, one)
 	}
 	if len(s.Members) == 2 && voters == 1 {
-		add(fmt.Sprintf("a mesh of two has one voter, %s: while it is down, pulls are served and pushes are refused; add a third node to avoid that", voter), "", web.More{})
+		add(describeMeshOfTwo(s, voter), "", web.More{})
 	}
 	c := s.Copies
 	if c.Lost > 0 {

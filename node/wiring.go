@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -43,6 +44,8 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Patience: patience,
 		ZoneRate: n.cfg.sizes.zoneRate,
 		Outside:  n.mirror,
+
+		IsUnreachable: n.links.IsUnreachable,
 
 		Names:      catalogAdapter{n.catalog, n.members},
 		Pins:       n.prefetch,
@@ -114,7 +117,8 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	_, port, _ := net.SplitHostPort(ln.Addr().String())
 	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
 	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, port), guessed
-	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe}
+	n.links = n.openLinkMonitor()
+	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
 	return nil
 }
@@ -208,6 +212,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			}
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
+		IsLinkBroken: func(from, to string) bool { return n.links.View().IsBroken(from, to) },
+
 		Client:    n.dialer.Client(true),
 		Body:      n.readManifest,
 		Alive:     n.members.Alive,
@@ -281,6 +287,7 @@ func (n *Node) peerRoutes() *http.ServeMux {
 	mux.Handle("/blobs/", blobs)
 	mux.Handle("/uploads/", blobs)
 	mux.Handle("/node/", n.memberHandler())
+	mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
 	mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
 	return mux
 }

@@ -107,13 +107,13 @@ type ZoneStatus struct {
 // VotesStatus reports how many more voters may fail before pushes stop. A voter that
 // is down counts as failed.
 type VotesStatus struct {
-	Summary string `json:"summary,omitempty"` // the other fields as a sentence; empty if the node knows no voter
+	Summary string `json:"summary,omitempty"` // the voters, and what pushes survive, as a sentence; empty if the node knows no voter
 	Voters  int    `json:"voters"`
 	Down    int    `json:"down"`
 	// Spare is how many voters may still fail. A negative value is how many must return
 	// before pushes are accepted again.
 	Spare int `json:"spare"`
-	// NeededZones lists each zone whose loss alone would stop pushes.
+	// NeededZones lists each zone whose loss alone would cost the quorum.
 	NeededZones []string `json:"neededZones,omitempty"`
 	// Survives lists the losses that pushes survive. Unlike Spare, it also counts the nodes that
 	// store blobs, and broken links.

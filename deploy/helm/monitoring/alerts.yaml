@@ -11,6 +11,13 @@ groups:
         annotations:
           summary: The mesh has no leader, so it refuses pushes. Pulls still work.
           description: '"flotilla status" shows which voters are down or unreachable. Most of them must be up.'
+      - alert: FlotillaNodeCutOff
+        expr: flotilla_raft_has_leader == 0 and on (job) max by (job) (flotilla_raft_has_leader) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} is cut off from the leader, so it refuses pushes and may serve stale tags.'
+          description: '"flotilla status" on this node and on the leader shows which links are broken.'
       - alert: FlotillaNotScraped
         expr: absent(flotilla_members)
         for: 10m
@@ -58,6 +65,13 @@ groups:
         annotations:
           summary: '{{ $value }} members of the mesh are down or unreachable.'
           description: '"flotilla status" shows which ones, and since when.'
+      - alert: FlotillaLinkBroken
+        expr: flotilla_members_unreachable > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot connect to {{ $value }} members in zone {{ $labels.to_zone }}, although they are up.'
+          description: '"flotilla status" names both ends of each broken link. Check routes and firewalls for the peer port.'
       - alert: FlotillaDiskFillsUp
         expr: (flotilla_held_bytes - flotilla_cache_bytes) / flotilla_disk_total_bytes > 0.8
         for: 1h

@@ -55,7 +55,24 @@ tests:
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
-        exp_samples: []
+        exp_samples:
+          - {labels: '{alertname="FlotillaNodeCutOff"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{instance="b"}', value: 1}
+  - name: one link is broken, and another was for two minutes
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_members_unreachable{job="m", instance="a", to_zone="west"}', values: '0x5 2x25'}
+      - {series: 'flotilla_members_unreachable{job="m", instance="a", to_zone="east"}', values: '0x13 1 1 0x15'}
+      - {series: 'flotilla_members_unreachable{job="m", instance="b", to_zone="west"}', values: '0x30'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, to_zone) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="FlotillaLinkBroken", instance="a", to_zone="west"}', value: 1}
   - name: nothing is scraped
     interval: 1m
     input_series:

@@ -1,0 +1,22 @@
+// Package reach finds broken links between members that are up, and routes connections around them.
+// Gossip reaches a node through other nodes, so it reports a member as up although its peer port
+// cannot be reached.
+//
+//	monitor.go  Monitor: the state of this node's links, and its loop
+//	probe.go    when a link is probed, and when it counts as broken
+//	conn.go     opens connections, and watches them for missing responses
+//	relay.go    tunnels through a member that reaches both ends
+//	report.go   the compact form in which gossip carries a node's broken links
+//	view.go     View: the broken links of the whole mesh
+//	status.go   the broken links in the status, and their warnings
+//
+// A link has a direction: it is broken if one member cannot open a TCP connection to the peer port
+// of another. Links are probed on suspicion, such as a request without a response, and otherwise in
+// a slow rotation over the zones.
+//
+// A failed probe does not tell a broken link from a dead node. So a link is published only once it
+// is confirmed by a sign that the member runs, and a crash causes no gossip from this package.
+//
+// A relay copies bytes between two members. TLS runs from end to end, so the relay can neither read
+// nor impersonate. A tunnel has one relay, which connects directly, so tunnels cannot loop.
+package reach

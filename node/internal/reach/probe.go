@@ -1,0 +1,184 @@
+package reach
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+// maxActiveProbes limits the probes and the searches for relays that run at once.
+const maxActiveProbes = 64
+
+var errNoAddress = errors.New("no address is known")
+
+// probeLink tests the link and records the result. A working link must fail twice, the second time
+// with the timeout of a real connection, so that neither a restart nor congestion breaks it.
+func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken bool) {
+	var err error
+	if !wasBroken {
+		if err = m.probeOnce(ctx, id, m.cfg.Timing.Stall); err != nil {
+			m.mu.Lock()
+			m.suspectZoneAndVoters(l.member.Zone)
+			m.mu.Unlock()
+			select {
+			case <-ctx.Done():
+			case <-time.After(m.cfg.Timing.Tick):
+			}
+		}
+	}
+	if wasBroken || err != nil {
+		err = m.probeOnce(ctx, id, m.cfg.Timing.Connect)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.activeProbes--
+	l.isProbing, l.isSuspect, l.probedAt = false, false, time.Now()
+	switch {
+	case err == nil:
+		m.markWorking(l)
+	case !wasBroken:
+		l.brokenSince, l.searchDelay, l.nextSearch = l.probedAt, 0, time.Time{}
+	}
+}
+
+// probeOnce opens and closes a TCP connection. A TLS handshake would cost ten times the bytes.
+func (m *Monitor) probeOnce(ctx context.Context, id string, timeout time.Duration) error {
+	c, err := m.dialMember(ctx, id, timeout)
+	if err == nil {
+		_ = c.Close()
+	}
+	return err
+}
+
+// The caller of each method below holds m.mu.
+
+// markWorking records a successful direct connection. Links tend to return together, so it has the
+// other broken links probed.
+func (m *Monitor) markWorking(l *link) {
+	if !l.isBroken() {
+		return
+	}
+	if l.isConfirmed {
+		m.cfg.Log.Info("the peer port of a member can be reached again", "member", l.member.ID)
+	}
+	l.brokenSince, l.isConfirmed, l.relay = time.Time{}, false, ""
+	for _, o := range m.links {
+		o.isSuspect = o.isSuspect || o.isBroken()
+	}
+}
+
+// suspectZoneAndVoters schedules probes of the links that probably failed together with one to zone,
+// and of those that decide who should lead.
+func (m *Monitor) suspectZoneAndVoters(zone string) {
+	for _, l := range m.links {
+		l.isSuspect = l.isSuspect || !l.isBroken() && (l.member.Zone == zone || l.member.IsVoter)
+	}
+}
+
+// confirmBrokenLinks confirms each broken link whose member shows a sign of life. A new confirmation
+// has one member of every zone probed.
+func (m *Monitor) confirmBrokenLinks(mesh Mesh, now time.Time) {
+	view, hasNew := m.View(), false
+	for id, l := range m.links {
+		if !l.isBroken() || l.isConfirmed || !l.member.IsUp {
+			continue
+		}
+		age := now.Sub(l.brokenSince)
+		l.isConfirmed = l.relay != "" || id == mesh.Leader && mesh.LeaderSilence < age || view.IsBehind(id) || age > m.cfg.Timing.Confirm ||
+			slices.ContainsFunc(mesh.Members, func(o Member) bool { return o.ID != m.cfg.ID && view.IsBroken(o.ID, id) })
+		if l.isConfirmed {
+			hasNew = true
+			m.cfg.Log.Warn("a member is up, but its peer port cannot be reached; check routes and firewalls", "member", id, "zone", l.member.Zone)
+		}
+	}
+	if hasNew {
+		for _, links := range m.workingLinksByZone() {
+			links[rand.IntN(len(links))].isSuspect = true
+		}
+	}
+}
+
+// suspectReportedLinks schedules probes where another member's report has changed and now differs
+// from this node's state: of the reverse link, and of links that are probably alike. Voters check
+// every report, because a voter that has not probed would seem the best leader.
+func (m *Monitor) suspectReportedLinks(self Member, old, view View) {
+	for from, author := range m.links {
+		if old.byID[from].Report == author.member.Report {
+			continue
+		}
+		if view.IsBroken(from, self.ID) != author.isBroken() || view.IsBehind(from) && self.IsVoter {
+			author.isSuspect = true
+		}
+		for to, l := range m.links {
+			isBroken := view.IsBroken(from, to)
+			if isBroken != old.IsBroken(from, to) && isBroken != l.isBroken() && (self.IsVoter || author.member.Zone == self.Zone || l.isBroken()) {
+				l.isSuspect = true
+			}
+		}
+	}
+}
+
+// scheduleRotation schedules the probes that need no suspicion: one member of this zone, one of the
+// next other zone, and the broken link that was probed longest ago. Their cost does not grow with the
+// mesh.
+func (m *Monitor) scheduleRotation(self Member, now time.Time) {
+	if now.After(m.nextRotation) {
+		m.nextRotation = now.Add(m.cfg.Timing.Rotation)
+		m.rotations++
+		byZone := m.workingLinksByZone()
+		others := slices.DeleteFunc(slices.Sorted(maps.Keys(byZone)), func(zone string) bool { return zone == self.Zone })
+		for zone, links := range byZone {
+			if zone == self.Zone || zone == others[m.rotations%len(others)] {
+				links[rand.IntN(len(links))].isSuspect = true
+			}
+		}
+	}
+	if now.After(m.nextRecheck) {
+		m.nextRecheck = now.Add(m.cfg.Timing.Rotation / 2)
+		var oldest *link
+		for _, l := range m.links {
+			if l.isBroken() && l.member.IsUp && !l.isProbing && (oldest == nil || l.probedAt.Before(oldest.probedAt)) {
+				oldest = l
+			}
+		}
+		if oldest != nil {
+			oldest.isSuspect = true
+		}
+	}
+}
+
+// workingLinksByZone returns the links to members that are up and not known to be unreachable.
+func (m *Monitor) workingLinksByZone() map[string][]*link {
+	byZone := map[string][]*link{}
+	for _, l := range m.links {
+		if l.member.IsUp && !l.isBroken() {
+			byZone[l.member.Zone] = append(byZone[l.member.Zone], l)
+		}
+	}
+	return byZone
+}
+
+// startProbes starts the probes and the searches for relays that are due. Probes of one link are at
+// least Timing.Stall apart.
+func (m *Monitor) startProbes(ctx context.Context, now time.Time) {
+	for id, l := range m.links {
+		if !l.member.IsUp || m.activeProbes >= maxActiveProbes {
+			continue
+		}
+		isBroken := l.isBroken()
+		if l.isSuspect && !l.isProbing && now.Sub(l.probedAt) >= m.cfg.Timing.Stall {
+			l.isProbing = true
+			m.activeProbes++
+			m.tasks.Go(func() { m.probeLink(ctx, l, id, isBroken) })
+		}
+		if isBroken && l.relay == "" && !l.isSearching && now.After(l.nextSearch) {
+			l.isSearching = true
+			m.activeProbes++
+			candidates := m.relayCandidates(id)
+			m.tasks.Go(func() { m.searchRelay(ctx, l, id, candidates) })
+		}
+	}
+}

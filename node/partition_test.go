@@ -1,0 +1,163 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// peerFirewall blocks the peer port between zones. Gossip is not affected.
+type peerFirewall struct {
+	mu      sync.Mutex
+	zones   map[string]string // by member ID
+	blocked []string          // links such as "a>b"
+	conns   map[net.Conn]string
+}
+
+// newFirewalledCluster starts one node for each letter of zones.
+func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *peerFirewall) {
+	f := &peerFirewall{zones: map[string]string{}, conns: map[net.Conn]string{}}
+	place := func(zone string) func(*Config) {
+		return func(cfg *Config) {
+			cfg.Zone, cfg.suspicionMult = zone, 25
+			cfg.dialPeer = func(ctx context.Context, id, addr string) (net.Conn, error) { return f.dial(ctx, zone, id, addr) }
+		}
+	}
+	c := newCluster(t, 1, place(zones[:1]))
+	for _, zone := range zones[1:] {
+		c.add(place(string(zone)))
+	}
+	c.awaitVoters(voters)
+	c.awaitUp()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, n := range c.nodes {
+		f.zones[n.id()] = n.cfg.Zone
+	}
+	return c, f
+}
+
+func (f *peerFirewall) dial(ctx context.Context, fromZone, id, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.conns[conn] = fromZone + ">" + id
+	if f.isBlocked(conn) {
+		return nil, errors.Join(errors.New("rejected by the firewall"), conn.Close())
+	}
+	return conn, nil
+}
+
+func (f *peerFirewall) isBlocked(conn net.Conn) bool {
+	fromZone, id, _ := strings.Cut(f.conns[conn], ">")
+	return slices.Contains(f.blocked, fromZone+">"+f.zones[id])
+}
+
+// block replaces the rules, and closes the connections that they forbid.
+func (f *peerFirewall) block(links ...string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.blocked = links
+	for conn := range f.conns {
+		if f.isBlocked(conn) {
+			_ = conn.Close()
+		}
+	}
+}
+
+// awaitBrokenLinks waits until the status of every node names these links between zones, and no others.
+func (c *cluster) awaitBrokenLinks(want ...string) {
+	c.t.Helper()
+	slices.Sort(want)
+	for _, n := range c.nodes {
+		c.await("the links in the status of "+n.cfg.Name, func() error {
+			s := n.Status(c.t.Context())
+			var got []string
+			for _, l := range s.BrokenLinks {
+				got = append(got, l.From.Zone+">"+l.To.Zone)
+			}
+			if !slices.Equal(slices.Compact(got), want) || (s.Health == "ok") != (len(want) == 0) {
+				return fmt.Errorf("links %v, health %q", got, s.Health)
+			}
+			return nil
+		})
+	}
+}
+
+// exchangeImages pushes an image through each node, and pulls it through all others.
+func (c *cluster) exchangeImages(repo string, nodes ...int) {
+	c.t.Helper()
+	for _, i := range nodes {
+		img, tag := newImage(40<<10), fmt.Sprint("from-", i)
+		c.await(fmt.Sprint("a push through node ", i), func() error { return c.tryPush(i, repo, tag, img) })
+		for _, j := range nodes {
+			c.await(fmt.Sprint("a pull through node ", j), func() error { return c.tryPull(j, repo, tag, img) })
+		}
+	}
+}
+
+func TestBrokenLinkOfATriangle(t *testing.T) {
+	t.Parallel()
+	c, firewall := newFirewalledCluster(t, "abc", 3)
+	zone := func(i int) string { return c.nodes[i].cfg.Zone }
+	awaitLeader := func(isWanted func(int) bool) {
+		t.Helper()
+		c.await("another leader", func() error {
+			if leader := c.leader(0, 1, 2); !isWanted(leader) {
+				return fmt.Errorf("node %d leads", leader)
+			}
+			return nil
+		})
+	}
+	old := c.leader(0, 1, 2)
+	cutOff, bridge := c.others(old)[0], c.others(old)[1]
+	links := []string{zone(old) + ">" + zone(cutOff), zone(cutOff) + ">" + zone(old)}
+	firewall.block(links...)
+	c.awaitBrokenLinks(links...)
+	awaitLeader(func(i int) bool { return i == bridge })
+	c.exchangeImages("triangle", 0, 1, 2)
+	if v := c.nodes[bridge].Status(t.Context()).Votes; v.SurvivesZone(zone(bridge)) || v.Survives.AnyNodes > 0 || strings.Contains(v.Summary, "any one") {
+		t.Errorf("the status promises too much: %+v", v)
+	}
+	metric := fmt.Sprintf("flotilla_members_unreachable{to_zone=%q} 1", zone(old))
+	if body := c.do(cutOff, http.StatusOK, http.MethodGet, "/metrics", nil).body; !strings.Contains(string(body), metric) {
+		t.Errorf("the metrics lack %s", metric)
+	}
+
+	// No relay helps if nobody can connect to the leader.
+	links = []string{zone(old) + ">" + zone(bridge), zone(cutOff) + ">" + zone(bridge)}
+	firewall.block(links...)
+	c.awaitBrokenLinks(links...)
+	awaitLeader(func(i int) bool { return i != bridge })
+	c.exchangeImages("one-way", old, cutOff)
+
+	firewall.block()
+	c.awaitBrokenLinks()
+}
+
+// TestZoneWithoutLinkToTheVoters: all votes are in a, which b cannot reach, and c reaches both.
+func TestZoneWithoutLinkToTheVoters(t *testing.T) {
+	t.Parallel()
+	c, firewall := newFirewalledCluster(t, "aaabc", 3)
+	firewall.block("a>b", "b>a")
+	c.awaitBrokenLinks("a>b", "b>a")
+	c.exchangeImages("relayed", 0, 3, 4)
+
+	// Without a relay, the status says who is behind.
+	firewall.block("a>b", "b>a", "c>b", "b>c")
+	c.await("b is behind", func() error {
+		if s := c.nodes[0].Status(t.Context()); !s.Members[3].Behind || s.Health == "ok" {
+			return fmt.Errorf("health %q, notes %q", s.Health, s.Notes)
+		}
+		return nil
+	})
+}

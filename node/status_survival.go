@@ -1,0 +1,75 @@
+package node
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
+)
+
+// limitToSurvivedLosses sets Survives, and limits Summary to the losses that pushes survive once
+// owners, links and failure domains count too. The other fields of votes count only voters.
+func limitToSurvivedLosses(votes VotesStatus, members []MemberStatus, t tolerance.Result) VotesStatus {
+	votes.Survives = t.Survives
+	if votes.Voters == 0 || votes.Spare < 0 {
+		return votes
+	}
+	zones := map[string]bool{}
+	var neededNonVoters []string
+	hasLeader := false
+	for _, m := range members {
+		zones[m.Zone] = true
+		hasLeader = hasLeader || m.Role == "leader" && m.State == "up"
+		if !isVoter(m) && slices.Contains(t.NeededNodes, m.Name) {
+			neededNonVoters = append(neededNonVoters, m.Name)
+		}
+	}
+	limited := votes
+	limited.Spare = min(votes.Spare, t.Survives.AnyNodes)
+	limited.NeededZones = slices.Compact(slices.Sorted(slices.Values(slices.Concat(votes.NeededZones, t.NeededZones))))
+	phrase := describeFaultTolerance(limited, len(zones))
+	switch {
+	case t.LacksOwners:
+		phrase = "pushes are refused until more of the nodes that store blobs are up"
+	case !hasLeader:
+		phrase = "pushes are refused until they elect a leader"
+	case votes.Spare == 0 && len(neededNonVoters) > 0:
+		phrase += ", and may stop without " + listAlternatives(neededNonVoters)
+	case votes.Spare > 0 && limited.Spare == 0:
+		phrase = "pushes may stop without " + listAlternatives(t.NeededNodes)
+	case votes.Spare > 0 && len(t.NeededDomains) > 0:
+		phrase += "; not without failure domain " + listAlternatives(t.NeededDomains)
+	}
+	voters := votes.Summary[:strings.LastIndex(votes.Summary, ": pushes ")]
+	votes.Summary = voters + ": " + phrase
+	return votes
+}
+
+// listAlternatives lists names as in "a, b or c", and abbreviates a long list.
+func listAlternatives(names []string) string {
+	if short := abbreviateNames(names); strings.HasSuffix(short, " more") {
+		return "one of " + short
+	}
+	return joinWithConjunction(names, "or")
+}
+
+// describeMeshOfTwo tells what the loss of either member of a mesh of two costs. voter is the name of
+// its only voter.
+func describeMeshOfTwo(s Status, voter string) string {
+	ownsNothing := func(m MemberStatus) bool { return m.Weight == 0 || m.Standing != "in" }
+	if s.Cluster.Replicas > 1 && !slices.ContainsFunc(s.Members, ownsNothing) {
+		return "a mesh of two needs both nodes for a push, because each blob is stored twice and only " + voter +
+			" votes: while either is down, pulls are served and pushes are refused; add a third node to avoid that"
+	}
+	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
+}
+
+// assessLinksAndLosses sets the broken links and the votes of s, and returns the warnings about links.
+func (n *Node) assessLinksAndLosses(s *Status) (notes []warning) {
+	links := n.links.View()
+	for _, w := range links.AddToStatus(s) {
+		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
+	}
+	s.Votes = limitToSurvivedLosses(summarizeVoters(s.Members), s.Members, tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken))
+	return notes
+}

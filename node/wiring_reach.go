@@ -1,0 +1,51 @@
+package node
+
+import (
+	"context"
+	"net"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/node/internal/reach"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
+// reaches relays with a dialer of its own, so that a tunnel never runs inside another.
+func (n *Node) openLinkMonitor() *reach.Monitor {
+	dialTCP := n.cfg.dialPeer
+	if dialTCP == nil {
+		dialTCP = func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		}
+	}
+	timing := reach.DefaultTiming()
+	if n.cfg.Quick {
+		timing = reach.FastTiming()
+	}
+	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Connect: dialTCP}
+	return reach.New(reach.Config{
+		ID:      n.id(),
+		Resolve: n.resolvePeerAddr,
+		DialTCP: dialTCP,
+		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
+			return direct.Dial(ctx, id, trust.ProtoHTTP, true)
+		},
+		Timing: timing,
+		Log:    n.log,
+	})
+}
+
+// runLinkMonitor supplies n.links with the state of Raft and gossip until ctx ends.
+func (n *Node) runLinkMonitor(ctx context.Context) {
+	n.links.Run(ctx, func() reach.Mesh {
+		raft, alive := n.catalog.Status(), n.members.Alive()
+		current := reach.Mesh{Leader: raft.Leader, LeaderSilence: raft.LastContact}
+		for _, m := range n.catalog.Members() {
+			current.Members = append(current.Members, reach.Member{
+				ID: m.ID, Zone: m.Zone, IsVoter: slices.Contains(raft.Voters, m.ID), HasWeight: m.Weight > 0,
+				IsUp: slices.Contains(alive, m.ID), Report: n.members.Report(m.ID),
+			})
+		}
+		return current
+	}, n.members)
+}
