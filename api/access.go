@@ -35,6 +35,8 @@ type requestState struct {
 
 	isOperator bool // the sender has a token made from the mesh's secret
 
+	keepsExistingTags bool // the request may create tags, but not move them
+
 	authorize func() error // repeats the access check; nil if the route has none to repeat
 }
 

@@ -161,21 +161,6 @@ func (s *server) setCopies(w http.ResponseWriter, r *http.Request) error {
 	return writeAccepted(w, s.Admin.SetCopies(r.Context(), requestStateFrom(r).accountName, n))
 }
 
-// streamBackup handles POST /flotilla/v1/backup?blobs=. A failure after the first byte aborts the
-// connection. The truncated archive is recognisable because it lacks its last entry, the metadata.
-func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
-	w.Header().Set("Content-Type", "application/x-tar")
-	return s.Admin.Backup(r.Context(), w, r.URL.Query().Has("blobs"))
-}
-
-func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
-	summary, err := s.Admin.Restore(r.Context(), r.Body)
-	if err != nil {
-		return err
-	}
-	return writeJSON(w, http.StatusOK, summary)
-}
-
 // startScrub handles POST /flotilla/v1/scrub, which scrubs only this node.
 func (s *server) startScrub(w http.ResponseWriter, _ *http.Request) error {
 	s.Admin.BeginScrub()

@@ -30,7 +30,8 @@
 //
 // The admin API, whose JSON types are in package admin:
 //
-//	admin.go            members, garbage collection, backup and scrubbing
+//	admin.go            members, garbage collection and scrubbing
+//	admin_backup.go     backup, and restore of a mesh or of one repository
 //	admin_accounts.go   accounts and tokens
 //	admin_document.go   the configuration document: the access policy, upstreams, syncs and pins
 //	admin_images.go     lists of images and tags, the history, and retagging

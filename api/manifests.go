@@ -142,7 +142,7 @@ func (s *server) storeManifest(r *http.Request, m oci.Manifest, body []byte, tag
 	repo := mux.Vars(r)["name"]
 	return s.storeAndCommit(r, pushSteps{store: place, renew: place, commit: func(placed time.Time) error {
 		return s.Catalog.PutManifest(contextWithActor(r), metadata.Put{
-			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.immutableTags(repo, tags),
+			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.tagsThatMustNotMove(r, repo, tags),
 		})
 	}})
 }

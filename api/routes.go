@@ -83,6 +83,11 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdmin(s.getStateHash)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.restoreBackup)}},
+		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{"GET": s.requireRestorableRepository(s.listExistingTags)}},
+		{"admin", "/flotilla/v1/restore/blob?repo={name}&ref={reference}", methodHandlers{
+			"PUT": s.requireRestorableRepository(s.restoreBlob), "POST": s.requireRestorableRepository(s.relinkBlob),
+		}},
+		{"admin", "/flotilla/v1/restore/manifest?repo={name}&ref={reference}", methodHandlers{"PUT": s.requireRestorableRepository(s.restoreManifest)}},
 		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireAdmin(s.listAccounts), "POST": s.requireAdmin(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methodHandlers{"POST": s.requireAdmin(s.rotateAccountSecret)}},

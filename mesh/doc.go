@@ -17,6 +17,7 @@
 //	download_referral.go   switches to a less busy source in another zone
 //	download_ranges.go     fetches small ranges ahead of a growing copy
 //	download_proxy.go      serves a client without a local copy when the disk is full
+//	download_uncached.go   reads a blob for a backup, without leaving a copy anywhere
 //	download_suspects.go   tries nodes last that have sent wrong bytes
 //	download_upstream.go   an upstream as the last source; Import
 //

@@ -18,13 +18,21 @@ import (
 // fails pushes but not pulls. If the content is wrong, a client that reads sequentially gets an
 // error instead of the last bytes. Clients that seek must verify the content themselves.
 func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	dl := b.newDownload(d, true)
+	f, size, err := b.newDownload(d, true).openProxyReader(ctx)
+	if err == nil {
+		b.stats.update(func(s *Stats) { s.PassedThrough++ })
+	}
+	return f, size, err
+}
+
+// openProxyReader starts the download, and returns a reader of its bytes instead of storing them.
+func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int64, error) {
+	b, d := dl.b, dl.digest
 	dl.storesCopy = false
 	body, size, err := dl.Next(ctx, 0)
 	if err != nil {
 		return nil, 0, err
 	}
-	b.stats.update(func(s *Stats) { s.PassedThrough++ })
 	open := func(off int64, moved bool) (io.ReadCloser, error) {
 		if moved { // the previous sources did not fail, so they may be asked again
 			clear(dl.tried)

@@ -25,6 +25,7 @@
 //	expire_backfill.go     adds the references that levels below 5 omitted, before expiry
 //	clocks.go              log time, and checks of the leader's clock
 //	backup.go              backup and restore
+//	backup_local.go        backup without a leader
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery
 //	resync.go              replaces corrupt or diverged metadata with the leader's

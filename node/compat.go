@@ -9,7 +9,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -74,8 +73,8 @@ const (
 
 // Names of the entries of a backup archive.
 const (
-	ArchiveBlobs     = backup.BlobsPrefix
-	ArchiveCatalogue = backup.MetadataEntry
+	ArchiveBlobs     = admin.BackupBlobsPrefix
+	ArchiveCatalogue = admin.BackupMetadataEntry
 )
 
 // Backup implements api.Archive.

@@ -34,9 +34,10 @@ var (
 
 		"cmd/flotilla": {
 			"api/admin", "api/auth", "api/client", "api/oci", "api/textfile", "node", "node/durable",
-			"cmd/flotilla/bench", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
+			"cmd/flotilla/bench", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
+		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "metadata/state", "node/durable", "node/filelock"},
 		"cmd/flotilla/internal/runtimeconfig": {},
 		"cmd/flotilla/progress":               {},
 
@@ -65,13 +66,15 @@ var (
 
 		"node": {
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
-			"node/disk", "node/durable", "node/internal/backup", "node/internal/prefetch", "node/mirror", "node/trust",
+			"node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/rejoin",
 		},
 		"node/disk":               {"api/oci", "node/durable"},
 		"node/durable":            {},
+		"node/filelock":           {},
 		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable"},
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
+		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata"},
 		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
 		"node/loglimit":           {},

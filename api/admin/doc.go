@@ -6,6 +6,7 @@
 //	links.go      broken links, and the losses that pushes survive
 //	traffic.go    traffic between zones
 //	storage.go    garbage collection, restore and the state hash
+//	backup.go     the entries and the report of a backup, and the restore of one repository
 //	accounts.go   accounts, and the result of applying a configuration document
 //	images.go     repositories, tags and their history
 //	where.go      which nodes hold an image

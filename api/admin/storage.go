@@ -47,6 +47,8 @@ type Restored struct {
 	// Opened reports that the backup had settings but no accounts, so the restore removed
 	// the accounts of the mesh. Every client may now do everything.
 	Opened bool `json:"opened,omitempty"`
+	// Damaged counts the blobs that a best-effort restore skipped because of a wrong digest.
+	Damaged int `json:"damaged,omitempty"`
 }
 
 // StateHash is the response of GET /flotilla/v1/statehash. Nodes that report the same

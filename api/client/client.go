@@ -89,6 +89,8 @@ type request struct {
 	body    io.Reader // sent as it is, if json is nil
 	ifMatch string    // value of the If-Match header, if any
 
+	contentType string // value of the Content-Type header, if any
+
 	// tokenOptional marks calls that the mesh may allow without an operator token.
 	tokenOptional bool
 }
@@ -173,6 +175,9 @@ func (c *Client) newHTTPRequest(ctx context.Context, r request) (*http.Request, 
 	}
 	if r.ifMatch != "" {
 		req.Header.Set("If-Match", r.ifMatch)
+	}
+	if r.contentType != "" {
+		req.Header.Set("Content-Type", r.contentType)
 	}
 	return req, nil
 }

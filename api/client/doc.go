@@ -19,5 +19,6 @@
 //	pins.go         pins
 //	mirror.go       upstreams and syncs
 //	access.go       accounts, tokens and the access policy
-//	storage.go      garbage collection, scrubbing, backup and restore
+//	storage.go      garbage collection and scrubbing
+//	backup.go       backup, and restore of a mesh or of one repository
 package client

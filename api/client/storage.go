@@ -2,8 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -46,25 +44,4 @@ func (c *Client) SetUntaggedRetention(ctx context.Context, retention time.Durati
 // Scrub makes this node start to verify its stored blobs now.
 func (c *Client) Scrub(ctx context.Context) error {
 	return c.callNoResult(ctx, request{method: http.MethodPost, path: apiPrefix + "/scrub"})
-}
-
-// Backup returns a tar archive of the metadata, and optionally of the blobs. The caller
-// closes it. The metadata is the last entry, so an archive without it is incomplete. Only
-// ctx bounds the transfer.
-func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
-	return c.callStream(ctx, request{method: http.MethodPost, path: apiPrefix + "/backup", query: switchQuery("blobs", withBlobs)})
-}
-
-// Restore loads an archive from Backup into a mesh that has no repositories. It replaces
-// the accounts too, so the client's own may stop working. Only ctx bounds the transfer.
-func (c *Client) Restore(ctx context.Context, archive io.Reader) (restored admin.Restored, _ error) {
-	body, err := c.callStream(ctx, request{method: http.MethodPost, path: apiPrefix + "/restore", body: io.NopCloser(archive)})
-	if err != nil {
-		return restored, err
-	}
-	defer body.Close()
-	if json.NewDecoder(io.LimitReader(body, maxResponseSize)).Decode(&restored) != nil {
-		return restored, c.notFlotillaError()
-	}
-	return restored, nil
 }

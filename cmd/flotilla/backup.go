@@ -1,220 +1,236 @@
 package main
 
 import (
-	"archive/tar"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
+// standardStream, in place of a file name, means standard input or standard output.
+const standardStream = "-"
+
+// backupOptions holds the flags of the backup command.
+type backupOptions struct {
+	remote
+	withBlobs, isIncremental, verify, asJSON bool
+	keep                                     int // snapshots to keep; 0 keeps all
+}
+
 func backupCommand() *cobra.Command {
-	var r remote
-	var blobs, asJSON bool
+	var o backupOptions
 	c := &cobra.Command{
-		Use:   "backup FILE",
-		Short: "Back up the metadata, and optionally the blobs, to a tar archive",
+		Use:   "backup FILE | - | --incremental DIRECTORY",
+		Short: "Back up the metadata, and optionally the blobs, to a tar archive or a directory",
 		Long: `Back up the metadata to a tar archive: repositories, tags, manifests, accounts, the
 access policy, pins, upstreams and syncs. The backup is a consistent snapshot, and the
-mesh stays in use. With --with-blobs the archive also contains the blobs. The file is
-created only when the backup is complete.`,
+mesh stays in use. With --with-blobs the archive also contains the blobs, except for
+layers that are only cached from an upstream. The file is created only when the backup
+is complete. With - the archive goes to standard output, and messages to standard error.
+
+With --incremental each run adds a snapshot of the metadata to a directory, and transfers
+only the blobs that the directory lacks.
+
+Without a leader, the backup is made from the node's own metadata, with a warning that it
+may be behind. If blobs cannot be read, the command names them and fails, but keeps the
+rest; a file is then called FILE.incomplete.`,
 		Args: oneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
-			body, err := r.client().Backup(c.Context(), blobs)
-			if err != nil {
-				return err
+			switch target := args[0]; {
+			case c.Flags().Changed("keep") && o.keep < 1:
+				return usageError{fmt.Errorf("--keep %d: must be 1 or more", o.keep)}
+			case o.isIncremental && target == standardStream:
+				return usageError{errors.New("--incremental needs a directory, and cannot write to standard output")}
+			case o.isIncremental:
+				o.withBlobs = true
+				return o.backUpToDirectory(c, target)
+			case o.keep > 0 || o.verify:
+				return usageError{errors.New("--keep and --verify need --incremental")}
+			case target == standardStream:
+				return o.backUpToStdout(c)
+			default:
+				return o.backUpToFile(c, target)
 			}
-			defer body.Close()
-			archive := newProgressReader(body, "received", 0)
-			defer archive.bar.End()
-			if blobs && archive.bar.Due() {
-				if s, err := r.client().Status(c.Context()); err == nil {
-					archive.totalBlobs = s.Copies.Blobs
-				}
-			}
-			summary, err := saveBackup(args[0], archive)
-			archive.bar.End()
-			if err != nil {
-				return err
-			}
-			return printResult(c, asJSON, summary, func(out io.Writer, summary archiveSummary) error {
-				_, err := fmt.Fprintf(out, "%s holds %s\n", args[0], summary)
-				return err
-			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&blobs, "with-blobs", false, "include blob data")
+	o.addFlags(c)
+	addJSONFlag(c, &o.asJSON)
+	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
+	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
+	c.Flags().IntVar(&o.keep, "keep", 0, "with --incremental: keep this many snapshots, and delete older ones and their blobs (default: keep all)")
+	c.Flags().BoolVar(&o.verify, "verify", false, "with --incremental: first read all blobs of the directory, and replace damaged ones")
 	return c
 }
 
-// saveBackup writes an archive to the new file name. The file gets that name only once the archive
-// is complete, which means that its last entry is the metadata.
-func saveBackup(name string, archive *progressReader) (summary archiveSummary, err error) {
-	if _, err := os.Lstat(name); err == nil {
-		return summary, fmt.Errorf("%s already exists", name)
-	}
-	f, err := os.OpenFile(name+".partial", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+// receiveArchive requests a backup without the known blobs, and passes it to save with a progress
+// bar.
+func (o *backupOptions) receiveArchive(ctx context.Context, known io.Reader, save func(*progressReader) error) error {
+	body, err := o.client().BackupBestEffort(ctx, o.withBlobs, known)
 	if err != nil {
-		return summary, err
+		return err
 	}
-	defer func() {
-		if err != nil {
-			_ = os.Remove(f.Name())
+	defer body.Close()
+	stream := newProgressReader(body, "received", 0)
+	defer stream.bar.End()
+	if o.withBlobs && known == nil && stream.bar.Due() {
+		if s, err := o.client().Status(ctx); err == nil {
+			stream.totalBlobs = s.Copies.Blobs
 		}
-	}()
-	summary, err = summarizeArchive(io.TeeReader(archive, f), func(summary archiveSummary) { archive.blobs = int64(summary.Blobs) })
-	if err == nil {
-		_, err = io.Copy(f, archive) // padding after the last tar entry
 	}
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return summary, fmt.Errorf("the backup is incomplete: %w", err)
+	if err := save(stream); err != nil {
+		return fmt.Errorf("the backup is incomplete: %w", err)
 	}
-	if err := os.Rename(f.Name(), name); err != nil {
-		return summary, err
-	}
-	return summary, durable.SyncFolder(filepath.Dir(name))
+	return nil
 }
 
-// archiveSummary counts the contents of a backup archive.
-type archiveSummary struct {
-	Blobs    int   `json:"blobs"`
-	Bytes    int64 `json:"bytes"` // total size of the blobs
-	Metadata int64 `json:"metadataBytes"`
-}
-
-func (h archiveSummary) String() string {
-	if h.Blobs == 0 {
-		return fmt.Sprintf("%s of metadata, no blobs", formatSize(h.Metadata))
-	}
-	return fmt.Sprintf("%s of metadata and %s (%s)", formatSize(h.Metadata), pluralize(h.Blobs, "blob"), formatSize(h.Bytes))
-}
-
-// summarizeArchive reads an archive to its end and checks that it is complete. It calls onEntry with
-// the totals after each entry.
-func summarizeArchive(r io.Reader, onEntry func(archiveSummary)) (h archiveSummary, err error) {
-	for archive := tar.NewReader(r); ; {
-		entry, err := archive.Next()
-		switch {
-		case err == io.EOF && h.Metadata == 0:
-			return h, errors.New("not a complete backup: its last entry, the metadata, is missing")
-		case err == io.EOF:
-			return h, nil
-		case err != nil:
-			return h, err
-		case h.Metadata > 0:
-			return h, errors.New("not a backup: entries follow the metadata")
-		case entry.Name == node.ArchiveCatalogue:
-			h.Metadata = entry.Size
-		case strings.HasPrefix(entry.Name, node.ArchiveBlobs):
-			h.Blobs++
-			h.Bytes += entry.Size
+// copyArchive writes a backup to w, and checks it on the way.
+func (o *backupOptions) copyArchive(ctx context.Context, w io.Writer) (summary archive.Summary, err error) {
+	err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
+		if summary, err = archive.Check(io.TeeReader(stream, w), func() { stream.blobs++ }); err == nil {
+			_, err = io.Copy(w, stream) // padding after the last tar entry
 		}
-		if _, err := io.Copy(io.Discard, archive); err != nil {
-			return h, err
-		}
-		onEntry(h)
-	}
-}
-
-func restoreCommand() *cobra.Command {
-	var r remote
-	var yes, asJSON bool
-	c := &cobra.Command{
-		Use:   "restore FILE",
-		Short: "Restore a backup into a new mesh",
-		Long: `Restore a backup into a mesh that has no repositories. The mesh keeps its own identity
-and members. If the archive does not contain the blobs, push them again: until then,
-pulls of them fail.
-
-Upstream passwords are encrypted with the secret of the mesh that made the backup. If
-this mesh has another secret, enter them again with flotilla upstream add.`,
-		Args: oneArgument("file"),
-		RunE: func(c *cobra.Command, args []string) error {
-			f, err := os.Open(args[0])
-			if err != nil {
-				return err
-			}
-			defer f.Close()
-			summary, err := checkArchive(f)
-			if err != nil {
-				return fmt.Errorf("%s: %w", args[0], err)
-			}
-			if !yes {
-				err := printResult(c, asJSON, summary, func(out io.Writer, summary archiveSummary) error {
-					_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", args[0], summary, r.displayServer())
-					return err
-				})
-				return cmp.Or(err, errNotConfirmed)
-			}
-			got, err := r.uploadBackup(c.Context(), f)
-			if err != nil {
-				return err
-			}
-			err = printResult(c, asJSON, got, printRestored)
-			r.warnUnreadablePasswords(c)
-			return err
-		},
-	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "restore; without this flag, the command only shows what it would do")
-	return c
-}
-
-// fileSize returns the size of f, or 0 if it is unknown, as for a pipe.
-func fileSize(f *os.File) int64 {
-	info, err := f.Stat()
-	if err != nil {
-		return 0
-	}
-	return info.Size()
-}
-
-// checkArchive verifies that f is a complete backup, and rewinds it.
-func checkArchive(f *os.File) (archiveSummary, error) {
-	archive := newProgressReader(f, "checked", fileSize(f))
-	defer archive.bar.End()
-	summary, err := summarizeArchive(archive, func(archiveSummary) {})
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
+		return err
+	})
 	return summary, err
 }
 
-func (r *remote) uploadBackup(ctx context.Context, f *os.File) (admin.Restored, error) {
-	archive := newProgressReader(f, "sent", fileSize(f))
-	defer archive.bar.End()
-	return r.client().Restore(ctx, archive)
-}
-
-// warnUnreadablePasswords names the upstreams whose passwords were encrypted with another mesh's
-// secret. The restore may have replaced the account that this command uses; then the upstreams
-// cannot be listed, and the warning is a general one.
-func (r *remote) warnUnreadablePasswords(c *cobra.Command) {
-	list, err := r.client().Upstreams(c.Context())
-	if err != nil {
-		fmt.Fprintln(c.ErrOrStderr(), "warning: if the backup is from a mesh with another secret, upstream passwords must be entered again; check flotilla upstream list")
-		return
+func (o *backupOptions) backUpToStdout(c *cobra.Command) error {
+	if term.IsTerminal(int(os.Stdout.Fd())) {
+		return usageError{errors.New("standard output is a terminal: redirect it to a file or a pipe")}
 	}
-	printNotes(c, "warning: ", describeUnreadablePasswords(list))
+	summary, err := o.copyArchive(c.Context(), c.OutOrStdout())
+	if err != nil {
+		return err
+	}
+	c.SetOut(c.ErrOrStderr())
+	return o.printBackup(c, "the backup", summary)
 }
 
-func printRestored(out io.Writer, got admin.Restored) error {
-	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", pluralize(got.Blobs, "blob"), formatSize(got.Bytes))
-	if got.Opened {
-		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
+func (o *backupOptions) backUpToFile(c *cobra.Command, name string) error {
+	if info, err := os.Lstat(name); err == nil && info.IsDir() {
+		return fmt.Errorf("%s already exists; to back up into a directory, add --incremental", name)
+	} else if err == nil {
+		return fmt.Errorf("%s already exists", name)
+	}
+	f, err := os.OpenFile(name+".partial", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	summary, err := o.copyArchive(c.Context(), f)
+	if !summary.IsComplete() {
+		name = unusedFileName(name + ".incomplete")
+	}
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), name)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name())
+		return err
+	}
+	if err := durable.SyncFolder(filepath.Dir(name)); err != nil {
+		return err
+	}
+	return o.printBackup(c, name, summary)
+}
+
+// unusedFileName returns name, with a number appended if such a file exists. An earlier incomplete
+// backup may have blobs that a later one lacks, so it is never replaced.
+func unusedFileName(name string) string {
+	for n, candidate := 2, name; ; n++ {
+		if _, err := os.Lstat(candidate); err != nil {
+			return candidate
+		}
+		candidate = fmt.Sprintf("%s.%d", name, n)
+	}
+}
+
+func (o *backupOptions) printBackup(c *cobra.Command, name string, summary archive.Summary) error {
+	err := printResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
+		_, err := fmt.Fprintf(out, "%s holds %s\n", name, describeContents(summary))
+		return err
+	})
+	return errors.Join(err, o.reportGaps(c, summary))
+}
+
+// incrementalResult is the output of backup --incremental.
+type incrementalResult struct {
+	archive.Added
+	Pruned archive.Pruned `json:"pruned,omitzero"`
+}
+
+func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
+	status, err := o.client().Status(c.Context())
+	if err != nil {
+		return err
+	}
+	if status.Cluster.ID == "" {
+		return fmt.Errorf("%s has no metadata yet: back up another node", status.Node.Name)
+	}
+	dir, err := archive.LockDirectory(path, status.Cluster.ID)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	var result incrementalResult
+	if result.Added, err = o.addSnapshot(c.Context(), dir); err != nil {
+		return err
+	}
+	var pruneErr error
+	if o.keep > 0 {
+		result.Pruned, pruneErr = dir.Prune(o.keep)
+	}
+	err = printResult(c, o.asJSON, result, printIncrementalResult)
+	return errors.Join(err, o.reportGaps(c, result.Summary), pruneErr)
+}
+
+func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
+	if o.verify {
+		damaged, err := dir.RemoveDamaged(ctx)
+		for _, d := range damaged {
+			o.warnings.print(fmt.Sprintf("the directory's copy of %s was damaged, and was deleted; it is fetched again if the mesh still has it", d))
+		}
+		if err != nil {
+			return added, err
+		}
+	}
+	known, err := dir.KnownBlobs()
+	if err != nil {
+		return added, err
+	}
+	err = o.receiveArchive(ctx, known, func(stream *progressReader) (err error) {
+		added, err = dir.Add(stream, time.Now())
+		return err
+	})
+	return added, err
+}
+
+func printIncrementalResult(out io.Writer, r incrementalResult) error {
+	_, err := fmt.Fprintf(out, "snapshot %s holds %s; received %s (%s)\n", r.Snapshot, describeContents(r.Summary), pluralize(r.NewBlobs, "blob"), formatSize(r.NewBytes))
+	if r.Pruned != (archive.Pruned{}) {
+		_, err = fmt.Fprintf(out, "deleted %s and %s (%s)\n", pluralize(r.Pruned.Snapshots, "snapshot"), pluralize(r.Pruned.Blobs, "blob"), formatSize(r.Pruned.Bytes))
+	}
+	return err
+}
+
+// reportGaps tells what a new backup lacks, and returns an error if it is incomplete.
+func (o *backupOptions) reportGaps(c *cobra.Command, summary archive.Summary) error {
+	if o.withBlobs {
+		if upstreams, err := o.client().Upstreams(c.Context()); err == nil && len(upstreams.Upstreams) > 0 {
+			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup; pin or sync an image to include it")
+		}
+	}
+	printGaps(c.ErrOrStderr(), summary)
+	if !summary.IsComplete() {
+		return fmt.Errorf("the backup is incomplete: it lacks %s; check flotilla status, and repeat it", pluralize(summary.MissingTotal, "blob"))
 	}
 	return nil
 }

@@ -7,6 +7,7 @@
 //	suggest.go            "did you mean" for mistyped commands and settings
 //	output.go             text and JSON output, and shared formatting
 //	duration_flag.go      duration flags that accept days
+//	data_flag.go          --data, which refuses a second directory
 //	remote.go             connection flags and credentials; builds the API client
 //	remote_hints.go       advice that is added to connection errors
 //	remote_warnings.go    warnings that a node sends with a response
@@ -42,7 +43,10 @@
 //	syncs.go              sync
 //	mirror_config.go      mirror config; package runtimeconfig writes the files
 //
-//	backup.go             backup and restore
+//	backup.go             backup: to a file, standard output or a directory
+//	restore.go            restore of a whole backup
+//	restore_repository.go restore --repo
+//	backup_output.go      what a backup holds and lacks, for both commands
 //	backup_progress.go    their progress bar
 //	recover.go            recover
 //	recover_*.go          switching to the owner of the data directory

@@ -2,7 +2,8 @@
 # Upgrades a mesh of three real processes, node by node, from the released build to the build of this tree, while clients push
 # and pull. The mesh holds everything that the release can hold; nothing of it may be lost or change, and logins, uploads and
 # commands of either build go on working. Then a backup that the release made is restored into a new mesh. What the release
-# offered (commands, flags, metrics, JSON fields) must still be there.
+# offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level held, and
+# goes back to the release with everything that was pushed meanwhile.
 #
 # The check runs once for each released commit, built from the git history. RELEASES names other commits, and RELEASED names
 # one binary to use instead.
@@ -436,6 +437,43 @@ newest() {
 without_vote() { manage status --json | jq -e '.members[] | select(.name == "node3").role == "replica"'; }
 dropped() { manage gc && send 404 "${asking[@]}" "http://${public[1]}/v2/team/upload1/blobs/$(hash "$work/upload")"; }
 
+# one_repository: a repository of the release's backup comes back into a mesh that is in use.
+one_repository() {
+  local repository
+  push 1 team/signed newer >/dev/null
+  for repository in $(sed -n 's|/blobs/.*||p' "$work/pushed" | sort -u); do manage restore --repo "$repository" "$work/backup.tar" --yes; done
+  served 2 "$work/pushed"
+  get "http://${public[3]}/v2/team/signed/referrers/$(<"$work/subject")" "$work/list"
+  equal "$(jq '.manifests | length' "$work/list")" 2
+}
+
+# release_level: the feature level of the running release. The first one does not report it.
+release_level() { manage status --json | jq '[.members[].level // 4] | max'; }
+
+# held: all nodes are upgraded and hold the level. They refuse what it lacks, take pushes and a pin, and make a backup.
+held() {
+  await 20 all_hold || { manage status && return 1; }
+  manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
+  if manage settings set main-zone default; then return 1; fi
+  one_repository
+  manage pin add --zone default --repo 'held/**'
+  push 1 held/app v1
+  push 2 held/app v1
+  push 3 held/app large '' ',"annotations":{"note":"'"$(head -c 300000 /dev/zero | tr '\0' x)"'"}'
+  manage backup --with-blobs - >"$work/held.tar"
+  say "at level $FLOTILLA_FEATURE_LEVEL, the mesh takes pushes and each repository of the release's backup" >"$work/summary"
+}
+all_hold() { manage status --json | jq -e 'all(.members[]; .levelHeld)'; }
+
+# undone: the release serves everything that the upgraded nodes stored, and takes pushes.
+undone() {
+  local node
+  push 1 held/app after
+  for node in "${nodes[@]}"; do served "$node" "$work/pushed"; done
+  manage pin list | grep -F 'held/**'
+  say "the release serves all $(wc -l <"$work/pushed") blobs and names at every node" >"$work/summary"
+}
+
 # build_hasty FILE: builds this tree with seconds for the day after which links that nothing uses are dropped.
 build_hasty() {
   local source=$root/metadata/state/query.go
@@ -520,6 +558,26 @@ manage restore "$work/backup.tar" --yes >"$work/restore.out"
 manage gc --keep-untagged 720h --yes # a mesh has its own
 asking=(-u 'root:a secret of root')
 try restored same "${nodes[@]}"
+mesh_stop
+
+flotilla=$released asking=()
+mesh_start --replicas 2
+FLOTILLA_FEATURE_LEVEL=$(release_level)
+export FLOTILLA_FEATURE_LEVEL FLOTILLA_STOP_DELAY=0s FLOTILLA_FAILURE_DOMAIN=rack # level 7 would store the domain
+flotilla=$today
+for node in "${nodes[@]}"; do restart "$node"; done
+try held held
+cp "$work/pushed" "$work/pushed.held"
+flotilla=$released
+for node in "${nodes[@]}"; do restart "$node"; done
+try undone undone
+mesh_stop
+
+nodes=(1)
+mv "$work/pushed.held" "$work/pushed"
+mesh_start
+manage restore "$work/held.tar" --yes >"$work/restore.out"
+try held-backup undone
 mesh_stop
 say "upgrade: $passed passed, $failed failed"
 ((failed == 0))

@@ -44,6 +44,7 @@
 //	snapshot_restore.go     replaces the state with a stream
 //	snapshot_checkpoint.go  point-in-time copies that are read while the node runs
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
+//	backup_read.go          reads the blobs or one repository from a backup
 //	dryrun.go               previews the effect of further entries
 //	resync_errors.go        errors that require fetching the metadata from the leader
 //

@@ -2,8 +2,9 @@ package backup
 
 import (
 	"archive/tar"
+	"bytes"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -12,29 +13,25 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
-)
-
-// Names of the archive's entries.
-const (
-	BlobsPrefix   = "blobs/"
-	MetadataEntry = "catalogue"
 )
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
 type Catalog interface {
 	Backup(ctx context.Context) (*metadata.Backup, error)
+	LocalBackup(ctx context.Context) (b *metadata.Backup, currentAsOf time.Time, err error)
 	Restore(ctx context.Context, r io.Reader, placed time.Time) error
 	Repositories(ctx context.Context, p metadata.Page, include func(repo string) bool) (metadata.List[string], error)
 	Referenced(ds []digest.Digest) ([]bool, error)
+	Linking(d digest.Digest, after string, n int) ([]string, error)
 	Sync(ctx context.Context) error
 	LogTime() time.Time
 }
 
 // Blobs reads and stores blobs anywhere in the mesh; mesh.Blobs implements it.
 type Blobs interface {
-	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Renew(ctx context.Context, d digest.Digest) error
 }
@@ -45,7 +42,7 @@ type Disk interface {
 	Check(ctx context.Context, d digest.Digest) error
 }
 
-// Config holds the dependencies of an Archiver. All fields are required.
+// Config holds the dependencies of an Archiver. All fields but StallTimeout are required.
 type Config struct {
 	Catalog Catalog
 	Blobs   Blobs
@@ -54,6 +51,8 @@ type Config struct {
 	IsOpen func() bool
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.
 	UnusedTTL time.Duration
+	// StallTimeout is how long a backup waits for the next byte of a blob; 0 means 30 s.
+	StallTimeout time.Duration
 	// TimeFile is the path of the file that keeps the time of the last backup across restarts.
 	TimeFile string
 	Log      *slog.Logger
@@ -67,9 +66,22 @@ type Archiver struct {
 
 // New returns an Archiver.
 func New(cfg Config) *Archiver {
+	if cfg.StallTimeout == 0 {
+		cfg.StallTimeout = 30 * time.Second
+	}
 	a := &Archiver{cfg: cfg}
 	a.loadLastTime()
 	return a
+}
+
+// archiveWriter is one running backup.
+type archiveWriter struct {
+	cfg          Config
+	tar          *tar.Writer
+	snapshot     *metadata.Backup
+	isBestEffort bool   // what cannot be read goes into report, instead of failing the backup
+	isKnown      []bool // by position in the snapshot's list of blobs: the client has the blob already
+	report       admin.BackupReport
 }
 
 // Backup writes the metadata as it is when the backup begins, and with withBlobs the blobs that it
@@ -80,77 +92,73 @@ func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) erro
 		return err
 	}
 	defer snapshot.Close()
-	archive := tar.NewWriter(w)
+	return a.writeArchive(ctx, &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), snapshot: snapshot}, withBlobs)
+}
+
+// BackupBestEffort is like Backup, but falls back to this node's own metadata if no leader confirms
+// it, and continues after a blob that cannot be read. The archive reports both. known has a line
+// "DIGEST SIZE" for each blob to omit, in the order of the digests.
+func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs bool, known io.Reader) (err error) {
+	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), isBestEffort: true}
+	if aw.snapshot, err = a.cfg.Catalog.Backup(ctx); err != nil && ctx.Err() == nil {
+		a.cfg.Log.Warn("no leader confirmed the metadata; backing up this node's own, which may be behind", "reason", err)
+		aw.report.Stale = true
+		aw.snapshot, aw.report.CurrentAsOf, err = a.cfg.Catalog.LocalBackup(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	defer aw.snapshot.Close()
+	// HTTP/1 cannot read a request after its response has begun, so known is consumed first.
+	if aw.isKnown, err = matchKnownBlobs(aw.snapshot, known); err != nil {
+		return err
+	}
+	return a.writeArchive(ctx, aw, withBlobs)
+}
+
+// writeArchive writes all entries. Only a current and complete backup counts as the last one, so
+// that the alert for old backups fires while none succeeds.
+func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs bool) error {
 	if withBlobs {
-		if err := a.writeBlobs(ctx, archive, snapshot); err != nil {
+		if err := w.writeBlobs(ctx); err != nil {
 			return fmt.Errorf("back up blobs: %w", err)
 		}
 	}
-	if err := archive.WriteHeader(newHeader(MetadataEntry, snapshot.Size)); err != nil {
+	if err := w.writeReportAndMetadata(); err != nil {
 		return fmt.Errorf("back up metadata: %w", err)
 	}
-	if _, err := io.Copy(archive, snapshot); err != nil {
-		return fmt.Errorf("back up metadata: %w", err)
+	if !w.report.Stale && w.report.MissingTotal == 0 {
+		a.saveLastTime(time.Now())
 	}
-	if err := archive.Close(); err != nil {
-		return err
-	}
-	a.saveLastTime(time.Now())
 	return nil
 }
 
-func (a *Archiver) writeBlobs(ctx context.Context, archive *tar.Writer, snapshot *metadata.Backup) error {
-	for after := digest.Digest(""); ; {
-		page, err := snapshot.Wanted(after, 1000)
-		if err != nil || len(page) == 0 {
+func (w *archiveWriter) writeReportAndMetadata() error {
+	if w.isBestEffort {
+		report, err := json.Marshal(w.report)
+		if err != nil {
 			return err
 		}
-		for _, blob := range page {
-			if blob.Lost { // no member has it, and the metadata records that
-				continue
-			}
-			err := a.writeBlob(ctx, archive, blob.Digest)
-			if errors.Is(err, oci.ErrBlobUnknown) {
-				err = a.ignoreIfUnreferenced(ctx, blob.Digest, err)
-			}
-			if err != nil {
-				return err
-			}
+		if err := w.writeEntry(admin.BackupReportEntry, int64(len(report)), bytes.NewReader(report)); err != nil {
+			return err
 		}
-		after = page[len(page)-1].Digest
 	}
-}
-
-// ignoreIfUnreferenced returns nil if nothing references d any more, and otherwise notFound.
-func (a *Archiver) ignoreIfUnreferenced(ctx context.Context, d digest.Digest, notFound error) error {
-	if err := a.cfg.Catalog.Sync(ctx); err != nil {
-		return errors.Join(notFound, err)
+	name := admin.BackupMetadataEntry
+	if w.report.MissingTotal > 0 {
+		name = admin.BackupIncompleteEntry
 	}
-	referenced, err := a.cfg.Catalog.Referenced([]digest.Digest{d})
-	if err != nil || referenced[0] {
-		return errors.Join(notFound, err)
-	}
-	a.cfg.Log.Info("a blob was deleted while the backup ran: no name refers to it any more", "digest", d)
-	return nil
-}
-
-func (a *Archiver) writeBlob(ctx context.Context, archive *tar.Writer, d digest.Digest) error {
-	f, size, err := a.cfg.Blobs.Open(ctx, d)
-	if err != nil {
-		return fmt.Errorf("%s: %w", d, err)
-	}
-	defer f.Close()
-	if err := archive.WriteHeader(newHeader(BlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), size)); err != nil {
+	if err := w.writeEntry(name, w.snapshot.Size, w.snapshot); err != nil {
 		return err
 	}
-	verifier := d.Verifier() // a restore would refuse the whole backup for one damaged blob
-	if _, err := io.Copy(io.MultiWriter(archive, verifier), f); err != nil {
-		return fmt.Errorf("%s: %w", d, err)
+	return w.tar.Close()
+}
+
+func (w *archiveWriter) writeEntry(name string, size int64, content io.Reader) error {
+	if err := w.tar.WriteHeader(newHeader(name, size)); err != nil {
+		return err
 	}
-	if !verifier.Verified() {
-		return oci.ErrUnavailable.Because("this node's copy of %s was damaged: repeat the backup, which then takes another copy", d).Wrap(a.cfg.Disk.Check(ctx, d))
-	}
-	return nil
+	_, err := io.Copy(w.tar, content)
+	return err
 }
 
 func newHeader(name string, size int64) *tar.Header {

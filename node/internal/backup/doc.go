@@ -3,8 +3,14 @@
 // A backup is a tar archive (POSIX.1-2001). The blobs come first, if the backup includes them, each
 // under its algorithm and hash as in an OCI image layout. The metadata comes last. So a restore can
 // store the blobs before it names them, and a truncated archive is recognized by its missing metadata.
+// Package admin names the entries.
 //
-//	backup.go   the Archiver, and writing an archive
-//	restore.go  reading an archive
-//	last.go     the time of the last backup, for the metrics
+// A best-effort backup needs no leader, and continues after a blob that cannot be read. It has a
+// report of both before the metadata. If blobs are missing, the metadata has another name, which
+// only a best-effort restore accepts.
+//
+//	backup.go        the Archiver, and writing an archive
+//	backup_blobs.go  which blobs an archive gets, and those that cannot be read
+//	restore.go       reading an archive
+//	last.go          the time of the last backup, for the metrics
 package backup

@@ -3,6 +3,7 @@ package backup
 import (
 	"archive/tar"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -23,6 +24,15 @@ var errNotArchive = oci.ErrUnsupported.Because("this is not a tar archive, or it
 // stores the blobs on their owners as a push does, and then restores the metadata in one step. If
 // the archive ends early, garbage collection deletes the blobs.
 func (a *Archiver) Restore(ctx context.Context, r io.Reader) (any, error) {
+	return a.restore(ctx, r, false)
+}
+
+// RestoreBestEffort is like Restore, but accepts an archive that lacks blobs, and skips damaged ones.
+func (a *Archiver) RestoreBestEffort(ctx context.Context, r io.Reader) (any, error) {
+	return a.restore(ctx, r, true)
+}
+
+func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) (any, error) {
 	if err := a.cfg.Disk.Full(); err != nil { // also for a backup without blobs
 		return nil, err
 	}
@@ -42,7 +52,9 @@ func (a *Archiver) Restore(ctx context.Context, r io.Reader) (any, error) {
 			return nil, oci.ErrUnsupported.Because("the archive has no metadata: it is not a backup, or it is incomplete")
 		case err != nil:
 			return nil, errNotArchive.Wrap(err)
-		case header.Name == MetadataEntry:
+		case header.Name == admin.BackupIncompleteEntry && !isBestEffort:
+			return nil, oci.ErrUnsupported.Because("the backup is incomplete, because some blobs could not be read when it was made: restore the rest with --allow-incomplete")
+		case header.Name == admin.BackupMetadataEntry, header.Name == admin.BackupIncompleteEntry:
 			if err := a.renewIfDue(ctx, &pending); err != nil {
 				return nil, err
 			}
@@ -51,12 +63,19 @@ func (a *Archiver) Restore(ctx context.Context, r io.Reader) (any, error) {
 				return nil, err
 			}
 			return restored, nil
-		case strings.HasPrefix(header.Name, BlobsPrefix):
+		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
 			d, err := oci.ParseDigest(path.Base(path.Dir(header.Name)) + ":" + path.Base(header.Name))
 			if err != nil {
 				return nil, err
 			}
-			if err := a.cfg.Blobs.Put(ctx, d, header.Size, archive); err != nil {
+			switch err := a.cfg.Blobs.Put(ctx, d, header.Size, archive); {
+			case errors.Is(err, oci.ErrDigestInvalid) && isBestEffort:
+				a.cfg.Log.Warn("a blob of the backup is damaged, and is not restored", "digest", d)
+				restored.Damaged++
+				continue
+			case errors.Is(err, oci.ErrDigestInvalid):
+				return nil, oci.ErrDigestInvalid.Because("the blob %s of the backup is damaged: restore the rest with --allow-incomplete", d).Wrap(err)
+			case err != nil:
 				return nil, fmt.Errorf("restore %s: %w", d, err)
 			}
 			pending.digests = append(pending.digests, d)

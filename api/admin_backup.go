@@ -1,0 +1,147 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// bestEffortArchive is an optional interface of Archive, for meshes and backups that lack something.
+type bestEffortArchive interface {
+	// BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot be
+	// read. known has a line "DIGEST SIZE" for each blob to omit, in the order of the digests.
+	BackupBestEffort(ctx context.Context, w io.Writer, blobs bool, known io.Reader) error
+	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
+	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
+}
+
+// uncachedOpener is an optional interface of Blobs that reads a blob without storing a copy.
+// mesh.Blobs implements it.
+type uncachedOpener interface {
+	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+}
+
+// streamBackup handles POST /flotilla/v1/backup?blobs=&best-effort=. A failure after the first byte
+// aborts the connection. The truncated archive is recognisable because it lacks its last entry, the
+// metadata.
+func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
+	w.Header().Set("Content-Type", "application/x-tar")
+	query := r.URL.Query()
+	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && query.Has("best-effort") {
+		return archive.BackupBestEffort(r.Context(), w, query.Has("blobs"), r.Body)
+	}
+	return s.Admin.Backup(r.Context(), w, query.Has("blobs"))
+}
+
+// restoreBackup handles POST /flotilla/v1/restore?best-effort=.
+func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
+	restore := s.Admin.Restore
+	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && r.URL.Query().Has("best-effort") {
+		restore = archive.RestoreBestEffort
+	}
+	summary, err := restore(r.Context(), r.Body)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, summary)
+}
+
+// The remaining handlers restore one repository into a mesh that is in use. They are the steps of a
+// push, so a restored image is as durable as a pushed one. They exist because the registry API
+// accepts no operator token.
+
+// requireRestorableRepository allows administrators, unless the repository is mirrored and refuses
+// pushes.
+func (s *server) requireRestorableRepository(h handler) handler {
+	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
+		if repo := mux.Vars(r)["name"]; s.isMirrored(repo) {
+			if err := s.Mirror.Pushes(repo); err != nil {
+				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: sync or pull it again, or set the upstream offline to restore it", repo).Wrap(err)
+			}
+		}
+		return h(w, r)
+	})
+}
+
+// listExistingTags handles GET /flotilla/v1/restore/tags?repo=&last=.
+func (s *server) listExistingTags(w http.ResponseWriter, r *http.Request) error {
+	page, err := parsePageParams(r, oci.CheckTag)
+	if err != nil {
+		return err
+	}
+	if err := s.Catalog.Sync(r.Context()); err != nil { // a preview from stale tags would mislead
+		return err
+	}
+	repo := mux.Vars(r)["name"]
+	tags, err := s.Catalog.TagDetails(r.Context(), repo, clampPageSize(page))
+	if err != nil && !errors.Is(err, oci.ErrNameUnknown) {
+		return err
+	}
+	list := admin.ExistingTags{Tags: []admin.ExistingTag{}, More: tags.More}
+	for _, tag := range tags.Items {
+		list.Tags = append(list.Tags, admin.ExistingTag{Tag: tag.Name, Digest: tag.Digest, Immutable: s.Auth.Immutable(repo, tag.Name)})
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// restoreBlob handles PUT /flotilla/v1/restore/blob?repo=&digest=.
+func (s *server) restoreBlob(w http.ResponseWriter, r *http.Request) error {
+	return s.uploadMonolithicBlob(w, r, mux.Vars(r)["name"])
+}
+
+// relinkBlob handles POST /flotilla/v1/restore/blob?repo=&digest=. It is like restoreBlob with the
+// bytes that the mesh still has. A mount would not do: it trusts a link whose copies may be gone,
+// and fails for bytes whose last link has expired.
+func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
+	d, err := oci.ParseDigest(r.URL.Query().Get("digest"))
+	if err != nil {
+		return err
+	}
+	ctx, repo, open := r.Context(), mux.Vars(r)["name"], s.Blobs.Open
+	if blobs, ok := s.Blobs.(uncachedOpener); ok {
+		open = blobs.OpenUncached
+	}
+	content, size, err := open(ctx, d)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	err = s.storeAndCommit(r, pushSteps{
+		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
+		renew:  func() error { return s.Blobs.Renew(ctx, d) },
+		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
+	})
+	if err != nil {
+		return err
+	}
+	s.writeBlobCreated(w, r, repo, d)
+	return nil
+}
+
+// restoreManifest handles PUT /flotilla/v1/restore/manifest?repo=&ref=&tag=&overwrite=. Without
+// overwrite, a tag that points to another manifest is a conflict. The metadata checks that
+// atomically, so a tag that a client pushes during the restore is safe too.
+func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
+	requestStateFrom(r).keepsExistingTags = !r.URL.Query().Has("overwrite")
+	err := s.putManifest(w, r)
+	if errors.Is(err, oci.ErrDenied) && recheckAuthorization(r) == nil {
+		return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)
+	}
+	return err
+}
+
+// tagsThatMustNotMove returns those of tags that r may create, but not move.
+func (s *server) tagsThatMustNotMove(r *http.Request, repo string, tags []string) []string {
+	if requestStateFrom(r).keepsExistingTags {
+		return tags
+	}
+	return s.immutableTags(repo, tags)
+}

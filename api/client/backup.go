@@ -1,0 +1,120 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/url"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const (
+	backupPath  = apiPrefix + "/backup"
+	restorePath = apiPrefix + "/restore"
+)
+
+// Backup returns a tar archive of the metadata, and optionally of the blobs. The caller
+// closes it. The metadata is the last entry, so an archive without it is incomplete. Only
+// ctx bounds the transfer.
+func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
+	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: switchQuery("blobs", withBlobs)})
+}
+
+// BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
+// be read. The archive's admin.BackupReport says what it lacks. known may be nil; it has a line
+// "DIGEST SIZE" for each blob to omit, in the order of the digests. A node of an earlier
+// release ignores known, and answers as to Backup.
+func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
+	query := url.Values{"best-effort": {""}}
+	if withBlobs {
+		query.Set("blobs", "")
+	}
+	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known})
+}
+
+// Restore loads an archive from Backup into a mesh that has no repositories. It replaces
+// the accounts too, so the client's own may stop working. Only ctx bounds the transfer.
+func (c *Client) Restore(ctx context.Context, archive io.Reader) (admin.Restored, error) {
+	return c.restore(ctx, archive, false)
+}
+
+// RestoreBestEffort is like Restore, but accepts an archive that lacks blobs, and skips
+// damaged ones. A truncated archive is still refused.
+func (c *Client) RestoreBestEffort(ctx context.Context, archive io.Reader) (admin.Restored, error) {
+	return c.restore(ctx, archive, true)
+}
+
+func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bool) (restored admin.Restored, _ error) {
+	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: switchQuery("best-effort", isBestEffort), body: io.NopCloser(archive)})
+	if err != nil {
+		return restored, err
+	}
+	defer body.Close()
+	if json.NewDecoder(io.LimitReader(body, maxResponseSize)).Decode(&restored) != nil {
+		return restored, c.notFlotillaError()
+	}
+	return restored, nil
+}
+
+// ExistingTags returns the tags that a restore of repo would find, or an error if repo cannot
+// be restored. A node of an earlier release answers with status 404.
+func (c *Client) ExistingTags(ctx context.Context, repo string) (all []admin.ExistingTag, _ error) {
+	for query := (url.Values{"repo": {repo}}); ; {
+		page, err := callJSON[admin.ExistingTags](ctx, c, request{method: http.MethodGet, path: restorePath + "/tags", query: query})
+		all = append(all, page.Tags...)
+		if err != nil || !page.More || len(page.Tags) == 0 {
+			return all, err
+		}
+		query.Set("last", page.Tags[len(page.Tags)-1].Tag)
+	}
+}
+
+// RestoreBlob stores content as the blob d of repo. Only ctx bounds the transfer.
+func (c *Client) RestoreBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error {
+	query := url.Values{"repo": {repo}, "digest": {d.String()}}
+	return c.callWithoutTimeout(ctx, request{method: http.MethodPut, path: restorePath + "/blob", query: query, body: io.NopCloser(content)})
+}
+
+// RelinkBlob is like RestoreBlob, with the bytes that the mesh still has. It fails if no
+// reachable member has them.
+func (c *Client) RelinkBlob(ctx context.Context, repo string, d digest.Digest) error {
+	query := url.Values{"repo": {repo}, "digest": {d.String()}}
+	return c.callWithoutTimeout(ctx, request{method: http.MethodPost, path: restorePath + "/blob", query: query})
+}
+
+// RestoredManifest is a manifest for RestoreManifest.
+type RestoredManifest struct {
+	Digest    digest.Digest
+	MediaType string
+	Body      []byte
+	Tag       string // optional
+	// Overwrite allows Tag to move, unless it is immutable. A tag that may not move gives
+	// status 409.
+	Overwrite bool
+}
+
+// RestoreManifest stores a manifest in repo, which must have its blobs.
+func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredManifest) error {
+	query := nonEmptyQuery(map[string]string{"repo": repo, "ref": m.Digest.String(), "tag": m.Tag})
+	if m.Overwrite {
+		query.Set("overwrite", "")
+	}
+	return c.callWithoutTimeout(ctx, request{
+		method: http.MethodPut, path: restorePath + "/manifest", query: query, body: bytes.NewReader(m.Body), contentType: m.MediaType,
+	})
+}
+
+// callWithoutTimeout sends a request that may wait for blobs to be copied, and whose response
+// has no body.
+func (c *Client) callWithoutTimeout(ctx context.Context, r request) error {
+	body, err := c.callStream(ctx, r)
+	if err != nil {
+		return err
+	}
+	return body.Close()
+}

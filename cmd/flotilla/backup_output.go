@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+)
+
+// maxListedBlobs limits the missing blobs in text output. --json lists more.
+const maxListedBlobs = 100
+
+// describeContents returns a phrase such as "2.0 KiB of metadata and 3 blobs (1.5 MiB)".
+func describeContents(s archive.Summary) string {
+	if s.Blobs == 0 {
+		return fmt.Sprintf("%s of metadata, no blobs", formatSize(s.Metadata))
+	}
+	return fmt.Sprintf("%s of metadata and %s (%s)", formatSize(s.Metadata), pluralize(s.Blobs, "blob"), formatSize(s.Bytes))
+}
+
+// printGaps warns of what a backup lacks. It prints nothing for a current and complete one.
+func printGaps(out io.Writer, s archive.Summary) {
+	if s.Stale {
+		fmt.Fprintf(out, "warning: the node reached no leader, so the backup may be behind: it has all changes until %s UTC (%s ago), and may lack later ones\n",
+			s.CurrentAsOf.UTC().Format(time.DateTime), max(0, time.Since(s.CurrentAsOf)).Round(time.Second))
+	}
+	if s.Lost > 0 {
+		fmt.Fprintf(out, "warning: the backup lacks %s that the mesh had already lost\n", pluralize(s.Lost, "blob"))
+	}
+	printMissing(out, s.Missing, s.MissingTotal)
+}
+
+// printMissing prints a line for each of the first blobs, and counts the rest of total.
+func printMissing(out io.Writer, blobs []admin.MissingBlob, total int) {
+	blobs = blobs[:min(len(blobs), maxListedBlobs)]
+	for _, m := range blobs {
+		name := m.Digest.String()
+		if m.Repository != "" {
+			name = m.Repository + "@" + name
+		}
+		fmt.Fprintln(out, "missing:", printable(name+": "+m.Reason))
+	}
+	if total > len(blobs) {
+		fmt.Fprintf(out, "missing: %d more; see --json\n", total-len(blobs))
+	}
+}
+
+// printable quotes text from a backup if it has characters that a terminal would interpret.
+func printable(text string) string {
+	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return strconv.Quote(text)
+	}
+	return text
+}

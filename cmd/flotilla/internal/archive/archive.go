@@ -1,0 +1,122 @@
+package archive
+
+import (
+	"archive/tar"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxReportSize bounds the report of an archive, in bytes. It has room for admin.MaxMissingBlobs.
+const maxReportSize = 16 << 20
+
+// errDamaged means that the content of a blob does not match its digest.
+var errDamaged = errors.New("its content does not match its digest")
+
+// Summary describes the contents of a backup.
+type Summary struct {
+	Blobs    int   `json:"blobs"`
+	Bytes    int64 `json:"bytes"` // total size of the blobs
+	Metadata int64 `json:"metadataBytes"`
+	// BackupReport is the node's report, plus the damaged blobs that a check has found.
+	admin.BackupReport
+}
+
+// IsComplete reports whether the backup has every blob that it was meant to have.
+func (s Summary) IsComplete() bool { return s.MissingTotal == 0 }
+
+func (s *Summary) addMissing(d digest.Digest, reason string) {
+	if s.MissingTotal++; len(s.Missing) < admin.MaxMissingBlobs {
+		s.Missing = append(s.Missing, admin.MissingBlob{Digest: d, Reason: reason})
+	}
+}
+
+// Check reads an archive to its end and verifies the digests of its blobs. It returns an error for
+// a truncated archive; missing and damaged blobs are in the summary. onBlob is called for each blob.
+func Check(r io.Reader, onBlob func()) (Summary, error) {
+	return readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
+		if d == "" {
+			_, err := io.Copy(io.Discard, content)
+			return err
+		}
+		onBlob()
+		return copyVerified(io.Discard, content, d)
+	})
+}
+
+// copyVerified copies a blob, and returns errDamaged unless it has the digest d.
+func copyVerified(w io.Writer, content io.Reader, d digest.Digest) error {
+	verifier := d.Verifier()
+	if _, err := io.Copy(io.MultiWriter(w, verifier), content); err != nil {
+		return err
+	}
+	if !verifier.Verified() {
+		return errDamaged
+	}
+	return nil
+}
+
+// entryVisitor receives a blob of an archive, or the metadata if d is empty. It need not read
+// content. If it returns errDamaged, the blob counts as missing.
+type entryVisitor func(d digest.Digest, size int64, content io.Reader) error
+
+// readEntries passes the blobs and the metadata to visit, and checks that the metadata comes last.
+func readEntries(r io.Reader, visit entryVisitor) (s Summary, err error) {
+	var damaged []digest.Digest
+	for entries := tar.NewReader(r); ; {
+		header, err := entries.Next()
+		switch {
+		case err == io.EOF && s.Metadata == 0:
+			return s, errors.New("not a complete backup: its last entry, the metadata, is missing")
+		case err == io.EOF:
+			s.addUnreported(damaged)
+			return s, nil
+		case err != nil:
+		case s.Metadata > 0:
+			return s, errors.New("not a backup: entries follow the metadata")
+		case header.Name == admin.BackupReportEntry:
+			err = json.NewDecoder(io.LimitReader(entries, maxReportSize)).Decode(&s.BackupReport)
+		case header.Name == admin.BackupIncompleteEntry && s.IsComplete():
+			return s, errors.New("not a complete backup: it lacks blobs, and the report that names them")
+		case header.Name == admin.BackupMetadataEntry, header.Name == admin.BackupIncompleteEntry:
+			s.Metadata, err = header.Size, visit("", header.Size, entries)
+		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
+			var d digest.Digest
+			if d, err = oci.ParseDigest(strings.Replace(strings.TrimPrefix(header.Name, admin.BackupBlobsPrefix), "/", ":", 1)); err != nil {
+				return s, fmt.Errorf("not a backup: the entry %.200q is not a blob", header.Name)
+			}
+			if err = visit(d, header.Size, entries); errors.Is(err, errDamaged) {
+				damaged, err = append(damaged, d), nil
+			} else {
+				s.Blobs, s.Bytes = s.Blobs+1, s.Bytes+header.Size
+			}
+		}
+		if errors.Is(err, io.ErrUnexpectedEOF) {
+			err = fmt.Errorf("not a complete backup: it ends early: %w", err)
+		}
+		if err != nil {
+			return s, err
+		}
+	}
+}
+
+// addUnreported adds the damaged blobs that the report does not name. The node reports those whose
+// source failed halfway.
+func (s *Summary) addUnreported(damaged []digest.Digest) {
+	isReported := make(map[digest.Digest]bool, len(s.Missing))
+	for _, m := range s.Missing {
+		isReported[m.Digest] = true
+	}
+	for _, d := range damaged {
+		if !isReported[d] {
+			s.addMissing(d, errDamaged.Error())
+		}
+	}
+}

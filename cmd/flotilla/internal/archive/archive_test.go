@@ -1,0 +1,217 @@
+package archive
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// metadataOf returns a snapshot stream in the released format, which links these blobs.
+func metadataOf(blobs []string) []byte {
+	var keys []string
+	for _, blob := range blobs {
+		sum := sha256.Sum256([]byte(blob))
+		keys = append(keys, "\x20\x01"+string(sum[:])+"lapp")
+	}
+	slices.Sort(keys)
+	stream := []byte("flotilla\x01\x04\x00\x00\x00\x00")
+	for _, key := range keys {
+		stream = append(append(append(stream, byte(len(key))), key...), 0)
+	}
+	stream = binary.BigEndian.AppendUint64(append(stream, 0), uint64(len(keys)))
+	sum := sha256.Sum256(stream)
+	return append(stream, sum[:]...)
+}
+
+// archiveOf returns an archive with the blobs sent, whose metadata needs the blobs linked. Both are
+// lists of words.
+func archiveOf(sent, linked string, report admin.BackupReport) []byte {
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	add := func(name string, content []byte) {
+		must(0, w.WriteHeader(&tar.Header{Name: name, Size: int64(len(content))}))
+		must(w.Write(content))
+	}
+	for _, blob := range strings.Fields(sent) {
+		add("blobs/sha256/"+digest.FromString(blob).Encoded(), []byte(blob))
+	}
+	add(admin.BackupReportEntry, must(json.Marshal(report)))
+	name := admin.BackupMetadataEntry
+	if report.MissingTotal > 0 {
+		name = admin.BackupIncompleteEntry
+	}
+	add(name, metadataOf(strings.Fields(linked)))
+	must(0, w.Close())
+	return out.Bytes()
+}
+
+func lacking(blob string) admin.BackupReport {
+	return admin.BackupReport{MissingTotal: 1, Missing: []admin.MissingBlob{{Digest: digest.FromString(blob)}}}
+}
+
+// testDirectory is a locked backup directory whose clock runs backwards.
+type testDirectory struct {
+	*Directory
+	t   *testing.T
+	now time.Time
+}
+
+func newTestDirectory(t *testing.T) *testDirectory {
+	d := &testDirectory{must(LockDirectory(filepath.Join(t.TempDir(), "backups"), "mesh")), t, time.Now()}
+	t.Cleanup(func() { d.Close() })
+	return d
+}
+
+func (d *testDirectory) add(sent, linked string, report admin.BackupReport) Added {
+	d.now = d.now.Add(-time.Hour)
+	return must(d.Add(bytes.NewReader(archiveOf(sent, linked, report)), d.now))
+}
+
+func (d *testDirectory) wantBlobs(want string) {
+	d.t.Helper()
+	var got []string
+	must(0, d.walkBlobs(func(blob digest.Digest, _ int64) error {
+		got = append(got, string(must(os.ReadFile(blobPath(d.path, blob)))))
+		return nil
+	}))
+	if slices.Sort(got); strings.Join(got, " ") != want {
+		d.t.Errorf("the directory has the blobs %q, want %q", got, want)
+	}
+}
+
+// TestTruncatedArchive: wherever a stream ends before its metadata does, no reader accepts it, and
+// the directory gains only whole blobs.
+func TestTruncatedArchive(t *testing.T) {
+	whole := archiveOf("one", "one", admin.BackupReport{})
+	end := bytes.Index(whole, []byte("flotilla")) + len(metadataOf([]string{"one"}))
+	d, file := newTestDirectory(t), filepath.Join(t.TempDir(), "cut.tar")
+	for _, n := range []int{0, 100, 512, 514, 1024, 2048, 2560, end - 1} {
+		must(0, os.WriteFile(file, whole[:n], 0o600))
+		f := must(os.Open(file))
+		_, openErr := OpenFile(f)
+		f.Close()
+		_, checkErr := Check(bytes.NewReader(whole[:n]), func() {})
+		_, addErr := d.Add(bytes.NewReader(whole[:n]), d.now)
+		if openErr == nil || checkErr == nil || addErr == nil {
+			t.Errorf("after %d bytes: %v, %v, %v", n, openErr, checkErr, addErr)
+		}
+		if n <= 514 {
+			d.wantBlobs("")
+		}
+	}
+	d.wantBlobs("one")
+	if _, err := OpenSnapshot(d.path, ""); err == nil {
+		t.Error("an interrupted backup left a snapshot")
+	}
+}
+
+func TestDamagedBlobs(t *testing.T) {
+	damaged := bytes.Replace(archiveOf("first second", "first second", admin.BackupReport{}), []byte("second"), []byte("SECOND"), 1)
+	if s := must(Check(bytes.NewReader(damaged), func() {})); s.Blobs != 1 || s.MissingTotal != 1 {
+		t.Errorf("checked: %+v", s)
+	}
+	d := newTestDirectory(t)
+	incomplete := must(d.Add(bytes.NewReader(damaged), d.now))
+	if incomplete.IsComplete() || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+		t.Error("a snapshot with a damaged blob counts as complete")
+	}
+	d.wantBlobs("first")
+	d.add("second", "first second", admin.BackupReport{})
+	if !must(OpenSnapshot(d.path, incomplete.Snapshot)).Summary.IsComplete() {
+		t.Error("a later backup did not complete the snapshot")
+	}
+
+	must(0, os.WriteFile(blobPath(d.path, digest.FromString("first")), []byte("FIRST"), 0o600))
+	if removed := must(d.RemoveDamaged(t.Context())); len(removed) != 1 || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+		t.Errorf("removed %v", removed)
+	}
+	d.wantBlobs("second")
+}
+
+func TestPrune(t *testing.T) {
+	d := newTestDirectory(t)
+	d.add("a b", "a b", admin.BackupReport{})
+	good := d.add("c", "b c deleted", admin.BackupReport{})
+	d.add("d", "d", admin.BackupReport{Stale: true})
+	newest := d.add("e", "e f", lacking("f"))
+	if pruned := must(d.Prune(1)); pruned != (Pruned{Snapshots: 1, Blobs: 1, Bytes: 1}) {
+		t.Errorf("pruned %+v", pruned)
+	}
+	d.wantBlobs("b c d e")
+	if name := must(OpenSnapshot(d.path, "")).Name; name != newest.Snapshot {
+		t.Errorf("the newest snapshot is %s, want %s", name, newest.Snapshot)
+	}
+	var out bytes.Buffer
+	snapshot := must(OpenSnapshot(d.path, good.Snapshot))
+	must(0, snapshot.WriteArchive(&out))
+	if s := must(Check(&out, func() {})); s.Blobs != 2 || !snapshot.Summary.IsComplete() {
+		t.Errorf("the last good snapshot: %+v, as an archive %+v", snapshot.Summary, s)
+	}
+
+	last := d.add("g", "g", admin.BackupReport{})
+	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, last.Snapshot, metadataFile), 20))
+	if _, err := d.Prune(1); err == nil {
+		t.Error("pruned although the kept snapshot is damaged")
+	}
+	d.wantBlobs("b c d e g")
+}
+
+func TestLockDirectory(t *testing.T) {
+	d := newTestDirectory(t)
+	wantRefusal := func(path, mesh, want string) {
+		t.Helper()
+		if _, err := LockDirectory(path, mesh); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	wantRefusal(d.path, "mesh", "another backup is writing")
+	leftover := filepath.Join(d.path, tempDir, "file1")
+	must(0, os.WriteFile(leftover, nil, 0o600))
+	d.Close()
+	wantRefusal(d.path, "replacement", "holds backups of the mesh mesh")
+	d.Directory = must(LockDirectory(d.path, "mesh"))
+	if _, err := os.Stat(leftover); err == nil {
+		t.Error("the file of an interrupted run is still there")
+	}
+
+	dataDir := t.TempDir()
+	must(0, os.Mkdir(filepath.Join(dataDir, "blobs"), 0o700))
+	wantRefusal(dataDir, "mesh", "is not a backup directory")
+	if entries := must(os.ReadDir(dataDir)); len(entries) != 1 {
+		t.Errorf("the refused directory has %v", entries)
+	}
+}
+
+func TestPlanTags(t *testing.T) {
+	backup := map[string]digest.Digest{"deleted": "old", "fixed": "old", "moved": "old", "same": "old"}
+	existing := []admin.ExistingTag{
+		{Tag: "fixed", Digest: "new", Immutable: true}, {Tag: "moved", Digest: "new"}, {Tag: "newer", Digest: "new"}, {Tag: "same", Digest: "old", Immutable: true},
+	}
+	for overwrite, want := range map[bool][]TagAction{
+		false: {TagCreate, TagImmutable, TagKeep, TagUnchanged},
+		true:  {TagCreate, TagImmutable, TagMove, TagUnchanged},
+	} {
+		if plan := planTags(backup, existing, overwrite); !slices.EqualFunc(plan, want, func(tag TagRestore, a TagAction) bool { return tag.Action == a }) {
+			t.Errorf("overwrite %t: %v", overwrite, plan)
+		}
+	}
+}

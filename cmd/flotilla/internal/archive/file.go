@@ -1,0 +1,66 @@
+package archive
+
+import (
+	"io"
+	"io/fs"
+	"os"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Source is a backup whose parts can be read in any order. File and Snapshot implement it.
+type Source interface {
+	// OpenMetadata returns the snapshot stream of the metadata.
+	OpenMetadata() (io.ReadCloser, error)
+	// OpenBlob returns the unverified content of d, or fs.ErrNotExist.
+	OpenBlob(d digest.Digest) (io.ReadCloser, error)
+	// HasBlob reports whether OpenBlob would find d.
+	HasBlob(d digest.Digest) bool
+}
+
+// File is an archive in a file.
+type File struct {
+	Summary Summary // from the headers and the report; damaged blobs are not detected
+	file    *os.File
+	entries map[digest.Digest]fileRange // the metadata is under ""
+}
+
+type fileRange struct{ offset, size int64 }
+
+// OpenFile indexes the archive in f, which must be at its beginning and stay open. It reads only the
+// headers, so it is fast for an archive of any size.
+func OpenFile(f *os.File) (_ *File, err error) {
+	a := &File{file: f, entries: map[digest.Digest]fileRange{}}
+	a.Summary, err = readEntries(f, func(d digest.Digest, size int64, _ io.Reader) error {
+		offset, err := f.Seek(0, io.SeekCurrent) // package tar does not read ahead
+		a.entries[d] = fileRange{offset, size}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range a.Summary.Missing { // such an entry is padded with zeros
+		if m.Digest != "" {
+			delete(a.entries, m.Digest)
+		}
+	}
+	return a, nil
+}
+
+// OpenMetadata implements Source.
+func (a *File) OpenMetadata() (io.ReadCloser, error) { return a.OpenBlob("") }
+
+// OpenBlob implements Source.
+func (a *File) OpenBlob(d digest.Digest) (io.ReadCloser, error) {
+	entry, ok := a.entries[d]
+	if !ok {
+		return nil, fs.ErrNotExist
+	}
+	return io.NopCloser(io.NewSectionReader(a.file, entry.offset, entry.size)), nil
+}
+
+// HasBlob implements Source.
+func (a *File) HasBlob(d digest.Digest) bool {
+	_, ok := a.entries[d]
+	return ok
+}

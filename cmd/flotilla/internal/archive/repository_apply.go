@@ -1,0 +1,172 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"net/http"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Apply restores the repository in the order of a push: each manifest after what it references,
+// and the tags last. So a tag never names an incomplete image, and it has its signatures. Content
+// that cannot be restored goes into Failed, and its tags get TagSkip. After an error, a new plan
+// completes the restore. onProgress receives the number of blobs and manifests that are done.
+func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)) error {
+	for _, d := range slices.Concat(slices.Sorted(maps.Keys(r.backup.Manifests)), slices.Sorted(maps.Keys(r.backup.Blobs))) {
+		if err := r.restoreContent(ctx, d); err != nil {
+			return err
+		}
+		onProgress(len(r.isRestored))
+	}
+	for i := range r.Tags {
+		if err := r.restoreTag(ctx, &r.Tags[i]); err != nil {
+			return fmt.Errorf("restore the tag %s: %w", r.Tags[i].Tag, err)
+		}
+	}
+	return nil
+}
+
+// unrestorableError is the reason why one blob or manifest cannot be restored. Other errors end the
+// restore, because they would affect all that follows.
+type unrestorableError struct{ error }
+
+// errLacksPart means that a manifest references content that could not be restored.
+var errLacksPart = errors.New("a part of the image is missing")
+
+// restoreContent restores d once, as a blob, as a manifest or as both, and records the outcome. A
+// digest that the backup's repository lacks, such as a foreign layer, counts as restored.
+func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest) (err error) {
+	_, isBlob := r.backup.Blobs[d]
+	_, isManifest := r.backup.Manifests[d]
+	if _, isTried := r.isRestored[d]; isTried || !isBlob && !isManifest {
+		return nil
+	}
+	r.isRestored[d] = false // ends a cycle, which only a forged backup can have
+	if isBlob {
+		err = r.restoreBlob(ctx, d)
+	}
+	if isManifest && err == nil {
+		err = r.restoreManifest(ctx, d)
+	}
+	switch {
+	case err == nil:
+		r.isRestored[d] = true
+	case errors.As(err, new(unrestorableError)):
+		r.Failed = append(r.Failed, admin.MissingBlob{Digest: d, Reason: err.Error()})
+	case !errors.Is(err, errLacksPart):
+		return err
+	}
+	return nil
+}
+
+// restoreBlob uploads d, unless the mesh still has its bytes.
+func (r *RepositoryRestore) restoreBlob(ctx context.Context, d digest.Digest) error {
+	relinkErr := r.mesh.RelinkBlob(ctx, r.Repository, d)
+	if relinkErr == nil {
+		return nil
+	}
+	content, err := r.source.OpenBlob(d)
+	if errors.Is(err, fs.ErrNotExist) {
+		if status := client.StatusCode(relinkErr); status == http.StatusNotFound {
+			return unrestorableError{errors.New("neither the backup nor the mesh has this blob")}
+		} else if status == http.StatusServiceUnavailable || status == http.StatusBadRequest {
+			return unrestorableError{fmt.Errorf("the backup lacks this blob, and the mesh cannot supply it now: %w", relinkErr)}
+		}
+		err = relinkErr
+	}
+	if err == nil {
+		defer content.Close()
+		err = r.mesh.RestoreBlob(ctx, r.Repository, d, content)
+	}
+	if refusal := (*client.Error)(nil); errors.As(err, &refusal) && refusal.Code == oci.ErrDigestInvalid.Code {
+		return unrestorableError{errors.New("this blob is damaged in the backup")}
+	}
+	if err != nil {
+		return fmt.Errorf("restore the blob %s: %w", d, err)
+	}
+	return nil
+}
+
+// restoreManifest stores the manifest d without a tag, after everything that it references.
+func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest) error {
+	lacksPart := false
+	for _, part := range r.backup.Manifests[d].References {
+		if err := r.restoreContent(ctx, part); err != nil {
+			return err
+		}
+		isRestored, isTried := r.isRestored[part]
+		lacksPart = lacksPart || isTried && !isRestored
+	}
+	if lacksPart {
+		return errLacksPart
+	}
+	m, err := r.readManifest(d)
+	if err != nil {
+		return err
+	}
+	switch err := r.mesh.RestoreManifest(ctx, r.Repository, m); {
+	case client.StatusCode(err) == http.StatusBadRequest:
+		return unrestorableError{fmt.Errorf("the mesh refuses this manifest: %w", err)}
+	case err != nil:
+		return fmt.Errorf("restore the manifest %s: %w", d, err)
+	}
+	return nil
+}
+
+// readManifest returns the manifest d from the metadata or, if it is too large for that, from the
+// backup's blobs.
+func (r *RepositoryRestore) readManifest(d digest.Digest) (client.RestoredManifest, error) {
+	stored := r.backup.Manifests[d]
+	m := client.RestoredManifest{Digest: d, MediaType: stored.MediaType, Body: stored.Body}
+	if m.Body != nil {
+		return m, nil
+	}
+	content, err := r.source.OpenBlob(d)
+	if errors.Is(err, fs.ErrNotExist) {
+		return m, unrestorableError{errors.New("this large manifest is stored as a blob, which the backup lacks")}
+	}
+	if err != nil {
+		return m, err
+	}
+	defer content.Close()
+	var body bytes.Buffer
+	if err = copyVerified(&body, io.LimitReader(content, oci.MaxManifest), d); errors.Is(err, errDamaged) {
+		err = unrestorableError{errors.New("this manifest is damaged in the backup")}
+	}
+	m.Body = body.Bytes()
+	return m, err
+}
+
+// restoreTag carries out the tag's action, and changes it to what has happened.
+func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) error {
+	if tag.Action == TagKeep || tag.Action == TagImmutable {
+		return nil
+	}
+	if !r.isRestored[tag.Digest] {
+		tag.Action = TagSkip
+	}
+	if tag.Action != TagCreate && tag.Action != TagMove {
+		return nil
+	}
+	m, err := r.readManifest(tag.Digest)
+	if err != nil {
+		return err
+	}
+	m.Tag, m.Overwrite = tag.Tag, tag.Action == TagMove
+	err = r.mesh.RestoreManifest(ctx, r.Repository, m)
+	if client.StatusCode(err) == http.StatusConflict { // it was pushed, or became immutable, after the plan was made
+		tag.Action, err = TagKeep, nil
+	}
+	return err
+}

@@ -1,0 +1,31 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// OpenUncached is like Open, but leaves a copy neither on this node nor on the zone head. It is for
+// readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
+// that gossip reports as down are not asked, because each blob would wait for their timeouts.
+func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	f, size, err := b.local.Open(ctx, d)
+	if !errors.Is(err, oci.ErrBlobUnknown) {
+		return f, size, err
+	}
+	dl := b.newDownload(d, false)
+	for _, n := range b.members.Ring().Nodes() {
+		if b.members.Down(n.ID) {
+			dl.tried[n.ID] = true
+		}
+	}
+	if f, size, err = dl.openProxyReader(ctx); err != nil {
+		return nil, 0, asOCIError(err)
+	}
+	return f, size, nil
+}

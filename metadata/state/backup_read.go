@@ -1,0 +1,125 @@
+package state
+
+import (
+	"bytes"
+	"io"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// The functions in this file read a backup without a database. Each verifies the whole stream
+// before it returns anything.
+
+// BackupBlob is a blob that a backup's metadata needs.
+type BackupBlob struct {
+	Digest digest.Digest
+	Lost   bool // the mesh had recorded that no member holds it
+}
+
+// BackupRepository is one repository of a backup.
+type BackupRepository struct {
+	Tags      map[string]digest.Digest
+	Manifests map[digest.Digest]BackupManifest
+	Blobs     map[digest.Digest]int64 // sizes of the linked blobs
+}
+
+// BackupManifest is a manifest of a backup.
+type BackupManifest struct {
+	MediaType  string
+	Body       []byte          // nil if the body is a blob under the manifest's digest
+	References []digest.Digest // blobs and child manifests; the repository may lack some
+}
+
+// ReadBackupBlobs returns the blobs that State.Wanted would list after a restore of the stream.
+func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
+	err = scanStream(stream, []byte{keyDigest}, func(key, _ []byte) error {
+		n := rawDigestLen(key)
+		if n == 0 || n == len(key) {
+			return ErrRecord
+		}
+		d, kind := formatDigest(key[:n]), key[n]
+		isListed := len(blobs) > 0 && blobs[len(blobs)-1].Digest == d
+		switch {
+		case !isListed && (kind == kindLink || kind == kindBodyBlob):
+			blobs = append(blobs, BackupBlob{Digest: d})
+		case isListed && kind == kindLost: // sorts after the other kinds
+			blobs[len(blobs)-1].Lost = true
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return blobs, nil
+}
+
+// ReadBackupRepository returns the repository repo of the stream. Its maps are empty if the backup
+// has no such repository.
+func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
+	r := BackupRepository{Tags: map[string]digest.Digest{}, Manifests: map[digest.Digest]BackupManifest{}, Blobs: map[digest.Digest]int64{}}
+	if err := scanStream(stream, repoPrefix(repo), r.addRecord); err != nil {
+		return BackupRepository{}, err
+	}
+	return r, nil
+}
+
+// addRecord decodes a record whose key lacks the repository's prefix. Indexes are skipped, because
+// storing the manifests again rebuilds them.
+func (r BackupRepository) addRecord(key, value []byte) error {
+	if len(key) == 0 {
+		return ErrRecord
+	}
+	var d digest.Digest
+	var err error
+	switch key[0] {
+	case kindTag:
+		d = formatDigest(value)
+		r.Tags[string(key[1:])] = d
+	case kindLink:
+		var l linkRecord
+		d = formatDigest(key[1:])
+		l, err = decodeLink(value)
+		r.Blobs[d] = l.size
+	case kindManifest:
+		d = formatDigest(key[1:])
+		r.Manifests[d], err = decodeBackupManifest(value)
+	default:
+		return nil
+	}
+	if d == "" {
+		return ErrRecord
+	}
+	return err
+}
+
+func decodeBackupManifest(value []byte) (BackupManifest, error) {
+	record, err := decodeManifest(value)
+	if err != nil {
+		return BackupManifest{}, err
+	}
+	m := BackupManifest{MediaType: record.mediaType}
+	if record.inline {
+		m.Body = bytes.Clone(record.body)
+	}
+	refs, err := decodeManifestRefs(record.refs)
+	for _, ref := range refs.refs {
+		m.References = append(m.References, formatDigest([]byte(ref)))
+	}
+	return m, err
+}
+
+// scanStream is like scanPrefix for a snapshot stream. The records are unverified until it returns
+// nil.
+func scanStream(stream io.Reader, prefix []byte, fn func(rest, value []byte) error) error {
+	d, err := newStreamDecoder(stream)
+	for err == nil {
+		var key, value []byte
+		if key, value, err = d.nextRecord(); err == io.EOF {
+			return nil
+		}
+		if rest, ok := bytes.CutPrefix(key, prefix); ok {
+			err = fn(rest, value)
+		}
+	}
+	return err
+}

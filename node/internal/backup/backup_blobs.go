@@ -1,0 +1,209 @@
+package backup
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// blobLister lists the blobs of a snapshot in the order of their digests; metadata.Backup
+// implements it.
+type blobLister interface {
+	Wanted(after digest.Digest, n int) ([]metadata.Want, error)
+}
+
+// allBlobs yields every blob of the snapshot. It ends after an error.
+func allBlobs(snapshot blobLister) iter.Seq2[metadata.Want, error] {
+	return func(yield func(metadata.Want, error) bool) {
+		for after := digest.Digest(""); ; {
+			page, err := snapshot.Wanted(after, 1000)
+			if err != nil {
+				yield(metadata.Want{}, err)
+			}
+			if err != nil || len(page) == 0 {
+				return
+			}
+			for _, blob := range page {
+				if !yield(blob, nil) {
+					return
+				}
+			}
+			after = page[len(page)-1].Digest
+		}
+	}
+}
+
+// matchKnownBlobs reports for each blob of the snapshot whether known lists it with the right size.
+// Both lists are sorted and are merged as they are read, so a client's list takes no memory. The
+// result ends where known does.
+func matchKnownBlobs(snapshot blobLister, known io.Reader) (isKnown []bool, _ error) {
+	lines := bufio.NewScanner(known)
+	var d, size string // the first line of known that does not sort before the current blob
+	for blob, err := range allBlobs(snapshot) {
+		if err != nil {
+			return nil, err
+		}
+		for d < blob.Digest.String() && lines.Scan() {
+			d, size, _ = strings.Cut(lines.Text(), " ")
+		}
+		if d < blob.Digest.String() {
+			break
+		}
+		isKnown = append(isKnown, d == blob.Digest.String() && size == strconv.FormatInt(blob.Size, 10))
+	}
+	for lines.Scan() { // an unread rest would make the server close the connection early
+	}
+	if err := lines.Err(); err != nil {
+		return nil, oci.ErrUnsupported.Because("the list of blobs to omit is incomplete or malformed").Wrap(err)
+	}
+	return isKnown, nil
+}
+
+func (w *archiveWriter) writeBlobs(ctx context.Context) error {
+	position := -1
+	for blob, err := range allBlobs(w.snapshot) {
+		switch position++; {
+		case err != nil:
+		case position < len(w.isKnown) && w.isKnown[position]:
+		case blob.Lost:
+			w.report.Lost++
+		default:
+			err = w.writeBlob(ctx, blob.Digest)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeBlob writes the entry of d, or reports d as missing. An entry that fails halfway is padded
+// with zeros, because its header has announced a size. Its digest then shows that it is damaged.
+func (w *archiveWriter) writeBlob(ctx context.Context, d digest.Digest) error {
+	source, size, err := openWithStallTimeout(ctx, w.cfg, d)
+	if err != nil {
+		if errors.Is(err, oci.ErrBlobUnknown) && w.isUnreferenced(ctx, d) {
+			w.cfg.Log.Info("a blob was deleted while the backup ran: no name refers to it any more", "digest", d)
+			return nil
+		}
+		return w.reportMissing(ctx, d, err)
+	}
+	defer source.Close()
+	if err := w.tar.WriteHeader(newHeader(admin.BackupBlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), size)); err != nil {
+		return err
+	}
+	verifier := d.Verifier() // a restore would refuse the whole backup for one damaged blob
+	written, err := io.CopyN(io.MultiWriter(w.tar, verifier), source, size)
+	switch {
+	case err != nil && source.readErr == nil: // the client has failed, not the source
+		return err
+	case err == nil && verifier.Verified():
+		return nil
+	case err == nil:
+		err = oci.ErrUnavailable.Because("this node's copy of %s was damaged: repeat the backup, which then takes another copy", d).Wrap(w.cfg.Disk.Check(ctx, d))
+	}
+	if err := w.reportMissing(ctx, d, err); err != nil {
+		return err
+	}
+	_, err = io.CopyN(w.tar, zeroReader{}, size-written)
+	return err
+}
+
+// isUnreferenced reports whether the current metadata proves that nothing references d.
+func (w *archiveWriter) isUnreferenced(ctx context.Context, d digest.Digest) bool {
+	if w.report.Stale || w.cfg.Catalog.Sync(ctx) != nil {
+		return false
+	}
+	referenced, err := w.cfg.Catalog.Referenced([]digest.Digest{d})
+	return err == nil && !referenced[0]
+}
+
+// reportMissing adds d to the report. It returns an error if the backup must end instead.
+func (w *archiveWriter) reportMissing(ctx context.Context, d digest.Digest, cause error) error {
+	if !w.isBestEffort || ctx.Err() != nil {
+		return fmt.Errorf("%s: %w", d, cause)
+	}
+	if w.report.MissingTotal++; len(w.report.Missing) == admin.MaxMissingBlobs {
+		return nil
+	}
+	w.cfg.Log.Warn("a blob is missing from the backup", "digest", d, "error", cause)
+	missing := admin.MissingBlob{Digest: d, Reason: "the node could not read it; see its log"}
+	if known := (*oci.Error)(nil); errors.Is(cause, oci.ErrBlobUnknown) {
+		missing.Reason = "no member has it"
+	} else if errors.As(cause, &known) { // other errors may name paths and addresses
+		missing.Reason = known.Message
+	}
+	if repos, _ := w.cfg.Catalog.Linking(d, "", 1); len(repos) > 0 { // only a hint for the operator
+		missing.Repository = repos[0]
+	}
+	w.report.Missing = append(w.report.Missing, missing)
+	return nil
+}
+
+// blobSource reads a blob, and fails when it stalls. A pull waits minutes for a source to return,
+// which a backup cannot afford for each blob. Time between reads does not count, so a slow client
+// causes no timeout.
+type blobSource struct {
+	content io.ReadCloser
+	timeout time.Duration
+	stalled *time.Timer // cancels the context of content; runs only while a call waits
+	cancel  context.CancelCauseFunc
+	cause   func() error // why the context of content has ended, or nil
+	readErr error        // the error of the last Read, including io.EOF
+}
+
+func openWithStallTimeout(ctx context.Context, cfg Config, d digest.Digest) (_ *blobSource, size int64, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	s := &blobSource{timeout: cfg.StallTimeout, cancel: cancel, cause: func() error { return context.Cause(ctx) }}
+	s.stalled = time.AfterFunc(s.timeout, func() { cancel(oci.ErrUnavailable.Because("no member sent a byte of it for %s", s.timeout)) })
+	s.content, size, err = cfg.Blobs.OpenUncached(ctx, d)
+	if err = s.endWait(err); err != nil {
+		cancel(nil)
+		return nil, 0, err
+	}
+	return s, size, nil
+}
+
+// endWait stops the timer, and returns the error of a call, or the stall that caused it.
+func (s *blobSource) endWait(err error) error {
+	s.stalled.Stop()
+	if cause := s.cause(); err != nil && cause != nil {
+		return cause
+	}
+	return err
+}
+
+// Read implements io.Reader.
+func (s *blobSource) Read(p []byte) (int, error) {
+	s.stalled.Reset(s.timeout)
+	n, err := s.content.Read(p)
+	s.readErr = s.endWait(err)
+	return n, s.readErr
+}
+
+// Close implements io.Closer.
+func (s *blobSource) Close() error {
+	defer s.cancel(nil)
+	return s.content.Close()
+}
+
+// zeroReader is an endless stream of zeros.
+type zeroReader struct{}
+
+// Read implements io.Reader.
+func (zeroReader) Read(p []byte) (int, error) {
+	clear(p)
+	return len(p), nil
+}
