@@ -10,6 +10,7 @@ set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 cd "$root"
+unset FLOTILLA_STOP_DELAY # lib.sh sets it for nodes, but the tests of the settings expect the default
 
 repeat_all() {
   local runs=${REPEAT_RUNS:-10} run core load=idle
