@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-zones faults-status faults-mutants lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-zones faults-status faults-mutants far-node lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -111,6 +111,9 @@ mirror-bench: ## measure pulls through a mirror beside the reference registry's 
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults.sh
+
+far-node: ## check that nodes 150 and 600 ms from the leader keep up with the log
+	@go test -run '^$$' -bench BenchmarkFarNode -benchtime 1x ./metadata
 
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)

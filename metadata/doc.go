@@ -17,6 +17,7 @@
 //	history.go             the history, tag details, and the account of a write
 //	writes.go              writes of manifests, tags, links and members
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
+//	writes_zones.go        waits until a change is stored in a second zone
 //	settings.go            reads and writes of settings
 //	propose.go             sends a command to the leader, with safe retries
 //	peer.go                HTTP requests between nodes

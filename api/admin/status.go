@@ -57,7 +57,7 @@ type ClusterStatus struct {
 	// Survive is the survival goal, SurviveNode or SurviveZone. Older nodes leave it empty.
 	Survive string `json:"survive,omitempty"`
 	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.
-	MainZone string `json:"main_zone,omitempty"`
+	MainZone string `json:"mainZone,omitempty"`
 }
 
 // The values of ClusterStatus.Survive: the loss that a confirmed push must survive.
@@ -161,7 +161,7 @@ type MemberStatus struct {
 	ClockAhead time.Duration `json:"clockAhead,omitempty"`
 	NoVote     bool          `json:"noVote,omitempty"` // the member runs with --voter=false
 	// FailureDomain is the member's --failure-domain, once the feature level can store it.
-	FailureDomain string `json:"failure_domain,omitempty"`
+	FailureDomain string `json:"failureDomain,omitempty"`
 	// Behind is true if the member is up, but reports that it has not heard from a leader for
 	// ten seconds.
 	Behind bool `json:"behind,omitempty"`

@@ -72,6 +72,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot connect to {{ $value }} members in zone {{ $labels.to_zone }}, although they are up.'
           description: '"flotilla status" names both ends of each broken link. Check routes and firewalls for the peer port.'
+      - alert: FlotillaGoalNotMet
+        # A node without a leader is cut off, and cannot tell which members are down.
+        expr: min by (job) (flotilla_survival_goal_met and on (job, instance) flotilla_raft_has_leader == 1) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The mesh should survive the loss of a zone, but new pushes would not.
+          description: '"flotilla status" says why, and what to do.'
       - alert: FlotillaDiskFillsUp
         expr: (flotilla_held_bytes - flotilla_cache_bytes) / flotilla_disk_total_bytes > 0.8
         for: 1h

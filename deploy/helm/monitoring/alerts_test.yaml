@@ -73,6 +73,22 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="FlotillaLinkBroken", instance="a", to_zone="west"}', value: 1}
+  - name: the survival goal is not met, first only as a node that is cut off sees it
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_raft_has_leader{job="m", instance="a"}', values: '1x30'}
+      - {series: 'flotilla_raft_has_leader{job="m", instance="b"}', values: '0x7 1x22'}
+      - {series: 'flotilla_survival_goal_met{job="m", instance="a"}', values: '1x10 0x20'}
+      - {series: 'flotilla_survival_goal_met{job="m", instance="b"}', values: '0x7 1x22'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname="FlotillaGoalNotMet"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FlotillaGoalNotMet"}', value: 1}
   - name: nothing is scraped
     interval: 1m
     input_series:
