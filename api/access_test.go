@@ -155,6 +155,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 		{"a pin", "POST", "/flotilla/v1/pins", 400, denied, denied, denied, login},
 		{"a pin to remove", "DELETE", "/flotilla/v1/pins?zone=nowhere", 404, denied, denied, denied, login},
 		{"whether pins hold", "GET", "/flotilla/v1/pins/status", ok, denied, denied, denied, login},
+		{"broken images, which this node cannot list", "GET", "/flotilla/v1/broken", 400, denied, denied, denied, login},
+		{"a rollback", "POST", "/flotilla/v1/broken/rollback", 400, denied, denied, denied, login},
 		{"syncs", "GET", "/flotilla/v1/syncs", ok, denied, denied, denied, login},
 		{"a sync", "POST", "/flotilla/v1/syncs", 400, denied, denied, denied, login},
 		{"a sync to run", "POST", "/flotilla/v1/syncs/run?repo=docker.io/a", 404, denied, denied, denied, login},
