@@ -36,6 +36,7 @@
 //	admin_document.go   the configuration document: the access policy, upstreams, syncs and pins
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_where.go      locating and prefetching an image
+//	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_pins.go       pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams

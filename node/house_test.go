@@ -66,6 +66,7 @@ var (
 
 		"node": {
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
+			"node/internal/broken", "node/internal/census",
 			"node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/rejoin",
 		},
@@ -73,6 +74,8 @@ var (
 		"node/durable":            {},
 		"node/filelock":           {},
 		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable"},
+		"node/internal/broken":    {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
+		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata"},

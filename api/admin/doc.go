@@ -10,6 +10,7 @@
 //	accounts.go   accounts, and the result of applying a configuration document
 //	images.go     repositories, tags and their history
 //	where.go      which nodes hold an image
+//	broken.go     images that cannot be pulled
 //	pins.go       images that a zone always holds
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

@@ -16,6 +16,7 @@
 //	errors.go       error types
 //	mesh.go         status, members and settings of the mesh
 //	images.go       repositories, tags, history, and where an image is stored
+//	broken.go       images that cannot be pulled, and moving their tags back
 //	pins.go         pins
 //	mirror.go       upstreams and syncs
 //	access.go       accounts, tokens and the access policy
