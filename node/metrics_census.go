@@ -44,7 +44,9 @@ func (p *componentCollector) collectCensus(ch chan<- prometheus.Metric, gauge em
 
 // currentVotes returns Status.Votes without asking other nodes.
 func (p *componentCollector) currentVotes() VotesStatus {
-	return summarizeVoters(p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{}))
+	s := Status{Members: p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{})}
+	p.n.assessLinksAndLosses(&s)
+	return s.Votes
 }
 
 // secondsSince returns the age of t in seconds, or 0 for the zero time and for the future.

@@ -41,6 +41,14 @@ func TestStatusAfterLossOfZone(t *testing.T) {
 			return nil
 		})
 	}
+	c.await("pushes to survive the loss of the zone without votes", func() error {
+		metrics := string(c.do(0, http.StatusOK, http.MethodGet, "/metrics", nil).body)
+		zones := c.nodes[0].Status(t.Context()).ZoneStatus
+		if zones[0].PushesSurvive || !zones[1].PushesSurvive || !strings.Contains(metrics, `flotilla_zone_loss_survived{of_zone="b"} 1`) {
+			return fmt.Errorf("%+v, or the metrics disagree", zones)
+		}
+		return nil
+	})
 	for _, when := range []string{"after the push", "after a restart"} {
 		awaitCounted(when, func() bool { return s.Members[1].State == "up" && s.Copies.Unavailable == 0 }) // the first count that is known must be right
 		if b := s.ZoneStatus[1]; *b.OnlyHere != 2 || b.OnlyHereSince.IsZero() || b.LogLag == nil || *s.Members[1].SoleCopies != 2 {
