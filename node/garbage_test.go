@@ -242,8 +242,11 @@ func TestLost(t *testing.T) {
 	if err := answers(http.StatusServiceUnavailable, here, http.MethodGet)(); err != nil {
 		t.Errorf("while a member is down: %v", err)
 	}
-	if err := answers(http.StatusOK, here, http.MethodHead)(); err != nil {
-		t.Errorf("while a member is down, its link is there: %v", err)
+	if err := answers(http.StatusNotFound, here, http.MethodHead)(); err != nil {
+		t.Errorf("while no live member has the blob, a client that pushes must upload it: %v", err)
+	}
+	if err := lost(0)(); err != nil {
+		t.Errorf("while a member that may have the blob is down: %v", err)
 	}
 	c.restart(away)
 	c.heal("the loss to be known", all, answers(http.StatusNotFound, all, http.MethodGet, http.MethodHead))
