@@ -45,7 +45,8 @@ func (s *server) isMountUseless(ctx context.Context, d digest.Digest) (bool, err
 }
 
 // confirmImage returns once all that a pull of m needs from repo is durable in two zones, if the mesh
-// requires that. isComplete is false if repo lacks a blob that m requires; nothing is copied then.
+// requires that. isComplete is false if repo lacks a blob that m requires. The other blobs are
+// confirmed even then, because a mesh that allows sparse images accepts the manifest.
 func (s *server) confirmImage(ctx context.Context, repo string, m oci.Manifest, body []byte) (isComplete bool, err error) {
 	checker, ok := s.Blobs.(copyChecker)
 	if !ok {
@@ -59,9 +60,7 @@ func (s *server) confirmImage(ctx context.Context, repo string, m oci.Manifest, 
 				stored, absent, err = s.listStoredParts(ctx, repo, m, body)
 			}
 		}
-		if slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return absent[b.Digest] }) {
-			isComplete, stored = false, nil
-		}
+		isComplete = !slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return absent[b.Digest] })
 		return stored, err
 	})
 	return isComplete, err

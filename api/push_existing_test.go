@@ -95,6 +95,10 @@ func TestManifestWaitsForAllItsParts(t *testing.T) {
 	put("all", indexType, index).want(t, 201, nil)
 	wantConfirmed("config of x", "layer of x", large)
 
+	sparse := strings.Replace(n.image(t, "r", "y", ""), digest.FromString("config of y").String(), digest.FromString("never pushed").String(), 1)
+	put("sparse", oci.TypeImage, sparse) // only a mesh that allows sparse images accepts it
+	wantConfirmed("layer of y")
+
 	store.setDown(true)
 	put("v2", oci.TypeImage, large).want(t, 503, nil)
 	n.do(t, "GET", "/v2/r/manifests/v2", nil, nil).want(t, 404, nil)

@@ -104,8 +104,8 @@ func (dl *download) requestUnlessZoneVanishes(ctx context.Context, q blobRequest
 // having more of a pushed blob. It returns errNoLiveHolder once that has lasted too long.
 //
 // A holder may be restarting, or behind a link that is down for a moment, so the download waits for
-// Patience.Link. It waits as long as for any source if most members seem down, because then this
-// node is probably the one that is cut off.
+// Patience.Link. It waits as long as for any source if half of the members seem down, because then
+// this node may be the one that is cut off.
 func (dl *download) recordFailedRound() error {
 	nodes, down := dl.b.members.Ring().Nodes(), 0
 	isStranded := !dl.isImport
@@ -129,7 +129,7 @@ func (dl *download) recordFailedRound() error {
 	if down == 0 {
 		timeout = dl.b.timeouts.Answer
 	}
-	if 2*down <= len(nodes) && time.Since(dl.strandedAt) >= timeout {
+	if 2*down < len(nodes) && time.Since(dl.strandedAt) >= timeout {
 		return errNoLiveHolder
 	}
 	return nil

@@ -223,6 +223,9 @@ func TestHasLiveCopy(t *testing.T) {
 		t.Error("the copy of a node that is no owner was not found")
 	}
 	holder.kill()
+	if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
+		t.Error("the blob is denied although its holder has not answered, and is not known to be down")
+	}
 	c.setDown(holder, true)
 	for _, p := range []*peer{c.nodes[0], site} {
 		if p.blobs.HasLiveCopy(t.Context(), d) {

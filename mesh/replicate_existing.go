@@ -84,8 +84,9 @@ func (b *Blobs) fetchAndReplicate(ctx context.Context, d digest.Digest) error {
 	return b.replicate(ctx, d, "")
 }
 
-// HasLiveCopy reports whether a node that can be reached holds d, which must be linked. If not, a
-// pushing client should upload it again.
+// HasLiveCopy reports whether a node that is up may hold d, which must be linked. It is false only if
+// all such nodes deny having d, because a node that does not answer may merely be behind a busy link.
+// A pushing client should then upload the blob again.
 //
 // In a healthy mesh this costs at most one request to each owner in this zone, and none to another
 // zone: a zone without an owner trusts the link, because a blob that no member holds is recorded as
@@ -102,23 +103,42 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	if len(localOwners) == 0 && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
 	}
-	return b.isHeldByAny(ctx, localOwners, d) || b.isHeldByAny(ctx, r.Nodes(), d)
+	if b.isHeldByAny(ctx, localOwners, d) {
+		return true
+	}
+	// The owners come first, so that a member that stays down does not make every HEAD ask the whole mesh.
+	return !b.isDeniedByAll(ctx, r.Owners(d), d) || !b.isDeniedByAll(ctx, r.Nodes(), d)
 }
 
 // isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
 // d.
-func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool) {
+func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
+	isHeld, _ := b.askForBlob(ctx, nodes, d)
+	return isHeld
+}
+
+// isDeniedByAll reports whether every other live node among nodes says within silenceTimeout that it
+// lacks d.
+func (b *Blobs) isDeniedByAll(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
+	isHeld, unanswered := b.askForBlob(ctx, nodes, d)
+	return !isHeld && unanswered == 0
+}
+
+// askForBlob asks the other live nodes among nodes for d, until one holds it.
+func (b *Blobs) askForBlob(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
 	byNode := map[ring.Node][]digest.Digest{}
 	for _, n := range nodes {
 		if n.ID != b.id && !n.Down {
 			byNode[n] = []digest.Digest{d}
 		}
 	}
+	unanswered = len(byNode)
 	b.askForHoldings(ctx, byNode, func(_ ring.Node, held []digest.Digest) bool {
+		unanswered--
 		isHeld = len(held) > 0
 		return isHeld
 	})
-	return isHeld
+	return isHeld, unanswered
 }
 
 // askForHoldings asks each node which of its listed blobs it holds, and passes the answers to

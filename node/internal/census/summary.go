@@ -101,10 +101,10 @@ func (c *Census) collect(ctx context.Context, t *topology, index uint64) Summary
 	}
 	owners, missing := 0, len(s.silent)
 	for _, n := range t.Nodes() {
-		if n.Weight == 0 {
-			continue
+		if n.Weight > 0 {
+			owners++
 		}
-		if owners++; n.Down {
+		if n.Down && (n.Weight > 0 || n.Out || n.Leaves) { // a former owner may hold the only copies
 			missing++
 		}
 	}
