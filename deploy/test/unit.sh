@@ -6,7 +6,8 @@ cd "$(dirname "$0")/../.."
 
 flags=() with=
 if [[ ${RACE:-} == 1 ]]; then
-  flags=(-race) with=" with the race detector"
+  # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
+  flags=(-race -tags pebblegozstd) with=" with the race detector"
   # Encoders share nothing between goroutines, and would take ten times as long.
   for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
     flags+=("-gcflags=$pure=-race=false")
