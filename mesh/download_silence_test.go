@@ -58,6 +58,40 @@ func TestPullLeavesVanishedZone(t *testing.T) {
 	}
 }
 
+// TestCheckZoneOf checks that a zone which a client has waited for, such as the leader's, is asked
+// last for blobs by the whole zone, but is still asked for a blob that only it holds.
+func TestCheckZoneOf(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, option{replicas: 2, patience: noTimeouts, silence: time.Hour}, "-a", "-a", "b", "c")
+	neighbour, vanished, other := c.nodes[1], c.nodes[2], c.nodes[3]
+	vanished.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { <-c.over })
+	c.nodes[0].blobs.CheckZoneOf(vanished.id)
+	until(t, "the zone is told", func() bool {
+		neighbour.mu.Lock()
+		defer neighbour.mu.Unlock()
+		return slices.Contains(neighbour.seen, "POST /blobs/silence 204")
+	})
+	vanished.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+		if r.Method == http.MethodGet {
+			t.Error("the silent zone was asked first")
+		}
+		panic(http.ErrAbortHandler)
+	})
+	for i, head := range c.nodes[:2] {
+		content, _ := contentFor(t, 1000+i, func(d digest.Digest) bool {
+			return c.Ring().Rank(d)[0].ID == vanished.id && c.Ring().Head(d, "a")[0].ID == head.id
+		})
+		vanished.hold(t, content)
+		other.hold(t, content)
+		c.nodes[0].mustRead(t, content)
+	}
+
+	vanished.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) })
+	only := []byte("only in the silent zone")
+	vanished.hold(t, only)
+	c.nodes[0].mustRead(t, only)
+}
+
 // TestStrandedDownload covers a blob that had partly crossed the link when its only holder died.
 func TestStrandedDownload(t *testing.T) {
 	t.Parallel()

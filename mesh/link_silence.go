@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"sync"
@@ -26,16 +27,20 @@ const (
 	// warmUpInterval is the minimum time between rounds of warmUpLinks. It is shorter than the time
 	// after which an idle connection is closed.
 	warmUpInterval = 30 * time.Second
+	// zoneCheckPings is how many nodes CheckZoneOf pings inside the suspected zone, and how many
+	// outside it.
+	zoneCheckPings = 3
 )
 
 // silentZones remembers the zones whose packets seem to be dropped, so that only the first request
 // waits for one. A silent zone is tried last but never left out, so a wrong entry costs no
 // availability. The zero value is ready to use.
 type silentZones struct {
-	mu       sync.Mutex
-	markedAt map[string]time.Time
-	probedAt map[string]time.Time
-	warmedAt time.Time
+	mu        sync.Mutex
+	markedAt  map[string]time.Time
+	probedAt  map[string]time.Time
+	warmedAt  time.Time
+	checkedAt time.Time // start of the last CheckZoneOf
 }
 
 func (s *silentZones) has(zone string) bool {
@@ -86,6 +91,17 @@ func (s *silentZones) tryStartWarmUp() bool {
 	return true
 }
 
+// tryStartCheck reports whether a CheckZoneOf is due, and if so records its start.
+func (s *silentZones) tryStartCheck() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.checkedAt) < silenceTimeout {
+		return false
+	}
+	s.checkedAt = time.Now()
+	return true
+}
+
 // ping sends the cheapest request that nodes of every version answer.
 func (b *Blobs) ping(ctx context.Context, node string) error {
 	_, err := b.requestHoldings(ctx, node, []digest.Digest{}, "")
@@ -107,6 +123,70 @@ func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 			b.silentZones.add(n.Zone)
 		}
 	})
+}
+
+// CheckZoneOf checks in the background whether the zone of node has vanished, and if so has this zone
+// ask it last for blobs. It is for a client that already waits for node, so that the client does not
+// wait for the same zone again when it pulls the layers.
+//
+// A slow link is silent too. So the zone counts as vanished only if a third zone answers, and none of
+// the pinged nodes of the zone answers in three times as long.
+func (b *Blobs) CheckZoneOf(node string) {
+	zone, isRemote := b.remoteZoneOf(node)
+	if !isRemote || b.silentZones.has(zone) || !b.silentZones.tryStartCheck() {
+		return
+	}
+	var inside, outside []string
+	for _, n := range b.members.Ring().Nodes() {
+		switch {
+		case n.Down || n.Zone == b.zone:
+		case n.Zone == zone:
+			inside = append(inside, n.ID)
+		default:
+			outside = append(outside, n.ID)
+		}
+	}
+	if len(inside) == 0 || len(outside) == 0 {
+		return
+	}
+	b.tasks.start(context.Background(), func(ctx context.Context) {
+		began := time.Now()
+		suspect, reference := b.pingSome(ctx, inside), b.pingSome(ctx, outside)
+		var verdict <-chan time.Time
+		isMarked := false
+		for left := min(len(inside), zoneCheckPings); left > 0; {
+			select {
+			case <-ctx.Done():
+				return
+			case err := <-reference:
+				if err == nil && verdict == nil {
+					verdict = time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began)))))
+				}
+			case <-verdict:
+				b.announceSilentZone(ctx, zone)
+				isMarked = true
+			case err := <-suspect:
+				if left--; err != nil {
+					continue
+				}
+				if isMarked {
+					b.silentZones.remove(zone)
+				}
+				return
+			}
+		}
+	})
+}
+
+// pingSome pings up to zoneCheckPings random nodes of ids in the background, and delivers the result
+// of each ping. It shuffles ids.
+func (b *Blobs) pingSome(ctx context.Context, ids []string) <-chan error {
+	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	results := make(chan error, zoneCheckPings)
+	for _, id := range ids[:min(len(ids), zoneCheckPings)] {
+		b.tasks.start(ctx, func(ctx context.Context) { results <- b.ping(ctx, id) })
+	}
+	return results
 }
 
 // warmUpLinks opens connections to a few owners in other zones in the background, if pushes wait for

@@ -121,6 +121,12 @@ type Config struct {
 	// OnCommit, if set, receives the time from proposing an entry on this node to applying it.
 	// OnLogged, if set, receives the duration of each append to the local log. Neither may block.
 	OnCommit, OnLogged func(time.Duration)
+	// OnSlowTagRead, if set, is called when a read of a tag has waited for a second. It receives the
+	// node that led when the read began or, during an election, before that. It must not block.
+	OnSlowTagRead func(leader string)
+	// IsStopping, if set, reports whether the node is shutting down. A write with an unknown outcome
+	// then stops waiting for a leader that has been unreachable for longer than an election takes.
+	IsStopping func() bool
 	// Now is the clock that drives log time; nil means time.Now.
 	Now func() time.Time
 

@@ -88,6 +88,9 @@ type testNode struct {
 	skew  atomic.Int64 // of its clock
 
 	appends atomic.Int64 // writes to its log
+
+	isStopping    atomic.Bool  // Config.IsStopping
+	awaitedLeader atomic.Value // last argument of Config.OnSlowTagRead
 }
 
 func newMesh(t testing.TB) *testMesh {
@@ -349,6 +352,7 @@ func (n *testNode) start(found *Cluster) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	c, err := open(Config{
+		IsStopping: n.isStopping.Load, OnSlowTagRead: func(leader string) { n.awaitedLeader.Store(leader) },
 		Dir: n.dir, ID: n.id, Epoch: n.epoch, OutAfter: m.out, NoVote: slices.Index(m.nodes, n) < m.noVote,
 		Listener: streams,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {

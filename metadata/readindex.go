@@ -20,6 +20,10 @@ import (
 // checking that a majority of the voters have seen no later term. raft.VerifyLeader is not used: it
 // counts non-voters, so it succeeds on a leader that is cut off from all other voters.
 
+// slowTagReadDelay is how long a read of a tag waits before Config.OnSlowTagRead is called. It exceeds
+// a round trip by satellite.
+const slowTagReadDelay = time.Second
+
 // readIndex is the result of one round: a replica that has applied index has everything that was
 // committed at the time began.
 type readIndex struct {

@@ -142,6 +142,29 @@ func TestFreshOverSatellite(t *testing.T) {
 	must(t, ship.pull("r", "x", 1))
 }
 
+// TestWaitsForLostLeader checks that a slow read of a tag names the leader that was lost, and that a
+// write with an unknown outcome does not hold up a node that is stopping.
+func TestWaitsForLostLeader(t *testing.T) {
+	t.Parallel()
+	m := grow(t, 3, 3)
+	must(t, m.leader().push("r", "x", 1))
+	follower, leader := m.follower(), m.leader()
+	must(t, follower.pull("r", "x", 1))
+	leader.isStopping.Store(true)
+	m.part(m.running(), m.running(), true)
+	began := time.Now()
+	if err := leader.push("r", "y", 2); err == nil || time.Since(began) > patience {
+		t.Errorf("the write ended after %v with %v", time.Since(began), err)
+	}
+	eventually(t, "the report of a slow read", func() error {
+		_ = follower.pull("r", "x", 1) // only its wait matters
+		if follower.awaitedLeader.Load() != leader.id {
+			return errors.New("the lost leader was not reported")
+		}
+		return nil
+	})
+}
+
 // A leader hears from its voters over a satellite, and between two heartbeats,
 // before its lease ends.
 func TestLeaseOverSatellite(t *testing.T) {

@@ -224,6 +224,10 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 	}
 	ctx, cancel := c.tasks.withShutdown(ctx)
 	defer cancel()
+	if report := c.cfg.OnSlowTagRead; report != nil {
+		leader := c.leaderWatchers.lastLeader()
+		defer time.AfterFunc(slowTagReadDelay, func() { report(leader) }).Stop()
+	}
 	err := c.catchUpOrFailFast(ctx)
 	switch {
 	case err == nil:

@@ -3,6 +3,7 @@ package metadata
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -146,6 +147,14 @@ type leaderWatchers struct {
 	mu     sync.Mutex
 	lastID int
 	all    map[int]func(leader string)
+	latest atomic.Value // string: the last leader that was known
+}
+
+// lastLeader returns the current leader or, during an election, the previous one. It returns "" if
+// there has been none.
+func (w *leaderWatchers) lastLeader() string {
+	id, _ := w.latest.Load().(string)
+	return id
 }
 
 func (w *leaderWatchers) add(f func(leader string)) (remove func()) {
@@ -165,6 +174,9 @@ func (w *leaderWatchers) add(f func(leader string)) (remove func()) {
 }
 
 func (w *leaderWatchers) notify(leader string) {
+	if leader != "" {
+		w.latest.Store(leader)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, f := range w.all {

@@ -97,6 +97,7 @@ type Node struct {
 	running         sync.WaitGroup     // all goroutines that stopComponents waits for
 	cancel          context.CancelFunc // cancels the context of the goroutines in running
 	fatal           chan error         // holds the first error passed to fail
+	isStopping      atomic.Bool        // stopComponents has begun
 	shutdownDelay   shutdownDelay
 	shutdownTimeout time.Duration // how long stopComponents waits for client requests
 	stopOnce        func()        // runs stopComponents once
@@ -324,6 +325,7 @@ func (n *Node) stopComponents() {
 	ctx, cancel := context.WithTimeout(context.Background(), n.shutdownTimeout)
 	defer cancel()
 	n.log.Info("stopping")
+	n.isStopping.Store(true)
 	switch {
 	case n.publicServer != nil:
 		if err := n.publicServer.Shutdown(ctx); err != nil {
