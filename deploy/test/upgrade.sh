@@ -157,9 +157,9 @@ has_mirror() { grep -qx ' upstream' "$work/offers.released"; }
 add_upstream() {
   local username
   await 30 curl -sf -o "$work/upstream.images" "http://$upstreams/"
-  username=$(curl -sf "http://$upstreams/ghcr.io/username")
-  curl -sf "http://$upstreams/ghcr.io/password" |
-    manage upstream add ghcr.io --url "$(awk '{ print $2; exit }' "$work/upstream.images")" --username "$username" --password-stdin
+  username=$(curl -sf "http://$upstreams/harbor.example/username")
+  curl -sf "http://$upstreams/harbor.example/password" |
+    manage upstream add harbor.example --url "$(awk '{ print $2; exit }' "$work/upstream.images")" --username "$username" --password-stdin
   pull_mirrored cached
   manage sync add "$(mirrored_name synced):v1"
   await 60 is_synced || { manage sync status && return 1; }
@@ -519,7 +519,7 @@ asking=(-u 'root:a secret of root')
 own[2]=--htpasswd=$work/htpasswd
 restart 2
 free_port && upstreams=127.0.0.1:$port
-if has_mirror; then spawn upstreams "$fake_registry" -listen "$upstreams" -only ghcr.io -layers 30000 cached synced node1 node2 node3; fi
+if has_mirror; then spawn upstreams "$fake_registry" -listen "$upstreams" -only harbor.example -layers 30000 cached synced node1 node2 node3; fi
 try fill fill
 told 1 >"$work/told"
 manage backup --with-blobs "$work/backup.tar" >"$work/backup.out"
