@@ -68,6 +68,7 @@ var (
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
 			"node/internal/broken", "node/internal/census",
 			"node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
+			"node/internal/reach", "node/internal/tolerance",
 			"node/internal/rejoin",
 		},
 		"node/disk":               {"api/oci", "node/durable"},
@@ -79,6 +80,8 @@ var (
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata"},
+		"node/internal/reach":     {"api/admin"},
+		"node/internal/tolerance": {"api/admin", "mesh/ring"},
 		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
 		"node/loglimit":           {},
 		"node/mirror": {

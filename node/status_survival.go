@@ -1,14 +1,15 @@
 package node
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 )
 
-// limitToSurvivedLosses sets Survives, and limits Summary to the losses that pushes survive once
-// owners, links and failure domains count too. The other fields of votes count only voters.
+// limitToSurvivedLosses returns votes, which counts only voters, limited to the losses that pushes
+// survive once owners, links and failure domains count too.
 func limitToSurvivedLosses(votes VotesStatus, members []MemberStatus, t tolerance.Result) VotesStatus {
 	votes.Survives = t.Survives
 	if votes.Voters == 0 || votes.Spare < 0 {
@@ -26,7 +27,7 @@ func limitToSurvivedLosses(votes VotesStatus, members []MemberStatus, t toleranc
 	}
 	limited := votes
 	limited.Spare = min(votes.Spare, t.Survives.AnyNodes)
-	limited.NeededZones = slices.Compact(slices.Sorted(slices.Values(slices.Concat(votes.NeededZones, t.NeededZones))))
+	limited.NeededZones = slices.DeleteFunc(slices.Sorted(maps.Keys(zones)), votes.SurvivesZone)
 	phrase := describeFaultTolerance(limited, len(zones))
 	switch {
 	case t.LacksOwners:
@@ -41,8 +42,8 @@ func limitToSurvivedLosses(votes VotesStatus, members []MemberStatus, t toleranc
 		phrase += "; not without failure domain " + listAlternatives(t.NeededDomains)
 	}
 	voters := votes.Summary[:strings.LastIndex(votes.Summary, ": pushes ")]
-	votes.Summary = voters + ": " + phrase
-	return votes
+	limited.Summary = voters + ": " + phrase
+	return limited
 }
 
 // listAlternatives lists names as in "a, b or c", and abbreviates a long list.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,6 +15,7 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 	for _, c := range []struct{ members, broken, rack, want string }{
 		{members: "a:lead", want: "1: pushes stop if it is lost"},
 		{members: "a:lead a", want: "1: pushes stop if it is lost, and may stop without n1"},
+		{members: "a:lead b", want: "1, in zone a: pushes stop if it is lost, and may stop without n1"},
 		{members: "a:lead a:light", want: "1: pushes stop if it is lost"},
 		{members: "a:lead a:down", want: "1: pushes are refused until more of the nodes that store blobs are up"},
 		{members: "a:lead a:vote a:vote,light", want: "3: pushes may stop without n0 or n1"},
@@ -34,8 +36,14 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 			nodes = append(nodes, ring.Node{ID: m.ID, Zone: m.Zone, Weight: m.Weight})
 		}
 		losses := tolerance.Assess(members, ring.New(nodes, 3), func(from, to string) bool { return c.broken == from+">"+to })
-		if got := limitToSurvivedLosses(summarizeVoters(members), members, losses).Summary; got != c.want {
-			t.Errorf("%s:\n got %q\nwant %q", c.members, got, c.want)
+		v := limitToSurvivedLosses(summarizeVoters(members), members, losses)
+		if v.Summary != c.want {
+			t.Errorf("%s:\n got %q\nwant %q", c.members, v.Summary, c.want)
+		}
+		for _, m := range members {
+			if v.Spare > v.Survives.AnyNodes || slices.Contains(v.NeededZones, m.Zone) == v.SurvivesZone(m.Zone) {
+				t.Errorf("%s: the fields disagree: %+v", c.members, v)
+			}
 		}
 	}
 }

@@ -38,6 +38,7 @@ func newWarnings(lines []string, problem string, more web.More) (notes []warning
 
 // collectWarnings returns all warnings of the status, the most severe first.
 func (n *Node) collectWarnings(s Status, snapshot meshSnapshot) []warning {
+	s.Votes = summarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	return slices.Concat(
 		newWarnings(n.metadataResyncWarnings(), "", web.More{}),
 		newWarnings(n.addressTakeoverWarnings(), "a member's address belongs to another mesh", seeStatus),

@@ -113,10 +113,10 @@ type VotesStatus struct {
 	// Spare is how many voters may still fail. A negative value is how many must return
 	// before pushes are accepted again.
 	Spare int `json:"spare"`
-	// NeededZones lists each zone whose loss alone would cost the quorum.
+	// NeededZones lists each zone whose loss alone would stop pushes, or may stop them.
 	NeededZones []string `json:"neededZones,omitempty"`
-	// Survives lists the losses that pushes survive. Unlike Spare, it also counts the nodes that
-	// store blobs, and broken links.
+	// Survives lists the losses that pushes survive. Like Spare and NeededZones, it also counts
+	// the nodes that store blobs, and broken links.
 	Survives Survival `json:"survives"`
 }
 

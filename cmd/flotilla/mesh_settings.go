@@ -125,7 +125,7 @@ func warnOfChangedSetting(out io.Writer, name string, s admin.Status) {
 	case name == "copies" && n < s.Cluster.Replicas:
 		fmt.Fprintf(out, "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
 	case name == "main-zone" && main != "" && !s.VotesMoving && len(needed) > 0:
-		fmt.Fprintf(out, "warning: pushes still stop without zone %s, because the other zones have too few nodes to hold most votes\n", strings.Join(needed, " or "))
+		fmt.Fprintf(out, "warning: pushes still stop without zone %s, because the other zones cannot provide most votes or the required copies; see flotilla status\n", strings.Join(needed, " or "))
 	}
 }
 

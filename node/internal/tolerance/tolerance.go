@@ -8,11 +8,11 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// Result tells which losses pushes survive. The lists of needed nodes, zones and failure domains are
-// the complements of those in Survives. All are empty if pushes do not work now.
+// Result tells which losses pushes survive. The lists of needed nodes and failure domains are the
+// complements of those in Survives. All are empty if pushes do not work now.
 type Result struct {
-	Survives                                admin.Survival
-	NeededNodes, NeededZones, NeededDomains []string
+	Survives                   admin.Survival
+	NeededNodes, NeededDomains []string
 
 	LacksOwners bool // too few owners are up to confirm a push now
 }
@@ -37,7 +37,8 @@ func Assess(members []admin.MemberStatus, r *ring.Ring, isBroken func(from, to s
 		return result
 	}
 	result.Survives.Nodes, result.NeededNodes = m.assessGroups(func(o admin.MemberStatus) string { return o.Name })
-	result.Survives.Zones, result.NeededZones = m.assessGroups(func(o admin.MemberStatus) string { return o.Zone })
+	var neededZones []string
+	result.Survives.Zones, neededZones = m.assessGroups(func(o admin.MemberStatus) string { return o.Zone })
 	result.Survives.Domains, result.NeededDomains = m.assessGroups(func(o admin.MemberStatus) string {
 		if o.FailureDomain == "" {
 			return ""
@@ -46,7 +47,7 @@ func Assess(members []admin.MemberStatus, r *ring.Ring, isBroken func(from, to s
 	})
 	// A zone that is down already can be lost at no further cost.
 	for _, o := range members {
-		isListed := slices.Contains(result.Survives.Zones, o.Zone) || slices.Contains(result.NeededZones, o.Zone)
+		isListed := slices.Contains(result.Survives.Zones, o.Zone) || slices.Contains(neededZones, o.Zone)
 		if !isListed && m.survives(func(admin.MemberStatus) bool { return false }) {
 			result.Survives.Zones = append(result.Survives.Zones, o.Zone)
 		}
