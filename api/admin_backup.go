@@ -16,9 +16,10 @@ import (
 
 // bestEffortArchive is an optional interface of Archive, for meshes and backups that lack something.
 type bestEffortArchive interface {
-	// BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot be
-	// read. known has a line "DIGEST SIZE" for each blob to omit, in the order of the digests.
-	BackupBestEffort(ctx context.Context, w io.Writer, blobs bool, known io.Reader) error
+	// BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
+	// allowsStale needs no leader. known has a line "DIGEST SIZE" for each blob to omit, in the order
+	// of the digests.
+	BackupBestEffort(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
 	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
 	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
 }
@@ -36,7 +37,10 @@ func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
 	query := r.URL.Query()
 	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && query.Has("best-effort") {
-		return archive.BackupBestEffort(r.Context(), w, query.Has("blobs"), r.Body)
+		// A node without a leader may still accept an administrator who has been removed, and a backup
+		// holds password hashes and token keys.
+		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
+		return archive.BackupBestEffort(r.Context(), w, query.Has("blobs"), allowsStale, r.Body)
 	}
 	return s.Admin.Backup(r.Context(), w, query.Has("blobs"))
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"io"
@@ -69,4 +70,22 @@ func TestBackupWithoutLeader(t *testing.T) {
 	to.operate(0, http.StatusBadRequest, http.MethodPost, "restore", partial...)
 	to.operate(0, http.StatusOK, http.MethodPost, "restore?best-effort", partial...)
 	to.pull(0, "cached", "v1", cached)
+}
+
+// TestBackupWithoutLeaderNeedsSecret: a node without a leader cannot tell whether an administrator
+// has been removed.
+func TestBackupWithoutLeaderNeedsSecret(t *testing.T) {
+	t.Parallel()
+	const path = "/flotilla/v1/backup?best-effort"
+	c := newCluster(t, 1, func(cfg *Config) { cfg.Replicas = 1 })
+	login := "Basic " + base64.StdEncoding.EncodeToString([]byte("ann:"+c.accounts()))
+	c.add(func(cfg *Config) { cfg.Weight, cfg.NoVote = 0, true })
+	c.do(1, http.StatusOK, http.MethodPost, path, nil, "Authorization", login)
+
+	c.nodes[0].Stop()
+	refusal := c.do(1, http.StatusServiceUnavailable, http.MethodPost, path, nil, "Authorization", login)
+	if !bytes.Contains(refusal.body, []byte("secret, not an account")) {
+		t.Errorf("the refusal: %s", refusal.body)
+	}
+	c.backup(1, "?best-effort")
 }

@@ -139,8 +139,7 @@ func (n *Node) probeMemberAddress(ctx context.Context, m metadata.Member) (name 
 // unverified. claimedID may be set even if err is not nil, because older peers present their
 // certificate and then reject the connection.
 func (n *Node) handshakeForProbe(ctx context.Context, tcp net.Conn) (conn *tls.Conn, claimedID trust.Identity, err error) {
-	conn = tls.Client(tcp, n.trust.Config([]string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil }))
-	err = conn.HandshakeContext(ctx)
+	conn, err = n.trust.Handshake(ctx, tls.Client, tcp, []string{trust.ProtoCall, trust.ProtoHTTP}, func(trust.Identity, string) error { return nil })
 	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
 		if claimed, err := trust.ReadIdentity(shown[0]); err == nil {
 			claimedID = claimed

@@ -28,7 +28,7 @@ func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, err
 // BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
 // be read. The archive's admin.BackupReport says what it lacks. known may be nil; it has a line
 // "DIGEST SIZE" for each blob to omit, in the order of the digests. A node of an earlier
-// release ignores known, and answers as to Backup.
+// release ignores known, and answers as to Backup. Without a leader, the node demands the mesh's secret.
 func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
 	query := url.Values{"best-effort": {""}}
 	if withBlobs {

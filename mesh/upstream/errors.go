@@ -23,12 +23,26 @@ type statusError struct {
 	isLoginRefused bool // the token server refused the password
 	isTokenServer  bool
 	isOtherHost    bool // the response came from a host to which the registry had referred
+	isWebPage      bool // see errWebPage
 	isMeshVerdict  bool // an upstream mesh cannot serve this name, which says nothing about its others
 	isPullLimit    bool // the registry reported that no pulls are left, which a short wait does not change
 }
 
-// Is reports whether the response came from another host, if target is errOtherHost.
-func (a *statusError) Is(target error) bool { return target == errOtherHost && a.isOtherHost }
+// Is reports where the response came from, if target is errOtherHost or errWebPage.
+func (a *statusError) Is(target error) bool {
+	return target == errOtherHost && a.isOtherHost || target == errWebPage && a.isWebPage
+}
+
+// errWebPage is wrapped if a redirect led to a host that is no registry, and that host sent an
+// unusable page or a 4xx status. Such a host never has the list, even if it answers 429. Transport
+// errors, 408 and 5xx are not included, because the next attempt may succeed.
+var errWebPage = errors.New("not a registry")
+
+// isFromWebHost reports whether resp came from another host that shows no sign of the registry API.
+func (r *Registry) isFromWebHost(resp *http.Response) bool {
+	u := resp.Request.URL
+	return !r.transport.isRegistryURL(u) && !strings.HasPrefix(u.Path, "/v2/") && resp.Header.Get("Docker-Distribution-Api-Version") == ""
+}
 
 // errOtherHost is wrapped by the failures of hosts to which the registry refers, such as blob
 // storage. They say nothing about the registry itself.
@@ -105,6 +119,7 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
 	remaining, _, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))
 	a.isOtherHost, a.isMeshVerdict, a.isPullLimit = !isRegistry, isRegistry && isMeshVerdict(resp), hasLimit && remaining == 0 && a.retryAt.IsZero()
+	a.isWebPage = a.status/100 == 4 && a.status != http.StatusRequestTimeout && r.isFromWebHost(resp)
 	switch {
 	case a.status == http.StatusNotFound:
 		return nil, q.notFound.Wrap(a)

@@ -138,7 +138,8 @@ func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, h
 		body, err := readBody(resp, remaining) // frees the request slot first: handlePage may send requests of its own
 		remaining -= int64(len(body))
 		var page pageResult
-		if err == nil {
+		isComplete := err == nil
+		if isComplete {
 			page, err = handlePage(body)
 		}
 		switch {
@@ -146,6 +147,8 @@ func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, h
 			return err
 		case errors.Is(err, errTooLong):
 			return oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, maxBytes>>20)
+		case err != nil && isComplete && r.isFromWebHost(resp):
+			return r.badResponseError(errors.Join(errOtherHost, errWebPage, err))
 		case err != nil && !r.transport.isRegistryURL(resp.Request.URL):
 			return r.badResponseError(errors.Join(errOtherHost, err))
 		case err != nil:
@@ -239,7 +242,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	// Older versions of Harbor answer 401 for the unknown route, and GitHub redirects it to a web page.
-	if len(all) == 0 && (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errOtherHost)) {
+	if len(all) == 0 && (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errWebPage)) {
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	return all, err

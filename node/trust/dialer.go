@@ -81,13 +81,12 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 	}
 	var peer Identity
 	raw := &peerConn{Conn: conn, trust: d.Trust}
-	tc := tls.Client(raw, d.Trust.Config(protos, func(who Identity, proto string) error {
-		peer = who
-		return check(who, proto)
-	}))
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	err = tc.HandshakeContext(ctx)
+	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
+		peer = who
+		return check(who, proto)
+	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		// The TCP handshake succeeded, and TLS handshake packets are larger.
 		err = fmt.Errorf("%w: small packets pass, large ones may not: check the MTU", err)

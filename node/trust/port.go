@@ -133,14 +133,13 @@ func (p *Port) handleConn(conn net.Conn) {
 	raw := &peerConn{Conn: conn, trust: p.trust, inbound: true}
 	// The server's order decides. ProtoCall comes first, because callers also offer HTTP for older
 	// nodes.
-	tc := tls.Server(raw, p.trust.Config([]string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
+	tc, err := p.trust.Handshake(ctx, tls.Server, raw, []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
 		if isRaft(proto) && !who.Member {
 			return ErrNotMember
 		}
 		peer = who
 		return nil
-	}))
-	err := tc.HandshakeContext(ctx)
+	})
 	proto := tc.ConnectionState().NegotiatedProtocol
 	if err == nil && proto != ProtoCall { // reporting a closed call to Trust.Left would make both nodes call each other forever
 		raw.peerID = peer.ID

@@ -2,6 +2,7 @@ package trust
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"crypto/hkdf"
 	"crypto/rand"
@@ -12,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"net/url"
 	"slices"
 	"strconv"
@@ -57,8 +59,8 @@ type Trust struct {
 	// that the node has stopped. It must return quickly. Set it before the first connection.
 	Left func(id string)
 
-	// Outlived, if set, is called when a member presents a later epoch than this node's. It must
-	// return quickly. Set it before the first connection.
+	// Outlived, if set, is called when a member has completed a handshake with a certificate of a
+	// later epoch than this node's. It must return quickly. Set it before the first connection.
 	Outlived func(epoch metadata.Epoch)
 
 	id   string
@@ -207,6 +209,11 @@ var (
 	ErrOwnAddress    = errors.New("this node itself answers at this address")
 )
 
+// laterEpochError rejects a certificate that has a member's key and a later epoch than this node's.
+type laterEpochError struct{ epoch metadata.Epoch }
+
+func (laterEpochError) Error() string { return errOtherEpoch.Error() }
+
 // verifyPeerCert authenticates the node that presented cert, and returns its identity.
 func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
 	if !slices.ContainsFunc(t.keys, func(r derivedKeys) bool { return cert.CheckSignatureFrom(r.ca) == nil }) {
@@ -223,8 +230,8 @@ func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
 			return Identity{}, errOtherCluster
 		}
 		if peer.Epoch != t.cluster.Epoch {
-			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch && t.Outlived != nil {
-				t.Outlived(peer.Epoch)
+			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch {
+				return Identity{}, laterEpochError{peer.Epoch}
 			}
 			return Identity{}, errOtherEpoch
 		}
@@ -298,4 +305,39 @@ func (t *Trust) Config(protos []string, check func(who Identity, proto string) e
 			return check(who, cs.NegotiatedProtocol)
 		},
 	}
+}
+
+// Handshake runs the handshake of a connection that newConn, which is tls.Client or tls.Server, makes
+// from conn and Config. It returns the connection even if the handshake fails.
+//
+// TLS verifies a certificate before the peer proves that it has the key, and anyone with the secret
+// can make a certificate for a member's public key. A member of a later epoch is therefore rejected,
+// and reported to Outlived, only after the handshake has completed.
+func (t *Trust) Handshake(ctx context.Context, newConn func(net.Conn, *tls.Config) *tls.Conn, conn net.Conn, protos []string, check func(who Identity, proto string) error) (*tls.Conn, error) {
+	config := t.Config(protos, check)
+	verify := config.VerifyConnection
+	var later laterEpochError
+	var isLater bool
+	config.VerifyConnection = func(cs tls.ConnectionState) error {
+		err := verify(cs)
+		reason := err
+		if err == nil && cs.NegotiatedProtocol == ProtoCall { // calls are accepted from any node
+			_, reason = t.PeerOf(cs)
+		}
+		if later, isLater = errors.AsType[laterEpochError](reason); isLater {
+			return nil
+		}
+		return err
+	}
+	tc := newConn(conn, config)
+	if err := tc.HandshakeContext(ctx); err != nil || !isLater {
+		return tc, err
+	}
+	if t.Outlived != nil {
+		t.Outlived(later.epoch)
+	}
+	if tc.ConnectionState().NegotiatedProtocol == ProtoCall {
+		return tc, nil
+	}
+	return tc, later
 }

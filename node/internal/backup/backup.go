@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -95,12 +96,15 @@ func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) erro
 	return a.writeArchive(ctx, &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), snapshot: snapshot}, withBlobs)
 }
 
-// BackupBestEffort is like Backup, but falls back to this node's own metadata if no leader confirms
-// it, and continues after a blob that cannot be read. The archive reports both. known has a line
-// "DIGEST SIZE" for each blob to omit, in the order of the digests.
-func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs bool, known io.Reader) (err error) {
+// BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
+// allowsStale falls back to this node's own metadata if no leader confirms it. The archive reports
+// both. known has a line "DIGEST SIZE" for each blob to omit, in the order of the digests.
+func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs, allowsStale bool, known io.Reader) (err error) {
 	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), isBestEffort: true}
 	if aw.snapshot, err = a.cfg.Catalog.Backup(ctx); err != nil && ctx.Err() == nil {
+		if !allowsStale {
+			return oci.ErrUnavailable.Because("no leader confirmed the metadata, so this node's accounts may be out of date: a backup without a leader needs the mesh's secret, not an account").Wrap(err)
+		}
 		a.cfg.Log.Warn("no leader confirmed the metadata; backing up this node's own, which may be behind", "reason", err)
 		aw.report.Stale = true
 		aw.snapshot, aw.report.CurrentAsOf, err = a.cfg.Catalog.LocalBackup(ctx)

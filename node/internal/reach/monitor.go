@@ -211,7 +211,7 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 		case l == nil:
 			l = new(link)
 		case !o.IsUp && !l.isConfirmed: // the member is dead, rather than its link broken
-			l.brokenSince = time.Time{}
+			l.brokenSince, l.relay = time.Time{}, ""
 		case o.IsUp && !l.member.IsUp && l.isBroken():
 			l.isSuspect = true
 		}

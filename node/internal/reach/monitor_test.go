@@ -299,6 +299,19 @@ func TestRelayConnectsOnlyToMembers(t *testing.T) {
 	}
 }
 
+func TestDeadMemberLosesItsRelay(t *testing.T) {
+	members := manyMembers(3, 1)
+	m := New(Config{ID: members[0].ID, Timing: DefaultTiming()})
+	m.updateLinks(members[0], members)
+	l := m.links[members[1].ID]
+	l.brokenSince, l.relay = time.Now(), members[2].ID
+	members[1].IsUp, members[2].IsUp = false, true
+	m.updateLinks(members[0], members)
+	if l.isBroken() || l.relay != "" {
+		t.Errorf("broken: %t, relay: %q", l.isBroken(), l.relay)
+	}
+}
+
 // TestIdleProbesDoNotGrowWithTheMesh counts the links that one rotation selects.
 func TestIdleProbesDoNotGrowWithTheMesh(t *testing.T) {
 	members := manyMembers(30, 10)

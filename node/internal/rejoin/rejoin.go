@@ -158,24 +158,24 @@ func (s *Service) listSources(known []metadata.Member, voters []string) (from so
 }
 
 // fetchFromBestSource returns the members according to a known member, or else to an unknown node. If
-// most known voters say that they have no leader either, the mesh has merely lost its quorum, and no
-// unknown node is asked.
+// most known voters are up without an answer, the mesh may merely have lost its quorum, and no unknown
+// node is asked. A voter without a leader answers 503, and one of an older version 404.
 func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters []string) (roster, error) {
 	results := s.fetchFromAll(ctx, slices.Concat(from.voters, from.nonVoters))
-	leaderless := 0
+	unanswered := 0
 	if slices.Contains(voters, s.cfg.ID) {
-		leaderless++
+		unanswered++
 	}
 	for i, r := range results {
 		if r.err == nil {
 			return r.roster, nil
 		}
-		if i < len(from.voters) && peer.StatusCode(r.err) == http.StatusServiceUnavailable {
-			leaderless++
+		if status := peer.StatusCode(r.err); i < len(from.voters) && (status == http.StatusServiceUnavailable || status == http.StatusNotFound) {
+			unanswered++
 		}
 	}
-	err := error(oci.ErrUnavailable.Because("most voters have no leader either"))
-	if leaderless > len(voters)/2 {
+	err := error(oci.ErrUnavailable.Because("most voters have no leader either, or run an older version"))
+	if unanswered > len(voters)/2 {
 		return roster{}, err
 	}
 	for _, r := range s.fetchFromAll(ctx, from.unknown) {

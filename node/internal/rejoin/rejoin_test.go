@@ -97,9 +97,10 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 		{"a known member before an unknown node", func(site, _ *fakeNode) {
 			site.network["a2"] = &fakeNode{mesh: "mesh", epoch: 1, status: metadata.Status{Leader: "a5"}, members: membersNamed("a2", "a3", "a5", "site")}
 		}, 4},
-		{"an unknown node, if known members run an older version", func(site, _ *fakeNode) {
+		{"an unknown node, if one known voter runs an older version", func(site, _ *fakeNode) { site.network["a2"] = &fakeNode{isOld: true} }, 3},
+		{"nobody, if most known voters run an older version", func(site, _ *fakeNode) {
 			site.network["a2"], site.network["a3"] = &fakeNode{isOld: true}, &fakeNode{isOld: true}
-		}, 3},
+		}, 0},
 		{"an unknown node, if one known voter has no leader", func(site, _ *fakeNode) { site.network["a1"] = leaderless }, 3},
 		{"nobody, if most known voters have no leader", func(site, _ *fakeNode) { site.network["a1"], site.network["a2"] = leaderless, leaderless }, 0},
 		{"nobody, if the leader is known", func(_, leader *fakeNode) { leader.status.Leader = "a2" }, 0},

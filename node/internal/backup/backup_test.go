@@ -1,0 +1,39 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+var errLocalBackupRead = errors.New("the local metadata was read")
+
+// leaderlessCatalog reaches no leader, and reports a read of its own metadata as an error.
+type leaderlessCatalog struct{ Catalog }
+
+func (leaderlessCatalog) Backup(context.Context) (*metadata.Backup, error) {
+	return nil, oci.ErrUnavailable
+}
+
+func (leaderlessCatalog) LocalBackup(context.Context) (*metadata.Backup, time.Time, error) {
+	return nil, time.Time{}, errLocalBackupRead
+}
+
+func TestStaleBackupMustBeAllowed(t *testing.T) {
+	a := &Archiver{cfg: Config{Catalog: leaderlessCatalog{}, Log: slog.New(slog.DiscardHandler)}}
+	var out bytes.Buffer
+	err := a.BackupBestEffort(t.Context(), &out, false, false, strings.NewReader(""))
+	if !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "the mesh's secret") || out.Len() > 0 {
+		t.Errorf("not allowed: %d bytes, %v", out.Len(), err)
+	}
+	if err := a.BackupBestEffort(t.Context(), &out, false, true, strings.NewReader("")); !errors.Is(err, errLocalBackupRead) {
+		t.Errorf("allowed: %v", err)
+	}
+}
