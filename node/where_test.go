@@ -121,17 +121,25 @@ func TestWhere(t *testing.T) {
 	c.nodes[2].crash()
 	late := newImage(4 << 20)
 	c.push(0, "app", "late", late)
-	w := c.where(0, "app", "late")
-	if want := []NodeName{{Name: "n2", Zone: "b"}}; !slices.Equal(w.Silent, want) || w.Digest != late.digest {
-		t.Errorf("%+v", w)
-	}
 	missing := int64(0)
 	for _, b := range late.blobs {
 		missing += int64(len(b))
 	}
-	if want := (ZoneParts{Zone: "b", Of: 2, Missing: missing, Unsure: true}); w.Zones[1] != want {
-		t.Errorf("zones %+v, want %+v", w.Zones, want)
-	}
+	// The figures hold before and after gossip notices the crash. Only the reason waits for that.
+	c.await("the reason why zone b receives nothing", func() error {
+		w := c.where(0, "app", "late")
+		if want := []NodeName{{Name: "n2", Zone: "b"}}; !slices.Equal(w.Silent, want) || w.Digest != late.digest {
+			t.Fatalf("%+v", w)
+		}
+		want := ZoneParts{Zone: "b", Of: 2, Missing: missing, Unsure: true}
+		if w.Zones[1] == want {
+			return errors.New("the node still counts as up")
+		}
+		if want.Why = "no member of the zone is up"; w.Zones[1] != want {
+			t.Fatalf("zones %+v, want %+v", w.Zones, want)
+		}
+		return nil
+	})
 	c.restart(2)
 	c.await("the node that is back lacks the layer", func() error {
 		w := c.where(1, "app", "late")
