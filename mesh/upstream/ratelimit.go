@@ -62,13 +62,16 @@ func (b *Budget) extendWait(t, now time.Time) {
 	}
 }
 
-// update applies the rate limit headers of a response.
-func (b *budgetTracker) update(resp *http.Response) {
+// update applies the rate limit headers of the response to a request that was sent at sentAt.
+//
+// Responses to concurrent requests arrive in any order. So only a request that was sent after the
+// last report can raise the count: an earlier one may have missed a pull.
+func (b *budgetTracker) update(resp *http.Response, sentAt time.Time) {
 	now := time.Now()
 	remaining, window, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if hasLimit {
+	if hasLimit && (remaining < b.Remaining || !sentAt.Before(b.Told)) {
 		b.Told, b.Remaining, b.Window = now, remaining, window
 		b.Limit, _, _ = parseRateLimit(resp.Header.Get("RateLimit-Limit"))
 	}

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -222,9 +223,10 @@ func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authoriz
 	if q.downloadSlots != nil {
 		timeout = blobHeaderTimeout
 	}
+	sentAt := time.Now()
 	resp, err := r.transport.send(req, timeout)
 	if err == nil && isRegistry {
-		r.budget.update(resp)
+		r.budget.update(resp, sentAt)
 		r.detector.update(resp)
 	}
 	return resp, err
