@@ -13,7 +13,8 @@ import (
 // goes on, and what is here does not come again.
 func TestSyncCoordinatorGoes(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
+	// If a busy node counted as down, a second node would download its blobs.
+	c := newCluster(t, 3, func(cfg *Config) { cfg.suspicionMult = 25 })
 	s := c.outside(0, registrytest.Plain)
 	const images = 12
 	for i := range images {

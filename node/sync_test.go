@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -27,10 +28,18 @@ func (c *cluster) sync(i int, s Sync) {
 	}
 }
 
-// syncStatus is what node i says of the sync of these repositories.
+// syncStatus is what node i says of the sync of these repositories. It returns an error during an
+// election, which callers wait out.
 func (c *cluster) syncStatus(i int, repo string) (SyncStatus, error) {
+	a, err := c.try(i, http.MethodGet, "/flotilla/v1/syncs/status", nil, "Authorization", "Bearer "+c.token(time.Now()))
+	if err != nil {
+		return SyncStatus{}, err
+	}
+	if a.status != http.StatusOK {
+		return SyncStatus{}, fmt.Errorf("status of the syncs at node %d: %d, %s", i, a.status, a.body)
+	}
 	var s SyncsStatus
-	if err := json.Unmarshal(c.operate(i, http.StatusOK, http.MethodGet, "syncs/status").body, &s); err != nil {
+	if err := json.Unmarshal(a.body, &s); err != nil {
 		return SyncStatus{}, err
 	}
 	for _, one := range s.Syncs {
