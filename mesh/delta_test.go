@@ -5,9 +5,12 @@ import (
 	"compress/gzip"
 	"context"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +22,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
@@ -370,7 +374,7 @@ func TestGrowingUpgrade(t *testing.T) {
 // the zone wait for the one that gets the difference, and none begins a crossing of its own.
 func TestSlowDelta(t *testing.T) {
 	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{silence: 2 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
+	c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
 	hub, ships := c.nodes[0], c.nodes[1:]
 	hub.hold(t, u.v1)
 	hub.hold(t, u.v2)
@@ -382,14 +386,19 @@ func TestSlowDelta(t *testing.T) {
 		deltas.Add(1)
 		return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
 	}))
-	var steps atomic.Int64
+	// The zone head may move a node to a better neighbour, which also counts as a replaced source.
+	var steps, moves atomic.Int64
 	for _, p := range ships {
 		p.hold(t, u.v1)
 		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if strings.HasSuffix(r.URL.Path, "/line") {
-				steps.Add(1)
+			if !strings.HasSuffix(r.URL.Path, "/line") {
+				next.ServeHTTP(w, r)
+				return
 			}
-			next.ServeHTTP(w, r)
+			steps.Add(1)
+			if serveChainStep(w, r, next) {
+				moves.Add(1)
+			}
 		})
 	}
 	pulls := pullAll(t, ships, u.v2)
@@ -403,16 +412,31 @@ func TestSlowDelta(t *testing.T) {
 		return following == len(ships)-1
 	})
 	before := steps.Load()
-	until(t, "each says for 3 s that it waits", func() bool { return steps.Load() >= before+6*int64(len(ships)-1) })
+	until(t, "each says for 4 s that it waits", func() bool { return steps.Load() >= before+8*int64(len(ships)-1) })
 	open()
 	pulls.Wait()
 	replaced := int64(0)
 	for _, p := range ships {
 		replaced += p.store.Stats().SourcesReplaced
 	}
-	if n := deltas.Load(); n != 1 || replaced > 0 {
-		t.Errorf("%d deltas were asked for, and %d sources replaced", n, replaced)
+	if n := deltas.Load(); n != 1 || replaced > moves.Load() {
+		t.Errorf("%d deltas were asked for, and %d sources replaced, %d of them by the zone head", n, replaced, moves.Load())
 	}
+}
+
+// serveChainStep has next answer a report to the zone head. It reports whether the answer moves a
+// node that has not asked for another source.
+func serveChainStep(w http.ResponseWriter, r *http.Request, next http.Handler) (isMove bool) {
+	var request bytes.Buffer
+	r.Body = io.NopCloser(io.TeeReader(r.Body, &request))
+	response := httptest.NewRecorder()
+	next.ServeHTTP(response, r)
+	maps.Copy(w.Header(), response.Header())
+	w.WriteHeader(response.Code)
+	_, _ = w.Write(response.Body.Bytes()) // fails only if the node has disconnected
+	var step line.Step
+	var turn line.Turn
+	return json.Unmarshal(request.Bytes(), &step) == nil && json.Unmarshal(response.Body.Bytes(), &turn) == nil && !step.Ask && turn.From != ""
 }
 
 // TestDeltaFails: whatever happens to a difference on its way, the receiver has the right
