@@ -17,7 +17,9 @@ import (
 func (m *model) rest(clients []*modelClient) {
 	end := time.Now().Add(patience / 2)
 	var err error
+	rounds := 0
 	for {
+		rounds++
 		var passes sync.WaitGroup
 		for _, p := range m.peers {
 			passes.Go(func() { p.reconcile(context.Background()) })
@@ -28,7 +30,11 @@ func (m *model) rest(clients []*modelClient) {
 		}
 	}
 	if err != nil {
-		m.t.Errorf("seed %d, episode %d: no rest: %v", m.seed, m.episode, err)
+		m.t.Errorf("seed %d, episode %d: no rest after %d rounds of passes: %v", m.seed, m.episode, rounds, err)
+		for _, p := range m.peers {
+			m.t.Logf("last pass at %s: %+v, failed downloads: %+v", p.short(), p.blobs.Health(), p.blobs.Failures())
+		}
+		m.t.Logf("events: %q", m.told(""))
 		m.failed.Add(1)
 		return
 	}
