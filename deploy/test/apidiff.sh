@@ -10,7 +10,7 @@ declare -A incomparable=([8d3898f]='api/auth.Applied api/auth.Done api/auth.Made
 
 # is_accepted RELEASE CHANGE: the change is a known exception.
 is_accepted() {
-  [[ $2 == 'metadata.FeatureLevel: value changed '* ]] || # rises with every new Raft operation, by design
+  [[ $2 =~ ^metadata(/state)?\.FeatureLevel:\ value\ changed ]] || # rises with every new Raft operation, by design
     [[ $2 == *': old is comparable, new is not' && " ${incomparable[$1]:-} " == *" ${2%%:*} "* ]]
 }
 

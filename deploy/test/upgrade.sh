@@ -441,7 +441,9 @@ dropped() { manage gc && send 404 "${asking[@]}" "http://${public[1]}/v2/team/up
 one_repository() {
   local repository
   push 1 team/signed newer >/dev/null
-  for repository in $(sed -n 's|/blobs/.*||p' "$work/pushed" | sort -u); do manage restore --repo "$repository" "$work/backup.tar" --yes; done
+  sed -n 's|/blobs/.*||p' "$work/pushed" | sort -u | while read -r repository; do
+    manage restore --repo "$repository" "$work/backup.tar" --yes </dev/null
+  done
   served 2 "$work/pushed"
   get "http://${public[3]}/v2/team/signed/referrers/$(<"$work/subject")" "$work/list"
   equal "$(jq '.manifests | length' "$work/list")" 2
