@@ -16,6 +16,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -271,7 +272,10 @@ func TestBadStarts(t *testing.T) {
 			data := t.TempDir()
 			args := row.args
 			if args[0] == "serve" {
-				args = append([]string{"serve", "--data", data, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args[1:]...)
+				args = append([]string{"serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args[1:]...)
+				if !slices.Contains(args, "--data") { // a second --data is refused
+					args = append(args, "--data", data)
+				}
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
