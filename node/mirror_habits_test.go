@@ -17,8 +17,8 @@ import (
 )
 
 // TestMirrorHabits runs on one node, with an upstream of its own for each row.
+// It is not parallel, because its downloads and lists would starve the gossip of other tests.
 func TestMirrorHabits(t *testing.T) {
-	t.Parallel()
 	c := newCluster(t, 1)
 	checkAlways := func(u *Upstream) { u.CheckAfter = time.Nanosecond }
 	mustPull := func(s *registrytest.Server, name, tag string, image oci.Descriptor) {

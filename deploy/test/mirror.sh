@@ -264,7 +264,8 @@ rm -rf /etc/containerd /etc/docker/certs.d
 
 free_port && told=127.0.0.1:$port
 spawn upstreams "$root/bin/upstreams" -listen "$told" "${checks[@]}"
-await 30 curl -sf -o "$work/images" "http://$told/" || die "the fakes do not start; $(tail -n 5 "$work/upstreams.log")"
+# The fakes first generate and hash half a gigabyte of layers.
+await 120 curl -sf -o "$work/images" "http://$told/" || die "the fakes do not start; $(tail -n 5 "$work/upstreams.log")"
 hosts=$(cut -d ' ' -f 1 "$work/images" | uniq)
 mesh_start --replicas 2
 for host in $hosts; do
