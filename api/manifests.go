@@ -104,7 +104,7 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err := s.storeManifest(r, m, body, appendUniqueTag(tags, ref.Tag)); err != nil {
 		return err
 	}
-	if !isComplete { // the metadata accepted the manifest, so the missing blob was linked meanwhile
+	if !isComplete { // the missing blob may have been linked between the check and the commit
 		if _, err := s.confirmImage(r.Context(), repo, m, body); err != nil {
 			return err
 		}

@@ -60,7 +60,7 @@ func (dl *download) watchForSilentZone(node string, isWaiting func() bool, aband
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began))))):
+		case <-silenceDeadline(began):
 		}
 		select {
 		case <-answered:

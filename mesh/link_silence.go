@@ -109,7 +109,7 @@ func (b *Blobs) ping(ctx context.Context, node string) error {
 }
 
 // probeZoneAsync pings n in the background, and records whether its zone is silent. A refused
-// connection says nothing about the zone, and delays nobody.
+// connection fails at once, so it does not make the zone silent.
 func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 	if !b.silentZones.tryStartProbe(n.Zone) {
 		return
@@ -123,6 +123,12 @@ func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 			b.silentZones.add(n.Zone)
 		}
 	})
+}
+
+// silenceDeadline fires when a zone that was asked at began counts as silent. Call it when a node
+// outside that zone has answered: the zone gets three times as long, and at least silenceProbeDelay.
+func silenceDeadline(began time.Time) <-chan time.Time {
+	return time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began)))))
 }
 
 // CheckZoneOf checks in the background whether the zone of node has vanished, and if so has this zone
@@ -160,7 +166,7 @@ func (b *Blobs) CheckZoneOf(node string) {
 				return
 			case err := <-reference:
 				if err == nil && verdict == nil {
-					verdict = time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began)))))
+					verdict = silenceDeadline(began)
 				}
 			case <-verdict:
 				b.announceSilentZone(ctx, zone)

@@ -21,7 +21,7 @@ const fenceFile = "fenced"
 func (f *dataDir) fencedError(epoch string) error {
 	return fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; "+
 		"else delete everything but mesh.secret and blobs/ in its data folder, and start it with --join (blobs/ may hold the only copy of an image); "+
-		"if the recovery was a mistake, stop the recovered nodes for good and delete %s", epoch, f.path(fenceFile))
+		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", epoch, f.path(fenceFile))
 }
 
 // fence records that the mesh has reached epoch without this node, and returns the error with which

@@ -44,8 +44,8 @@ type zoneLoss struct {
 // lossPlan is the seeded part of one loss.
 type lossPlan struct {
 	zone        string
-	afterPushes int           // the link is cut after so many large pushes in the zone,
-	cutDelay    time.Duration // and this much later
+	afterPushes int           // large pushes in the zone before the cut
+	cutDelay    time.Duration // from the last of those pushes until the cut
 	killDelay   time.Duration // from the cut until the nodes are killed
 }
 
