@@ -35,6 +35,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Log:       n.log,
 
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
+		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
 		AdviseOnUpstream:   n.upstreamAccessAdvice,
 		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
 		Linking:            n.catalog.Linking,

@@ -31,6 +31,10 @@ type Upstream struct {
 	CA         string        `json:"ca,omitempty" yaml:"ca,omitempty"`                 // PEM certificates to trust in addition to the system's
 	Zones      []string      `json:"zones,omitempty" yaml:"zones,flow,omitempty"`      // zones whose nodes may contact the upstream; empty means all
 	Offline    bool          `json:"offline,omitempty" yaml:"offline,omitempty"`       // never contact the upstream, and let clients push to its repositories
+
+	// TakenOver means that the mesh has replaced the registry: it owns its repositories, and
+	// serves them under its host name too. It implies Offline.
+	TakenOver bool `json:"takenOver,omitempty" yaml:"takenOver,omitempty"`
 }
 
 // Describe returns all settings of the upstream in one line. The line shows only whether a
@@ -52,6 +56,7 @@ func (u Upstream) Describe() string {
 	add("ca", digest.FromString(strings.TrimSpace(u.CA)).Encoded()[:12], u.CA != "")
 	add("zones", "["+strings.Join(u.Zones, ", ")+"]", len(u.Zones) > 0)
 	add("offline", u.Offline, u.Offline)
+	add("takenOver", u.TakenOver, u.TakenOver)
 	return strings.Join(parts, ", ")
 }
 
@@ -74,6 +79,9 @@ type UpstreamStatus struct {
 	// PasswordUnreadable reports that the stored password was encrypted with a secret that the
 	// mesh no longer has, as after a restore into a new mesh. Add the upstream again with it.
 	PasswordUnreadable bool `json:"passwordUnreadable,omitempty"`
+	// Adopting reports that the registry was taken over, and that its cached layers do not yet have
+	// as many copies as pushed ones.
+	Adopting bool `json:"adopting,omitempty"`
 }
 
 // UpstreamChange is the response to adding, changing or removing an upstream.

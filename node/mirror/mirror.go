@@ -70,8 +70,9 @@ type Config struct {
 	// Seal and Unseal encrypt and decrypt upstream passwords; see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, current bool, err error)
-	// CheckUpstreamLevel and AdviseOnUpstream are optional; see upstreams.Config.
+	// CheckUpstreamLevel, MeshLevel and AdviseOnUpstream are optional; see upstreams.Config.
 	CheckUpstreamLevel func() error
+	MeshLevel          func() uint32
 	AdviseOnUpstream   func(admin.Upstream) []string
 	// Immutable reports whether a tag never moves. A cached immutable tag is not checked at the
 	// upstream.

@@ -18,7 +18,7 @@ func (m *Mirror) openSettings() {
 	m.settings = api.SettingsOf(m.Catalog)
 	m.upstreams = upstreams.New(upstreams.Config{
 		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
-		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
+		CheckLevel: m.CheckUpstreamLevel, MeshLevel: m.MeshLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
 	})
 }
 

@@ -18,7 +18,7 @@ type Catalog interface {
 	Repositories(ctx context.Context, p metadata.Page, include func(repo string) bool) (metadata.List[string], error)
 }
 
-// Config holds the dependencies of a Store. CheckLevel and Advise are optional.
+// Config holds the dependencies of a Store. CheckLevel, MeshLevel and Advise are optional.
 type Config struct {
 	Settings settings.Store
 	Catalog  Catalog
@@ -27,6 +27,8 @@ type Config struct {
 	Unseal func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
 	// CheckLevel returns an error while a member is too old to mirror upstreams.
 	CheckLevel func() error
+	// MeshLevel returns the highest feature level that all members support.
+	MeshLevel func() uint32
 	// Advise returns warnings about an upstream that was just added or changed. It runs after the
 	// commit, so it sees an access policy from the same document.
 	Advise func(admin.Upstream) []string
@@ -43,6 +45,18 @@ type Store struct {
 // New returns a Store.
 func New(cfg Config) *Store {
 	return &Store{cfg: cfg, table: settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: cfg.Log}}
+}
+
+// levelNewFields is the feature level that added fields to upstreams and syncs.
+const levelNewFields = 7
+
+// CheckNewFields returns ErrUnsupported while a member would ignore or drop the fields of upstreams
+// and syncs that levelNewFields added. what names the fields in the message.
+func (s *Store) CheckNewFields(what string) error {
+	if s.cfg.MeshLevel != nil && s.cfg.MeshLevel() < levelNewFields {
+		return oci.ErrUnsupported.Because("%s can be used only once all members run this release, at feature level %d", what, levelNewFields)
+	}
+	return nil
 }
 
 // Load returns the upstreams in this node's replica. It may read the metadata, so it must not be
