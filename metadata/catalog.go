@@ -108,6 +108,9 @@ type Config struct {
 	// applied it. It is called with empty arguments when settings have changed or a snapshot was
 	// restored. It must not block or call the Catalog.
 	OnNamed func(repo string, d digest.Digest)
+	// OnLinkChange, if set, is called when repo gets a provisional link, or loses a tag or a manifest;
+	// and with isReleased, after the release of a link. It must not block or call the Catalog.
+	OnLinkChange func(repo string, isReleased bool)
 	// OnBlobs, if set, is called with blobs whose BlobUse may have changed, before Applied covers the
 	// change. It is called with nil when a snapshot was restored. It must not block or call the
 	// Catalog.
@@ -221,6 +224,10 @@ type Put struct {
 	// MovesFrom, if set, is the manifest that all of Tags must point to. Otherwise nothing is stored,
 	// and the error is ErrConflict. It needs feature level 7.
 	MovesFrom digest.Digest
+
+	// Keep lists further blobs that the repository must link. Like those of Manifest.Blobs, their
+	// provisional links become permanent. It is ignored below feature level 7.
+	Keep []digest.Digest
 }
 
 // Status is the current state of the Raft server, for operators and metrics.

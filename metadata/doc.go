@@ -18,6 +18,7 @@
 //	writes.go              writes of manifests, tags, links and members
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
 //	writes_zones.go        waits until a change is stored in a second zone
+//	link_kinds.go          reads and writes of provisional links
 //	settings.go            reads and writes of settings
 //	propose.go             sends a command to the leader, with safe retries
 //	peer.go                HTTP requests between nodes

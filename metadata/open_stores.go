@@ -63,7 +63,7 @@ func (c *Catalog) openStores(fatal func(error)) (*snapshotStore, error) {
 			wake(c.membersChanged)
 			wake(c.reconcileDue)
 		},
-		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, LinkAge: c.cfg.Timing.LinkAge,
+		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
 	}); err != nil {
 		return nil, err
 	}

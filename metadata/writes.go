@@ -92,6 +92,9 @@ func newManifestCommand(p Put) *wire.Command {
 		ImmutableTags: p.ImmutableTags,
 		MovesFrom:     p.MovesFrom.String(),
 	}
+	for _, d := range p.Keep {
+		m.Keep = append(m.Keep, d.String())
+	}
 	if p.Manifest.Subject != nil {
 		m.Subject = p.Manifest.Subject.Digest.String()
 		m.Annotations = p.Manifest.Annotations

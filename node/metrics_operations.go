@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
 
-// operationsCollector exports the metrics about elections, the survival goal, backups, pending releases,
+// operationsCollector exports the metrics about elections, the survival goal, backups,
 // the audit log and refused logins at scrape time.
 type operationsCollector struct{ n *Node }
 
@@ -27,9 +27,6 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if at := w.n.archiver.LastTime(); at != 0 {
 		emit(prometheus.GaugeValue, "backup_last_timestamp_seconds", "Unix time of the last complete backup that was taken through this node. The highest value of all nodes is that of the mesh.", float64(at))
-	}
-	if pending, err := w.n.mirror.PendingReleases(); err == nil {
-		emit(prometheus.GaugeValue, "mirror_pending_releases", "Pins and mirrored images whose blobs become evictable once no pin requires them. The mesh stores at most 2000, and every node knows all of them.", float64(len(pending)))
 	}
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))

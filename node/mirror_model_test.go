@@ -18,10 +18,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// TestMirrorModel applies random pins, syncs, pulls, tag moves, crashes and outages to a real mesh.
-// Whenever it comes to rest, the linked blobs must be those that pins and syncs require.
+// TestMirrorModel applies random pins, syncs, pulls, tag moves and deletions, crashes and outages to
+// a real mesh. Whenever it comes to rest, the linked blobs must be exactly those that pins and syncs require.
 //
 // FLOTILLA_MIRROR_SEED is the first seed, and FLOTILLA_MIRROR_SEEDS their number. Every third
 // seed has three nodes.
@@ -42,7 +43,7 @@ func TestMirrorModel(t *testing.T) {
 				}
 				m.settleAndCheck()
 			}
-			t.Logf("at rest, %d links were required, and %d more were allowed by mayStay", m.requiredLinks, m.extraLinks)
+			t.Logf("at rest, %d links were required and found", m.foundLinks)
 		})
 	}
 }
@@ -67,8 +68,9 @@ type mirrorModel struct {
 	tags     []*upstreamTag
 	pins     []Pin
 	syncs    map[string]string // tag pattern, by repository
-	// requiredLinks and extraLinks count the links that all successful checks have found.
-	requiredLinks, extraLinks int
+
+	lastChange uint64 // the newest entry of the mesh's history that noteSyncedImages has read
+	foundLinks int    // by all successful checks
 }
 
 // upstreamTag is a tag at the upstream, with every image that it has named.
@@ -77,6 +79,7 @@ type upstreamTag struct {
 	maker      *layeredImages
 	history    []*upstreamImage
 	current    *upstreamImage
+	wasDeleted bool // in the mesh, at least once
 }
 
 // upstreamImage is a single image or an index.
@@ -85,12 +88,9 @@ type upstreamImage struct {
 	platforms []digest.Digest                   // the image itself, or those of the index
 	blobs     map[digest.Digest][]digest.Digest // by platform
 
-	// isSynced means that a sync copied the image, so that it stays even after the sync is removed.
+	// isSynced means that a synced tag has named the image in the mesh. It must stay, whatever
+	// happens to the tag, the sync and the pins.
 	isSynced bool
-	// mayStay means that the image is allowed to keep links without being required. That is so if
-	// a sync may have begun to copy it; if it was synced and then pinned, since it goes with the
-	// pin; and if it is untagged in a synced repository, where it looks like an earlier synced image.
-	mayStay bool
 }
 
 func newMirrorModel(t *testing.T, seed int) *mirrorModel {
@@ -115,7 +115,7 @@ func pickOne[T any](r *rand.Rand, options ...T) T { return options[r.IntN(len(op
 // step performs one random operation, and does not wait for its effects.
 func (m *mirrorModel) step() {
 	tag, node := pickOne(m.rand, m.tags...), m.rand.IntN(len(m.nodes))
-	switch n := m.rand.IntN(20); {
+	switch n := m.rand.IntN(22); {
 	case n < 4:
 		m.addPin(node, Pin{Zone: defaultZone, Repo: pickOne(m.rand, tag.repo, tag.repo, m.upstream.Host+"/*"), Tag: pickOne(m.rand, tag.name, tag.name, tag.name, "v*", "")})
 	case n < 8 && len(m.pins) > 0:
@@ -132,12 +132,13 @@ func (m *mirrorModel) step() {
 			registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}, Times: 1})
 		m.t.Logf("upstream: down %v, status %d, times %d", fault.Down, fault.Status, fault.Times)
 		m.upstream.Break(fault)
+	case n < 21:
+		m.deleteTag(node, tag)
 	default:
 		m.t.Logf("crash node %d", node)
 		m.nodes[node].crash()
 		m.restart(node)
 	}
-	m.applyPinsToSyncedImages()
 }
 
 func (m *mirrorModel) addPin(node int, p Pin) {
@@ -179,7 +180,7 @@ func (m *mirrorModel) moveTag(tag *upstreamTag) {
 		tag.history = append(tag.history, image)
 	}
 	m.t.Logf("move %s:%s to %.19s, %d platforms", tag.repo, tag.name, image.digest, len(image.platforms))
-	tag.current, image.mayStay = image, image.mayStay || m.isSyncedTag(tag)
+	tag.current = image
 	m.upstream.Tag(tag.maker.name, tag.name, image.digest)
 }
 
@@ -193,6 +194,21 @@ func (m *mirrorModel) pullTag(node int, tag *upstreamTag) {
 	m.t.Logf("pull %s:%s at node %d: status %d, layers %v, failed %v", tag.repo, tag.name, node, a.status, withLayers, err != nil)
 }
 
+// deleteTag deletes a tag in the mesh, unless it is synced: it would then return with the next run.
+func (m *mirrorModel) deleteTag(node int, tag *upstreamTag) {
+	if m.isSyncedTag(tag) {
+		return
+	}
+	m.t.Logf("delete %s:%s", tag.repo, tag.name)
+	tag.wasDeleted = true
+	m.await("the deletion of the tag", func() error {
+		if _, err := m.nodes[node].catalog.DeleteTag(m.t.Context(), tag.repo, tag.name); !errors.Is(err, oci.ErrManifestUnknown) {
+			return err
+		}
+		return nil
+	})
+}
+
 // toggleSync removes the sync of a random repository, or adds one and waits for its run.
 func (m *mirrorModel) toggleSync() {
 	tag := pickOne(m.rand, m.tags...)
@@ -203,7 +219,6 @@ func (m *mirrorModel) toggleSync() {
 			return err
 		})
 		delete(m.syncs, tag.repo)
-		m.applyPinsToSyncedImages()
 		return
 	}
 	m.syncs[tag.repo] = pickOne(m.rand, tag.name, "v*")
@@ -226,6 +241,9 @@ func (m *mirrorModel) toggleSync() {
 		}
 		return errors.Join(err, fmt.Errorf("%+v", s))
 	})
+	for i := range m.nodes {
+		m.await("the end of all runs", func() error { return m.noSyncRuns(i) })
+	}
 }
 
 func (m *mirrorModel) isSyncedTag(tag *upstreamTag) bool {
@@ -239,48 +257,28 @@ func (m *mirrorModel) isPinned(tag *upstreamTag, hasTag bool) bool {
 	})
 }
 
-// applyPinsToSyncedImages notes that the images of a removed sync may be released with a pin that covers them.
-func (m *mirrorModel) applyPinsToSyncedImages() {
-	for _, tag := range m.tags {
-		for _, image := range tag.history {
-			if image.isSynced && !m.isSyncedTag(tag) && m.isPinned(tag, true) {
-				image.isSynced, image.mayStay = false, true
-			}
-		}
-	}
-}
-
 // settleAndCheck ends the outage, and waits until the mesh is at rest with the right links.
 func (m *mirrorModel) settleAndCheck() {
 	m.t.Log("settle")
 	m.upstream.Break(registrytest.Fault{})
-	for _, tag := range m.tags {
-		tag.current.isSynced = tag.current.isSynced || m.isSyncedTag(tag)
-		for _, image := range tag.history {
-			image.mayStay = image.mayStay || m.syncs[tag.repo] != "" && image != tag.current
-		}
-	}
 	ctx := m.t.Context()
 	m.await("the mesh at rest", func() error {
-		for _, check := range []func(context.Context) error{m.checkTagsCurrent, m.checkNoReleaseDue, m.checkPinsComplete, m.checkLinks} {
+		for _, check := range []func(context.Context) error{m.checkTagsCurrent, m.noteSyncedImages, m.checkPinsComplete, m.checkLinks} {
 			if err := check(ctx); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	for _, tag := range m.tags {
-		for _, image := range tag.history {
-			image.mayStay = image.mayStay && m.hasOwnLinks(tag.repo, image) // once released, it must stay so
-		}
-	}
 }
 
-// checkTagsCurrent requests each tag that the mesh has at an older image, which starts its move.
+// checkTagsCurrent requests each tag that the mesh has at an older image, which starts its move,
+// and each pinned tag that was deleted.
 func (m *mirrorModel) checkTagsCurrent(context.Context) (failed error) {
 	for _, tag := range m.tags {
 		err := m.tagged(tag.repo, tag.name, tag.current.digest)
-		if err != nil && !errors.Is(err, oci.ErrManifestUnknown) && !errors.Is(err, oci.ErrNameUnknown) {
+		isMissing := errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+		if err != nil && (!isMissing || tag.wasDeleted && m.isPinned(tag, true)) {
 			_, _ = m.try(0, http.MethodHead, asNamed(m.upstream.Host, tag.maker.name)("/manifests/"+tag.name), nil)
 			failed = err
 		}
@@ -288,15 +286,23 @@ func (m *mirrorModel) checkTagsCurrent(context.Context) (failed error) {
 	return failed
 }
 
-// checkNoReleaseDue allows only the pending releases of pins that still exist.
-func (m *mirrorModel) checkNoReleaseDue(context.Context) error {
-	pending, err := m.nodes[0].mirror.PendingReleases()
-	for p := range pending {
-		if p.Digest != "" || !slices.Contains(m.pins, Pin{Zone: defaultZone, Repo: p.Repo, Tag: p.Tag}) {
-			return fmt.Errorf("the release %+v is pending", p)
+// noteSyncedImages marks the images that synced tags name, or have named since the last call. A tag
+// may have skipped some of the upstream's images, so they are read from the mesh's history.
+func (m *mirrorModel) noteSyncedImages(ctx context.Context) error {
+	changes, err := m.nodes[0].catalog.History(ctx, 0, 1000, func(string, []string) bool { return true })
+	if err != nil {
+		return err
+	}
+	for _, tag := range m.tags {
+		for _, image := range tag.history {
+			wasNamed := slices.ContainsFunc(changes.Items, func(c metadata.NameChange) bool { return c.Number > m.lastChange && c.Digest == image.digest })
+			image.isSynced = image.isSynced || m.isSyncedTag(tag) && (wasNamed || image == tag.current)
 		}
 	}
-	return err
+	if len(changes.Items) > 0 {
+		m.lastChange = changes.Items[0].Number
+	}
+	return nil
 }
 
 func (m *mirrorModel) checkPinsComplete(ctx context.Context) error {
@@ -316,7 +322,7 @@ func (m *mirrorModel) checkLinks(context.Context) error {
 		repo string
 		blob digest.Digest
 	}
-	required, allowed, owners := map[link]bool{}, map[link]bool{}, map[link][]string{}
+	required, owners := map[link]bool{}, map[link][]string{}
 	for _, tag := range m.tags {
 		isTagStored := m.tagged(tag.repo, tag.name, tag.current.digest) == nil
 		for _, image := range tag.history {
@@ -332,37 +338,24 @@ func (m *mirrorModel) checkLinks(context.Context) error {
 				for _, blob := range blobs {
 					l := link{tag.repo, blob}
 					required[l] = required[l] || image.isSynced || isPinned && isStored(platform)
-					allowed[l] = allowed[l] || required[l] || image.mayStay
 					owners[l] = append(owners[l], fmt.Sprintf("%s@%.19s", tag.name, image.digest))
 				}
 			}
 		}
 	}
-	found := map[bool]int{} // links, by whether they are required
+	found := 0
 	for l, images := range owners {
 		_, err := m.nodes[0].catalog.BlobHere(l.repo, l.blob)
-		if isLinked := err == nil; isLinked && !allowed[l] || !isLinked && required[l] {
+		if isLinked := err == nil; isLinked != required[l] {
 			return fmt.Errorf("%s: linked is %v for a blob of %s", l.repo, isLinked, strings.Join(images, ", "))
 		}
 		if err == nil && len(m.holders(l.blob, m.others())) == 0 {
 			return fmt.Errorf("%s: no node has the linked blob %s", l.repo, l.blob)
 		}
 		if err == nil {
-			found[required[l]]++
+			found++
 		}
 	}
-	m.requiredLinks, m.extraLinks = m.requiredLinks+found[true], m.extraLinks+found[false]
+	m.foundLinks += found
 	return nil
-}
-
-// hasOwnLinks reports whether a config or layer is linked that only this image has.
-func (m *mirrorModel) hasOwnLinks(repo string, image *upstreamImage) bool {
-	for _, blobs := range image.blobs {
-		for _, blob := range []digest.Digest{blobs[0], blobs[2]} {
-			if _, err := m.nodes[0].catalog.BlobHere(repo, blob); err == nil {
-				return true
-			}
-		}
-	}
-	return false
 }

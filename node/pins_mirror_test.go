@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"net/url"
 	"runtime"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -201,7 +201,6 @@ func TestReleaseSurvivesRestart(t *testing.T) {
 	}
 	s.Break(registrytest.Fault{})
 	c.await("the release", c.linksAre(false, repo, pinned))
-	c.await("no pending release", func() error { return c.noSettings(0, "release/") })
 	if err := c.linksAre(true, repo, synced)(); err != nil {
 		t.Error(err)
 	}
@@ -249,45 +248,108 @@ func TestOlderSyncedImageOutlivesPinnedTag(t *testing.T) {
 			return errors.Join(c.pullMirrored(0, asNamed(s.Host, "app"), tag, next.Digest), c.tagged(repo, tag, next.Digest))
 		})
 	}
-	c.await("only the pin's own release", func() error {
-		if pending, err := c.nodes[0].mirror.PendingReleases(); err != nil || len(pending) != 1 {
-			return fmt.Errorf("%v, %v", pending, err)
-		}
-		return nil
-	})
+	c.unpin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
+	if err := c.nodes[0].mirror.ReleaseUnrequired(t.Context(), repo); err != nil && !errors.Is(err, mirror.ErrReleaseNotDue) {
+		t.Fatal(err)
+	}
 	if err := c.linksAre(true, repo, old, next)(); err != nil {
 		t.Error(err)
 	}
 }
 
-// A pinned tag whose new image cannot be copied stores its release once, however often it is retried.
-func TestStuckTagMoveWritesOnce(t *testing.T) {
+// The part of a pinned tag's new image that has arrived stays linked while the rest is retried, and
+// goes when the upstream names another image.
+func TestStuckTagMoveKeepsItsLinks(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
 	repo, images := s.Host+"/app", newLayeredImages(s, "app")
-	images.put("amd64", "v")
+	old, _ := images.put("amd64", "v")
 	c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
 	c.awaitPinComplete(3)
-	images.put("amd64", "v")
-	s.Break(registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}})
-	releasesAfterFailures := func() map[mirror.PendingRelease]uint64 {
-		s.Reset()
-		c.await("three attempts to copy both new blobs", func() error {
+	config := s.Blob("app", v1.MediaTypeImageConfig, []byte(`{"os":"linux","architecture":"amd64"}`))
+	absent := oci.Descriptor{MediaType: v1.MediaTypeImageLayerGzip, Digest: digest.FromString("absent"), Size: 6}
+	broken := v1.Manifest{MediaType: oci.TypeImage, Config: config, Layers: []oci.Descriptor{absent}}
+	broken.SchemaVersion = 2
+	body, _ := json.Marshal(broken)
+	s.Manifest("app", oci.TypeImage, body, "v")
+	awaitLink := func(want bool) {
+		c.await(fmt.Sprint("the new image's config to have a link: ", want), func() error {
 			c.do(0, http.StatusOK, http.MethodHead, asNamed(s.Host, "app")("/manifests/v"), nil)
-			if n := s.Counts().Requests["GET blobs"]; n < 6 {
-				return fmt.Errorf("%d requests", n)
+			if _, err := c.nodes[0].catalog.BlobHere(repo, config.Digest); (err == nil) != want {
+				return fmt.Errorf("linked is %v", !want)
 			}
 			return nil
 		})
-		pending, err := c.nodes[0].mirror.PendingReleases()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return pending
 	}
-	if before, after := releasesAfterFailures(), releasesAfterFailures(); len(before) != 2 || !maps.Equal(before, after) {
-		t.Errorf("pending releases and their revisions: %v, then %v", before, after)
+	awaitLink(true)
+	if err := c.nodes[0].mirror.ReleaseUnrequired(t.Context(), repo); !errors.Is(err, mirror.ErrReleaseNotDue) {
+		t.Errorf("release during the move: %v", err)
+	}
+	if _, err := c.nodes[0].catalog.BlobHere(repo, config.Digest); err != nil {
+		t.Error(err)
+	}
+	s.Tag("app", "v", old.Digest)
+	awaitLink(false)
+	c.awaitPinComplete(3)
+}
+
+// An image that the upstream has deleted outlives its pin, because the mesh has the last copy.
+func TestReleaseKeepsWhatUpstreamLacks(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain)
+	pin := Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v"}
+	image, blobs := newLayeredImages(s, "app").put("amd64", "v")
+	c.pin(0, pin)
+	c.awaitPinComplete(3)
+	s.Break(registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}})
+	c.unpin(0, pin)
+	c.await("permanent links", func() error {
+		for _, d := range blobs {
+			if kind, err := c.nodes[0].catalog.LinkKind(pin.Repo, d); kind != metadata.LinkPermanent {
+				return fmt.Errorf("%s: kind %d, %v", d, kind, err)
+			}
+		}
+		return c.linksAre(true, pin.Repo, image)()
+	})
+}
+
+// Links from before an upgrade stay until their pin is removed. Those of a removed sync stay even then.
+func TestLinksFromBeforeUpgrade(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = 6 })
+	s := c.outside(0, registrytest.Plain)
+	repo := s.Host + "/app"
+	pinned, synced := s.Image("app", "amd64", []int{1000}, "v"), s.Image("app", "amd64", []int{2000}, "synced")
+	later := s.Image("app", "amd64", []int{3000}, "later")
+	c.sync(0, Sync{Repo: repo, Tags: []string{"synced"}})
+	c.synced(0, repo)
+	c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, "syncs: []\npins: [{zone: %s, repo: %s, tag: v}]\n", defaultZone, repo)...)
+	c.awaitPinComplete(2)
+	c.nodes[0].crash()
+	c.cfgs[0].FeatureLevel = 0
+	c.restart(0)
+	c.await("feature level 7", func() error {
+		if !c.nodes[0].catalog.RecordsLinkKinds() {
+			return errors.New("not reached")
+		}
+		return nil
+	})
+
+	for _, step := range []struct {
+		tag      string
+		released oci.Descriptor
+		kept     []oci.Descriptor
+	}{{"later", later, []oci.Descriptor{pinned, synced}}, {"v", pinned, []oci.Descriptor{synced}}} {
+		pin := Pin{Zone: defaultZone, Repo: repo, Tag: step.tag}
+		c.pin(0, pin)
+		c.await("the links of "+step.tag, c.linksAre(true, repo, step.released))
+		c.unpin(0, pin)
+		c.await("the release of "+step.tag, c.linksAre(false, repo, step.released))
+		if err := c.linksAre(true, repo, step.kept...)(); err != nil {
+			t.Error(err)
+		}
 	}
 }
 

@@ -221,6 +221,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnSlowTagRead: func(leader string) { n.blobs.CheckZoneOf(leader) }, // nothing reads tags before n.blobs is set
 		IsStopping:    n.isStopping.Load,
 		OnNamed:       n.prefetch.OnNamed,
+		OnLinkChange:  n.prefetch.OnLinkChange,
 		OnBlobs:       n.census.OnBlobs,
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.latency.observeLogWrite,

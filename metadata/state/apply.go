@@ -132,6 +132,7 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	}
 	s.publishProgress()
 	s.notifyManifests(t.storedManifests, t.settingsChanged)
+	s.notifyLinks(t.linkEvents)
 	if t.membersChanged {
 		s.notifyMembersChanged()
 	}
@@ -166,6 +167,7 @@ type tx struct {
 
 	storedManifests []manifestEvent // manifests stored or tagged in this batch
 	changedBlobs    []digest.Digest // for Config.OnBlobs
+	linkEvents      []linkEvent     // for Config.OnLinkChange
 }
 
 // manifestEvent identifies a stored or tagged manifest for Config.OnNamed.
@@ -263,6 +265,7 @@ func (t *tx) execute(cmd *wire.Command) (decision, error) {
 	outcome, err := t.dispatch(cmd)
 	if err == nil && outcome.verdict == accepted {
 		t.changedBlobs = appendChangedBlobs(t.changedBlobs, cmd)
+		t.linkEvents = appendLinkEvent(t.linkEvents, cmd)
 	}
 	if err == nil && t.membersChanged {
 		err = t.updateFeatureLevel()

@@ -3,8 +3,9 @@
 //
 //	state.go                State: opening, applied position, waiters
 //	apply.go                applies batches of entries and deduplicates retries
-//	notify_blobs.go         reports the blobs that a batch has changed
+//	notify_blobs.go         reports the blobs and links that a batch has changed
 //	rules.go                rules for blob links and members
+//	rules_link_kind.go      provisional and permanent links
 //	rules_manifest.go       rules for manifests, their references and tags
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
@@ -26,6 +27,7 @@
 //	query_parents.go        manifests that reference a digest
 //	query_outline.go        a manifest with its tags, parents and children; digest prefixes
 //	query_removed.go        members that were removed
+//	query_link_kind.go      the kinds of links
 //	query_wanted.go         blobs that some member must hold
 //	query_images.go         images that contain a blob, and blobs of an image
 //	query_delta_bases.go    layers that are probably earlier versions of another
@@ -116,4 +118,5 @@
 //	4  deadlines
 //	5  optional blobs, and members that never vote
 //	6  the history, and changes to the number of copies
+//	7  the survival goal, zones and failure domains; the kinds of links
 package state

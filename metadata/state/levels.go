@@ -25,7 +25,7 @@ const LevelOptional = 5
 const LevelHistory = 6
 
 // LevelZones added the survival goal, the main zone and the members' failure domains
-// (rules_policy.go), and the conditional move of a tag.
+// (rules_policy.go), the conditional move of a tag, and the kinds of links (rules_link_kind.go).
 const LevelZones = 7
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops

@@ -51,7 +51,7 @@ func (m *model) settle() {
 				m.untagged[at] = m.now
 			}
 			if _, known := m.placed[at]; !known {
-				m.placed[at] = linkRecord{man.Size, m.now}
+				m.placed[at] = linkRecord{size: man.Size, lastUsed: m.now}
 			}
 		}
 	}

@@ -82,7 +82,9 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		if _, ok := m.links[at]; !ok {
 			return oci.ErrBlobUnknown, 0
 		}
-		delete(m.links, at)
+		if !op.Unlink.UnlessPermanent || m.links[at].kind != LinkPermanent {
+			delete(m.links, at)
+		}
 	case *wire.Command_Manifest:
 		return m.manifest(op.Manifest, c.Actor), 0
 	case *wire.Command_Untag:
@@ -142,7 +144,17 @@ func (m *model) link(op *wire.Link) (*oci.Error, int64) {
 	if op.Mount && (len(repos) == 0 || m.lost[op.Digest] || op.From != "" && !slices.Contains(repos, op.From)) {
 		return oci.ErrBlobUnknown, 0
 	}
-	m.links[[2]string{op.Repo, op.Digest}] = linkRecord{size, m.now}
+	old, exists := m.links[[2]string{op.Repo, op.Digest}]
+	kind := LinkPermanent
+	switch {
+	case m.level() < LevelZones:
+		kind = LinkUnclassified
+	case op.Provisional && exists:
+		kind = old.kind
+	case op.Provisional:
+		kind = LinkProvisional
+	}
+	m.links[[2]string{op.Repo, op.Digest}] = linkRecord{size, m.now, kind}
 	if !op.Mount {
 		delete(m.lost, op.Digest)
 	}
@@ -165,6 +177,16 @@ func (m *model) manifest(op *wire.Manifest, actor string) *oci.Error {
 	for _, b := range op.Blobs {
 		if _, ok := m.links[[2]string{op.Repo, b}]; (!ok || m.lost[b]) && !m.sparse {
 			return oci.ErrManifestBlobUnknown
+		}
+	}
+	for _, b := range op.Keep {
+		if _, ok := m.links[[2]string{op.Repo, b}]; (!ok || m.lost[b]) && m.level() >= LevelZones {
+			return oci.ErrManifestBlobUnknown
+		}
+	}
+	for _, b := range slices.Concat(op.Blobs, op.Keep) {
+		if l := m.links[[2]string{op.Repo, b}]; l.kind == LinkProvisional {
+			m.links[[2]string{op.Repo, b}] = linkRecord{l.size, l.lastUsed, LinkPermanent}
 		}
 	}
 	at := [2]string{op.Repo, op.Digest}
@@ -209,7 +231,7 @@ func (m *model) release(old, now *wire.Manifest, kept int64) {
 			m.untagged[at] = max(since, kept)
 		}
 		if l, ok := m.links[at]; ok && !m.uses(old.Repo, b) {
-			m.links[at] = linkRecord{l.size, m.now}
+			m.links[at] = linkRecord{l.size, m.now, l.kind}
 		}
 	}
 }
@@ -244,6 +266,9 @@ func (m *model) agree(t *rapid.T, s *State) {
 	repos := map[string]bool{}
 	for k, l := range m.links {
 		repos[k[0]] = true
+		if kind, err := s.LinkKind(k[0], digest.Digest(k[1])); kind != l.kind || err != nil {
+			t.Fatalf("link %v: kind %d %v, want %d", k, kind, err, l.kind)
+		}
 		stale := time.Duration(m.now-l.lastUsed) > LinkAge/2 && !m.uses(k[0], k[1])
 		want := Blob{l.size, stale}
 		if m.lost[k[1]] {
@@ -380,11 +405,13 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	var op any
 	switch rapid.IntRange(0, 15).Draw(t, "op") {
 	case 0, 1:
-		op = namedIn(namedBy(), pushed(repo, pick("blob", append(modelBlobs, "m0")...)))
+		link := pushed(repo, pick("blob", append(modelBlobs, "m0")...))
+		link.Provisional = rapid.Bool().Draw(t, "provisional")
+		op = namedIn(namedBy(), link)
 	case 2:
 		op = mounted(repo, pick("blob", modelBlobs...), pick("from", append(modelRepos, "")...))
 	case 3:
-		op = unlinked(repo, pick("blob", modelBlobs...))
+		op = &wire.Unlink{Repo: repo, Digest: sha(pick("blob", modelBlobs...)), UnlessPermanent: rapid.Bool().Draw(t, "release")}
 	case 4, 5, 6:
 		name := pick("manifest", modelManifests...)
 		m := imageOf(repo, name, some("tag", modelTags), some("blob", modelBlobs)...)
@@ -393,6 +420,9 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		m.MediaType = pick("type", v1.MediaTypeImageManifest, "other")
 		if rapid.Bool().Draw(t, "placed") {
 			m.Body, m.NamedBy = nil, namedBy()
+		}
+		if rapid.IntRange(0, 3).Draw(t, "keeps") == 0 {
+			m.Keep = []string{sha(pick("kept", modelBlobs...))}
 		}
 		if rapid.Bool().Draw(t, "refers") {
 			referring(m, pick("subject", modelManifests...), pick("artifact", "sbom", "signature"))

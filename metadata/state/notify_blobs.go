@@ -37,3 +37,39 @@ func (s *State) notifyBlobs(ds []digest.Digest) {
 		s.onBlobs(ds)
 	}
 }
+
+// linkEvent holds the arguments of Config.OnLinkChange.
+type linkEvent struct {
+	repo       string
+	isReleased bool
+}
+
+// appendLinkEvent appends an event if the accepted command cmd is a release, or may have left a
+// provisional link without a use. Config.OnNamed reports the tags that move.
+func appendLinkEvent(events []linkEvent, cmd *wire.Command) []linkEvent {
+	switch op := cmd.Op.(type) {
+	case *wire.Command_Link:
+		if op.Link.Provisional {
+			return append(events, linkEvent{repo: op.Link.Repo})
+		}
+	case *wire.Command_Unlink:
+		if op.Unlink.UnlessPermanent {
+			return append(events, linkEvent{repo: op.Unlink.Repo, isReleased: true})
+		}
+	case *wire.Command_Untag:
+		return append(events, linkEvent{repo: op.Untag.Repo})
+	case *wire.Command_Unmanifest:
+		return append(events, linkEvent{repo: op.Unmanifest.Repo})
+	}
+	return events
+}
+
+// notifyLinks calls Config.OnLinkChange. It runs on Raft's FSM goroutine.
+func (s *State) notifyLinks(events []linkEvent) {
+	if s.onLinkChange == nil {
+		return
+	}
+	for _, e := range events {
+		s.onLinkChange(e.repo, e.isReleased)
+	}
+}

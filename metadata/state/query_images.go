@@ -258,6 +258,19 @@ func (s *State) ImagesAfter(ctx context.Context, from string, after digest.Diges
 	return nil
 }
 
+// ManifestsOf returns the manifests of repo, each with its tags.
+func (s *State) ManifestsOf(ctx context.Context, repo string) (map[digest.Digest][]string, error) {
+	manifests := map[digest.Digest][]string{}
+	_, err := s.visitRepoImages(repo, "", func(_ string, d digest.Digest, tags []string) bool {
+		manifests[d] = tags
+		return ctx.Err() == nil
+	})
+	if err == nil {
+		err = ctx.Err()
+	}
+	return manifests, err
+}
+
 // visitRepoImages runs Images for the manifests of one repository that sort behind after. keepGoing
 // is false if fn stopped the iteration.
 func (s *State) visitRepoImages(repo string, after rawDigest, fn func(repo string, d digest.Digest, tags []string) bool) (keepGoing bool, err error) {

@@ -183,15 +183,23 @@ func decodeMember(id string, b []byte) (memberRecord, error) {
 type linkRecord struct {
 	size     int64
 	lastUsed int64 // log time of the latest push or mount, or when the last referencing manifest was deleted
+	kind     LinkKind
 }
 
 func (l linkRecord) encode() []byte {
-	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(l.size)), uint64(l.lastUsed))
+	b := binary.AppendUvarint(binary.AppendUvarint(nil, uint64(l.size)), uint64(l.lastUsed))
+	if l.kind == LinkUnclassified { // keep the level 1 encoding
+		return b
+	}
+	return binary.AppendUvarint(b, uint64(l.kind))
 }
 
 func decodeLink(b []byte) (linkRecord, error) {
 	f := recordReader{b: b}
 	l := linkRecord{size: f.readInt(), lastUsed: f.readInt()}
+	if len(f.b) > 0 {
+		l.kind = LinkKind(f.readUint())
+	}
 	return l, f.err()
 }
 

@@ -45,7 +45,11 @@ func (t *tx) applyLink(op *wire.Link) (decision, error) {
 	if !known {
 		size = op.Size
 	}
-	if err := t.setLink(op.Repo, d, linkRecord{size: size, lastUsed: t.progress.now}); err != nil {
+	kind, err := t.linkKindAfter(op, d)
+	if err != nil {
+		return decision{}, err
+	}
+	if err := t.setLink(op.Repo, d, linkRecord{size: size, lastUsed: t.progress.now, kind: kind}); err != nil {
 		return decision{}, err
 	}
 	if !op.Mount { // the blob has just been uploaded
@@ -87,11 +91,14 @@ func (t *tx) getLink(repo string, d rawDigest) (l linkRecord, ok bool, err error
 }
 
 func (t *tx) setLink(repo string, d rawDigest, l linkRecord) error {
+	if t.level < LevelZones { // a restored backup may have kinds, which an older member drops here
+		l.kind = LinkUnclassified
+	}
 	return t.batch.Set(repoKey(repo, kindLink, string(d)), l.encode(), nil)
 }
 
 // applyUnlink removes a blob from one repository. It does so even if manifests there reference the
-// blob, because the client asked for it.
+// blob, because the client asked for it. A release leaves a permanent link alone.
 func (t *tx) applyUnlink(op *wire.Unlink) (decision, error) {
 	d, ok := parseDigest(op.Digest)
 	if !ok {
@@ -100,12 +107,15 @@ func (t *tx) applyUnlink(op *wire.Unlink) (decision, error) {
 	if !isValidName(op.Repo, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
-	_, ok, err := t.getLink(op.Repo, d)
+	l, ok, err := t.getLink(op.Repo, d)
 	if err != nil {
 		return decision{}, err
 	}
 	if !ok {
 		return decision{verdict: blobUnknown}, nil
+	}
+	if op.UnlessPermanent && l.kind == LinkPermanent && t.level >= LevelZones {
+		return decision{}, nil
 	}
 	return decision{}, t.deleteLink(op.Repo, d)
 }

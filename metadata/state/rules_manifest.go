@@ -30,12 +30,15 @@ func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
 	if moved, err := t.hasTagMoved(op); moved || err != nil {
 		return decision{verdict: tagsMismatch}, err
 	}
-	missing, err := t.findMissingBlobs(op)
+	missing, provisional, err := t.checkManifestLinks(op)
 	if err != nil {
 		return decision{}, err
 	}
 	if len(missing) > 0 {
 		return decision{verdict: blobsMissing, missing: missing}, nil
+	}
+	if err := t.makeLinksPermanent(op.Repo, provisional); err != nil {
+		return decision{}, err
 	}
 	m := manifestRecord{
 		size: op.Size, mediaType: op.MediaType,
@@ -127,32 +130,6 @@ func (t *tx) hasTagMoved(op *wire.Manifest) (bool, error) {
 		}
 	}
 	return false, nil
-}
-
-// findMissingBlobs returns up to maxMissingBlobs blobs of the manifest that are lost or not linked
-// in its repository. The children of an index are not required.
-func (t *tx) findMissingBlobs(op *wire.Manifest) (missing []rawDigest, err error) {
-	if t.cluster.AllowSparse {
-		return nil, nil
-	}
-	for _, b := range op.Blobs {
-		d, _ := parseDigest(b)
-		linked, err := get(t.batch, repoKey(op.Repo, kindLink, string(d)), nil)
-		if err != nil {
-			return nil, err
-		}
-		if linked {
-			lost, err := isLost(t.batch, d)
-			if err != nil {
-				return nil, err
-			}
-			linked = !lost
-		}
-		if !linked && len(missing) < maxMissingBlobs && !slices.Contains(missing, d) {
-			missing = append(missing, d)
-		}
-	}
-	return missing, nil
 }
 
 // mergeExistingManifest handles a repeated push: if d is already stored with an inline body, m keeps

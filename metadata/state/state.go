@@ -49,10 +49,11 @@ type State struct {
 	onFatal       func(error)
 	onRestoreStep func(step string) // test hook that simulates a crash during Restore
 
-	onMembers func()
-	onNamed   func(repo string, d digest.Digest)
-	onBlobs   func(ds []digest.Digest)
-	linkAge   time.Duration // see Config.LinkAge
+	onMembers    func()
+	onNamed      func(repo string, d digest.Digest)
+	onBlobs      func(ds []digest.Digest)
+	onLinkChange func(repo string, isReleased bool)
+	linkAge      time.Duration // see Config.LinkAge
 
 	// mu keeps db open: it is read-locked while db is in use, and write-locked while db is replaced
 	// or closed.
@@ -107,7 +108,7 @@ type Result struct {
 	Size int64      // blob size for a link; number of deleted links and manifests for an expiry
 }
 
-// Config configures a State. OnMembers, OnNamed, OnBlobs and LinkAge are optional.
+// Config configures a State. OnMembers, OnNamed, OnBlobs, OnLinkChange and LinkAge are optional.
 type Config struct {
 	Dir string // created if it does not exist
 	Log *slog.Logger
@@ -120,6 +121,9 @@ type Config struct {
 	// OnNamed is called for each manifest that is stored or tagged. It is called with empty
 	// arguments when settings have changed or a snapshot was restored. It must not block.
 	OnNamed func(repo string, d digest.Digest)
+	// OnLinkChange is called when repo gets a provisional link, or loses a tag or a manifest;
+	// and with isReleased, after the release of a link. It must not block.
+	OnLinkChange func(repo string, isReleased bool)
 	// OnBlobs is called with blobs whose BlobUse may have changed, after reads see the change and
 	// before Applied does. It is called with nil when a snapshot was restored. It must not block or
 	// call the State.
@@ -130,7 +134,8 @@ type Config struct {
 func newState(cfg Config) *State {
 	return &State{
 		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed, onBlobs: cfg.OnBlobs,
-		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
+		onLinkChange: cfg.OnLinkChange,
+		linkAge:      cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
 	}
 }
 

@@ -326,6 +326,7 @@ type Link struct {
 	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"` // only if the blob is linked in `from`, or anywhere where that is ""
 	From          string                 `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
 	NamedBy       int64                  `protobuf:"varint,6,opt,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"` // log time: later the bytes may have gone, and it is refused; 0: never (level 4)
+	Provisional   bool                   `protobuf:"varint,7,opt,name=provisional,proto3" json:"provisional,omitempty"`        // a new link may be released, and an existing one keeps its kind (level 7; ignored below)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -402,12 +403,20 @@ func (x *Link) GetNamedBy() int64 {
 	return 0
 }
 
+func (x *Link) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
+}
+
 type Unlink struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
-	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Repo            string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
+	Digest          string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	UnlessPermanent bool                   `protobuf:"varint,3,opt,name=unless_permanent,json=unlessPermanent,proto3" json:"unless_permanent,omitempty"` // a permanent link stays (level 7; ignored below)
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Unlink) Reset() {
@@ -454,6 +463,13 @@ func (x *Unlink) GetDigest() string {
 	return ""
 }
 
+func (x *Unlink) GetUnlessPermanent() bool {
+	if x != nil {
+		return x.UnlessPermanent
+	}
+	return false
+}
+
 // Manifest stores a manifest and moves tags to it.
 type Manifest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -471,6 +487,7 @@ type Manifest struct {
 	ImmutableTags []string               `protobuf:"bytes,12,rep,name=immutable_tags,json=immutableTags,proto3" json:"immutable_tags,omitempty"` // must name no other manifest (level 3)
 	NamedBy       int64                  `protobuf:"varint,13,opt,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`                  // as in Link, where the body is placed (level 4)
 	MovesFrom     string                 `protobuf:"bytes,14,opt,name=moves_from,json=movesFrom,proto3" json:"moves_from,omitempty"`             // unless "", the manifest that every tag must name now (level 7)
+	Keep          []string               `protobuf:"bytes,15,rep,name=keep,proto3" json:"keep,omitempty"`                                        // must be linked in repo, and the links become permanent (level 7; ignored below)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -601,6 +618,13 @@ func (x *Manifest) GetMovesFrom() string {
 		return x.MovesFrom
 	}
 	return ""
+}
+
+func (x *Manifest) GetKeep() []string {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
 }
 
 type Untag struct {
@@ -1537,17 +1561,19 @@ const file_command_proto_rawDesc = "" +
 	"\arecover\x18\x0f \x01(\v2\x1a.flotilla.metadata.RecoverH\x00R\arecover\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.flotilla.metadata.SettingsH\x00R\bsettings\x120\n" +
 	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amendB\x04\n" +
-	"\x02op\"\x8b\x01\n" +
+	"\x02op\"\xad\x01\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x14\n" +
 	"\x05mount\x18\x04 \x01(\bR\x05mount\x12\x12\n" +
 	"\x04from\x18\x05 \x01(\tR\x04from\x12\x19\n" +
-	"\bnamed_by\x18\x06 \x01(\x03R\anamedBy\"4\n" +
+	"\bnamed_by\x18\x06 \x01(\x03R\anamedBy\x12 \n" +
+	"\vprovisional\x18\a \x01(\bR\vprovisional\"_\n" +
 	"\x06Unlink\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\x81\x04\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12)\n" +
+	"\x10unless_permanent\x18\x03 \x01(\bR\x0funlessPermanent\"\x95\x04\n" +
 	"\bManifest\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x16\n" +
@@ -1565,7 +1591,8 @@ const file_command_proto_rawDesc = "" +
 	"\x0eimmutable_tags\x18\f \x03(\tR\rimmutableTags\x12\x19\n" +
 	"\bnamed_by\x18\r \x01(\x03R\anamedBy\x12\x1d\n" +
 	"\n" +
-	"moves_from\x18\x0e \x01(\tR\tmovesFrom\x1a>\n" +
+	"moves_from\x18\x0e \x01(\tR\tmovesFrom\x12\x12\n" +
+	"\x04keep\x18\x0f \x03(\tR\x04keep\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +

@@ -20,7 +20,7 @@ import (
 )
 
 // lookupRequest is a request to an upstream's coordinator. By default it resolves a tag, or fetches
-// a manifest by digest. Blob, List and Token select other lookups.
+// a manifest by digest. Blob, List, Token and Moves select other lookups.
 type lookupRequest struct {
 	Repo      string `json:"repo"`      // repository name in this mesh
 	Name      string `json:"name"`      // repository name at the upstream
@@ -43,6 +43,10 @@ type lookupRequest struct {
 	// rejected, if any.
 	Token   bool   `json:"token,omitempty"`
 	Refused string `json:"refused,omitempty"`
+
+	// Moves requests the images that the coordinator is copying for lagging tags of the repository.
+	// Nodes below feature level 7 do not know it.
+	Moves bool `json:"moves,omitempty"`
 
 	Cause  string   `json:"cause,omitempty"`  // CauseKeep or CauseSync; empty if a client is waiting
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
@@ -67,6 +71,7 @@ type lookupResult struct {
 
 	Tags      []string        `json:"tags,omitempty"`
 	Referrers []v1.Descriptor `json:"referrers,omitempty"`
+	Moving    []digest.Digest `json:"moving,omitempty"`
 
 	Granted upstream.Token  `json:"granted,omitzero"`
 	Budget  upstream.Budget `json:"budget,omitzero"`
@@ -126,6 +131,8 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 	switch {
 	case q.Token:
 		return o.grantToken(ctx, q)
+	case q.Moves:
+		return lookupResult{Moving: o.listMovingImages(q.Repo)}, nil
 	case q.List != "":
 		return o.lookupList(ctx, q)
 	}
@@ -261,7 +268,7 @@ func (o *upstreamClient) fetchAndStoreManifest(ctx context.Context, q lookupRequ
 	if err != nil {
 		return fetched, err
 	}
-	return fetched, o.m.storeManifest(ctx, q.Repo, parsed, body, nil)
+	return fetched, o.m.storeManifest(ctx, metadata.Put{Repo: q.Repo, Manifest: parsed, Body: body})
 }
 
 // loadManifest returns a manifest from the mesh, or else downloads it from the upstream.
@@ -327,13 +334,13 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 
 // storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
 // that they need not be present and get no links.
-func (m *Mirror) storeManifest(ctx context.Context, repo string, manifest oci.Manifest, body []byte, tags []string) error {
-	manifest.Optional, manifest.Blobs = slices.Concat(manifest.Blobs, manifest.Optional), nil
+func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
+	p.Manifest.Optional, p.Manifest.Blobs = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional), nil
 	const tries = 3
-	for try := 1; ; try++ {
-		p := metadata.Put{Repo: repo, Tags: tags, Manifest: manifest, Body: body, Placed: m.Catalog.LogTime()}
+	for try, body := 1, p.Body; ; try++ {
+		p.Body, p.Placed = body, m.Catalog.LogTime()
 		if len(body) > m.Catalog.InlineLimit() {
-			if err := m.blobs.Put(ctx, manifest.Digest, manifest.Size, bytes.NewReader(body)); err != nil {
+			if err := m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)); err != nil {
 				return err
 			}
 			p.Body = nil

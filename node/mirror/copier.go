@@ -17,14 +17,16 @@ var errOtherPlatforms = errors.New("it has no image for these platforms")
 // rest. Pins, syncs and moved tags all use it. They differ in where manifests come from, and in
 // which node downloads a blob.
 type copier struct {
-	catalog Catalog
-	repo    string // repository name in this mesh
-	filter  oci.WalkFilter
+	mirror *Mirror
+	repo   string // repository name in this mesh
+	filter oci.WalkFilter
+	// isPermanent is set for the run of a sync, whose links last. A provisional link then counts as missing.
+	isPermanent bool
 
 	loadManifest oci.ManifestLoader
 	// storeManifest, unless nil, is called with each selected manifest before any blob is copied.
 	storeManifest func(context.Context, oci.Visit) error
-	// copyBlob copies one blob that the repository does not link; see linkBlob.
+	// copyBlob copies one blob that the repository does not link; see Mirror.linkBlob.
 	copyBlob func(context.Context, oci.Descriptor) error
 	parallel int // concurrent calls of copyBlob
 }
@@ -32,7 +34,7 @@ type copier struct {
 // newLocalCopier returns a copier that sees only the manifests that the mesh has. It can
 // compare; to copy, the caller sets copyBlob.
 func (m *Mirror) newLocalCopier(repo string) *copier {
-	return &copier{catalog: m.Catalog, repo: repo, loadManifest: m.localLoader(repo), parallel: 1}
+	return &copier{mirror: m, repo: repo, loadManifest: m.localLoader(repo), parallel: 1}
 }
 
 // localLoader returns a loader for the manifests of repo that this replica has.
@@ -109,18 +111,4 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 	return diff.manifests, copies.Wait()
 }
 
-func (c *copier) isLinked(b oci.Descriptor) bool {
-	_, err := c.catalog.BlobHere(c.repo, b.Digest)
-	return err == nil
-}
-
-// linkBlob calls place, which must give the owners of b their copies, and then links b to the
-// repository as a push would. The log time is read first, so that the link is refused if the
-// copies may have been collected in between.
-func (c *copier) linkBlob(ctx context.Context, b oci.Descriptor, place func() error) error {
-	placed := c.catalog.LogTime()
-	if err := place(); err != nil {
-		return err
-	}
-	return c.catalog.LinkBlob(ctx, c.repo, b.Digest, b.Size, placed)
-}
+func (c *copier) isLinked(b oci.Descriptor) bool { return c.mirror.isLinked(c.repo, b, c.isPermanent) }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // attachmentTag matches the tags that attach something to the image with that digest: cosign's
@@ -39,6 +40,11 @@ type copyRule struct {
 	// isSync is false if only a pin requires the tag. Attachments are then not copied, and the
 	// bytes count as CauseKeep.
 	isSync bool
+	// syncPlatforms are those of the platforms that syncs select; empty means all.
+	syncPlatforms []v1.Platform
+	// isRun is set for the run of a sync, whose links are permanent at once, so that an interrupted
+	// run loses nothing. Otherwise they become permanent when a synced tag moves, which it may never do.
+	isRun bool
 	// selectsTag reports whether a tag is copied anyway, so that it need not be copied as an attachment.
 	selectsTag func(tag string) bool
 }
@@ -63,14 +69,15 @@ type tagCopier struct {
 
 	absentLayers sync.Map // set of the non-distributable layers that the upstream lacks
 
-	inFlight singleflight.Group // copies of images, by digest
-	copied   sync.Map           // set of the digests that were copied with their attachments
+	inFlight        singleflight.Group // copies of images, by digest
+	copied          sync.Map           // set of the digests that were copied with their attachments
+	copiedReferrers sync.Map           // set of the referrers that were copied with provisional links
 }
 
 func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier {
 	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo, onBlobCopied: func(int64) {}}
 	c.copier = copier{
-		catalog: s.m.Catalog, repo: s.u.LocalName(upstreamRepo), filter: oci.WalkFilter{Platforms: rule.platforms},
+		mirror: s.m, isPermanent: rule.isRun, repo: s.u.LocalName(upstreamRepo), filter: oci.WalkFilter{Platforms: rule.platforms},
 		loadManifest: c.readOrFetchManifest, storeManifest: c.storeIfAbsent, copyBlob: c.copyBlobViaFetcher,
 		parallel: cap(s.limits.blobs),
 	}
@@ -129,11 +136,10 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 			return false, err
 		}
 	}
-	// The tag may never reach this image, whose links must then go. Retries store no second release.
-	if !c.rule.isSync && to != from && !c.m.hasPendingRelease(PendingRelease{Repo: c.repo, Tag: tag, Digest: to}) {
-		if err := c.callMetadata(ctx, func() error { return c.m.recordTagRelease(ctx, key, to) }); err != nil {
-			return false, err
-		}
+	if !c.isPermanent { // the upstream may name a newer image by now than the pending move does
+		attempt := &pendingMove{key, to}
+		c.client.moves.attempts.Store(attempt, nil)
+		defer c.client.moves.attempts.Delete(attempt)
 	}
 	if isAttachmentTag(tag) {
 		_, err = c.copyImage(ctx, to)
@@ -148,7 +154,11 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		if err != nil {
 			return false, err
 		}
-		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, parsed, body) }); err != nil {
+		keep, err := c.listLinksToKeep(ctx, to)
+		if err != nil {
+			return false, err
+		}
+		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, parsed, body, keep) }); err != nil {
 			return false, err
 		}
 		// Until the tag moved, the release of another image could unlink a layer that both share.
@@ -160,6 +170,34 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		return to != from, errOvertaken
 	}
 	return to != from, nil
+}
+
+// maxKeptLinks keeps the move of a tag within a log entry. The next run of the sync makes further
+// links permanent.
+const maxKeptLinks = 10_000
+
+// listLinksToKeep returns the provisional links that must become permanent when a tag moves to the
+// image d: those of the syncs' platforms, with their referrers.
+func (c *tagCopier) listLinksToKeep(ctx context.Context, d digest.Digest) (keep []digest.Digest, err error) {
+	if !c.rule.isSync || c.rule.isRun {
+		return nil, nil
+	}
+	synced := c.m.newLocalCopier(c.repo)
+	synced.filter.Platforms, synced.isPermanent = c.rule.syncPlatforms, true
+	roots := []digest.Digest{d}
+	for referrer := range c.copiedReferrers.Range {
+		roots = append(roots, referrer.(digest.Digest))
+	}
+	for _, root := range roots {
+		diff, err := synced.diff(ctx, root)
+		if err != nil && !errors.Is(err, errOtherPlatforms) {
+			return nil, err
+		}
+		for _, b := range diff.Unlinked {
+			keep = append(keep, b.Digest)
+		}
+	}
+	return keep[:min(len(keep), maxKeptLinks)], nil
 }
 
 // resolveAtUpstream returns the digest that the tag names at the upstream, and when the request was sent.
@@ -277,6 +315,9 @@ func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (c
 		if err != nil && !isSkippableAttachment(err) {
 			return nil, fmt.Errorf("%s, which refers to %s: %w", referrer.Digest, subject, err)
 		}
+		if err == nil && !c.isPermanent {
+			c.copiedReferrers.Store(referrer.Digest, nil)
+		}
 		copied = append(copied, manifests...)
 	}
 	return copied, nil
@@ -322,7 +363,9 @@ func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
 	if c.m.hasManifest(c.repo, v.Digest) {
 		return nil
 	}
-	return c.callMetadata(ctx, func() error { return c.m.storeManifest(ctx, c.repo, v.Manifest, v.Body, nil) })
+	return c.callMetadata(ctx, func() error {
+		return c.m.storeManifest(ctx, metadata.Put{Repo: c.repo, Manifest: v.Manifest, Body: v.Body})
+	})
 }
 
 // copyBlobViaFetcher has the blob's fetcher node download and place it, and then links it.
@@ -335,7 +378,7 @@ func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) er
 	request := fetchRequest{Repo: c.repo, Name: c.upstreamRepo, Digest: b.Digest, Size: b.Size, Hold: true, Cause: c.rule.cause()}
 	mayExist := func(err error) bool { return !errors.Is(err, oci.ErrBlobUnknown) }
 	err = c.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: mayExist}, func() error {
-		return c.linkBlob(ctx, b, func() error { return c.m.replicateBlob(ctx, c.u, request) })
+		return c.m.linkBlob(ctx, c.repo, b, c.isPermanent, func() error { return c.m.replicateBlob(ctx, c.u, request) })
 	})
 	switch {
 	case err == nil:

@@ -26,8 +26,9 @@
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
 //	pinned.go             manifests and blobs of pinned images
-//	release.go            unlinks the images that no pin requires any more
-//	release_pending.go    stored releases, which outlast restarts and outages
+//	links.go              making provisional and permanent links
+//	release.go            removes the provisional links that nothing requires any more
+//	release_graph.go      the manifests of a repository, and which blobs they require
 //	tag_move.go           a synced or pinned tag moves only when its new image is complete
 //	tag_platforms.go      which platforms of an index are complete
 //	sync_schedule.go      which node runs a sync, when, and its status
@@ -71,4 +72,6 @@
 // evicted when space is needed. A blob is linked only if it is pinned or synced, or was pushed while
 // the upstream was offline. A referenced blob without a link therefore always comes from an
 // upstream, because a push of such a manifest would have been refused.
+//
+// A pin's links are provisional, and go when nothing requires them; see release.go.
 package mirror

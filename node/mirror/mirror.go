@@ -109,6 +109,7 @@ type Config struct {
 type Mirror struct {
 	Config
 	blobs             Blobs
+	links             linkCatalog
 	settings          settings.Store
 	upstreams         *upstreams.Store
 	syncCache         settings.Cache[[]*syncPlan]
@@ -156,7 +157,7 @@ func New(cfg Config) *Mirror {
 	m.Loose, m.untaggedBlobs.maxEntries = cmp.Or(m.Loose, defaultMaxUntagged), maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
-	m.Catalog = guardedCatalog{cfg.Catalog, m}
+	m.Catalog, m.links = guardedCatalog{cfg.Catalog, m}, newLinkCatalog(cfg.Catalog)
 	m.provenance.dir = cfg.ProvenanceDir
 	m.lifetime, m.cancel = context.WithCancel(context.Background())
 	return m

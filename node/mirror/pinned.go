@@ -112,7 +112,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 			return nil
 		}
 		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
-		if err := c.linkBlob(ctx, b, func() error { return m.placeAsKeeper(ctx, u, request) }); err != nil {
+		if err := m.linkBlob(ctx, repo, b, false, func() error { return m.placeAsKeeper(ctx, u, request) }); err != nil {
 			return fmt.Errorf("%s: %w", b.Digest, err)
 		}
 		return nil

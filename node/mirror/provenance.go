@@ -240,13 +240,21 @@ type guardedCatalog struct {
 
 // LinkBlob implements Catalog. The caller has stored the blob in the mesh.
 func (c guardedCatalog) LinkBlob(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error {
-	u, name, err := c.m.upstreamFor(repo)
+	if err := c.m.authorizeLink(ctx, repo, d, size); err != nil {
+		return err
+	}
+	return c.Catalog.LinkBlob(ctx, repo, d, size, placed)
+}
+
+// authorizeLink returns an error unless repo may link a blob that the mesh has.
+func (m *Mirror) authorizeLink(ctx context.Context, repo string, d digest.Digest, size int64) error {
+	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return err
 	}
-	if err := c.m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
+	if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
 		return err
 	}
-	c.m.recordIfAuthorized(ctx, repo, d, false) // the record outlasts the link
-	return c.Catalog.LinkBlob(ctx, repo, d, size, placed)
+	m.recordIfAuthorized(ctx, repo, d, false) // the record outlasts the link
+	return nil
 }

@@ -10,232 +10,240 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
+
+// A push or a sync makes permanent links, which last until their images are deleted. A pin, and the
+// copy for a tag that is moving, make provisional links. A release compares those with what is
+// required now, and removes the rest. It keeps no state, so it may be repeated, interrupted, or run
+// on several nodes at once. If it removes a link that a pin has just come to require, the pin's
+// worker learns of that and links the blob again.
+//
+// Links from below feature level 7 are unclassified. As in the versions that made them, only the
+// removal of a pin releases them.
+
+// ErrReleaseNotDue means that a release must be repeated, because it kept links for a moving tag.
+var ErrReleaseNotDue = errors.New("a tag has not finished moving")
 
 // pinCheck reports whether any zone pins an image of repo that has these tags.
 type pinCheck = func(repo string, tags []string) (bool, error)
 
-// digestSet is a set of manifests or of blobs.
-type digestSet = map[digest.Digest]bool
+// ReleasableRepos returns the repositories in this replica for which ReleaseUnrequired may have work.
+func (m *Mirror) ReleasableRepos(ctx context.Context) (repos []string, err error) {
+	online, err := m.listOnlineRepos(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, repo := range online {
+		hasProvisional, err := m.links.HasLinkOfKind(repo, metadata.LinkProvisional)
+		if err != nil {
+			return nil, err
+		}
+		if hasProvisional {
+			repos = append(repos, repo)
+		}
+	}
+	return repos, nil
+}
+
+// listOnlineRepos returns the mirrored repositories whose upstream is online. The images of others
+// could not be fetched again, so they keep their links.
+func (m *Mirror) listOnlineRepos(ctx context.Context) (repos []string, err error) {
+	upstreams, err := m.upstreams.Load()
+	if err != nil {
+		return nil, err
+	}
+	err = m.Catalog.Images(ctx, func(repo string) bool {
+		if u := upstreams.Lookup(repo); u != nil && u.IsOnline() {
+			repos = append(repos, repo)
+		}
+		return false // only the names are needed
+	}, func(string, digest.Digest, []string) bool { return false })
+	slices.Sort(repos)
+	return slices.Compact(repos), err
+}
+
+// ReleaseUnrequired removes the provisional links of repo that no pin, synced tag or moving tag
+// requires, so that their blobs can be evicted like any cached ones. If this replica shows none, it
+// sends no request.
+func (m *Mirror) ReleaseUnrequired(ctx context.Context, repo string) error {
+	return m.releaseProvisional(ctx, repo, m.Pinned)
+}
+
+func (m *Mirror) releaseProvisional(ctx context.Context, repo string, isPinned pinCheck) error {
+	if !m.links.RecordsLinkKinds() { // a restored backup may have kinds, but syncs cannot change them
+		return nil
+	}
+	r, g, err := m.startRelease(ctx, repo, metadata.LinkProvisional, isPinned)
+	if g == nil {
+		return err
+	}
+	return r.unlinkUnrequired(ctx, g, g.blobsOfKind(metadata.LinkProvisional))
+}
 
 // Release unlinks, in the background, the images of the repositories that match was, so that
 // they can be evicted like any cached image. held reports whether a pin still covers an image.
 //
-// Deprecated: a restart ends the release. Use RecordRelease and FinishRelease.
+// Deprecated: a restart ends the release. Use ReleaseUnrequired and ReleaseUnclassified.
 func (m *Mirror) Release(ctx context.Context, was oci.Pattern, held func(repo string, tags []string) (bool, error)) {
+	m.ReleaseUnclassified(ctx, was, func([]string) bool { return true }, held)
+	m.releaseInBackground(ctx, was, func(ctx context.Context, repo string) error { return m.releaseProvisional(ctx, repo, held) })
+}
+
+// ReleaseUnclassified removes, in the background, the unclassified links that only a removed pin
+// explains. The pin matched repos, and covered the images whose tags wasCovered accepts. Nothing marks
+// those links as the pin's, so a restart leaves them in place.
+func (m *Mirror) ReleaseUnclassified(ctx context.Context, repos oci.Pattern, wasCovered func(tags []string) bool, isPinned func(repo string, tags []string) (bool, error)) {
+	m.releaseInBackground(ctx, repos, func(ctx context.Context, repo string) error {
+		r, g, err := m.startRelease(ctx, repo, metadata.LinkUnclassified, isPinned)
+		if g == nil {
+			return err
+		}
+		images, _ := g.manifestsCoveredBy(func(_ string, tags []string) (bool, error) { return wasCovered(tags), nil })
+		return r.unlinkUnrequired(ctx, g, g.unclassifiedOnlyIn(images))
+	})
+}
+
+// releaseInBackground calls releaseRepo for the online repositories that match repos, with retries.
+func (m *Mirror) releaseInBackground(ctx context.Context, repos oci.Pattern, releaseRepo func(ctx context.Context, repo string) error) {
 	m.goBackground(ctx, func(ctx context.Context) {
 		m.retryAndLog(ctx, "could not release the images of a removed pin", func() error {
 			if err := m.Catalog.Sync(ctx); err != nil {
 				return err
 			}
-			return m.releaseMatching(ctx, was, PendingRelease{}, held)
+			online, err := m.listOnlineRepos(ctx)
+			for _, repo := range online {
+				if !repos.Match(oci.Components(repo)) {
+					continue
+				}
+				if failed := releaseRepo(ctx, repo); failed != nil {
+					err = errors.Join(err, fmt.Errorf("%s: %w", repo, failed))
+				}
+			}
+			return err
 		})
 	})
 }
 
-// releaseMatching applies p to each repository that matches repos and whose upstream is online.
-// Images of other repositories could not be fetched again, so they keep their links.
-func (m *Mirror) releaseMatching(ctx context.Context, repos oci.Pattern, p PendingRelease, isPinned pinCheck) error {
-	upstreams, err := m.upstreams.Load()
-	if err != nil {
-		return err
-	}
-	var matching []string
-	err = m.Catalog.Images(ctx, func(repo string) bool {
-		if u := upstreams.Lookup(repo); u != nil && u.IsOnline() && repos.Match(oci.Components(repo)) {
-			matching = append(matching, repo)
-		}
-		return false // only the names are needed
-	}, func(string, digest.Digest, []string) bool { return false })
-	slices.Sort(matching)
-	for _, repo := range slices.Compact(matching) {
-		if failed := m.releaseInRepo(ctx, repo, p, isPinned); failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", repo, failed))
-		}
-	}
-	return errors.Join(err, ctx.Err())
+// release removes links from one repository.
+type release struct {
+	m                  *Mirror
+	u                  *upstreamConfig
+	repo, upstreamRepo string
+	isPinned           pinCheck
 }
 
-// releaseInRepo unlinks the blobs of the images that p selects, except those that other images
-// require. An image also keeps its links if the upstream lacks one of its blobs, as when it was
-// pushed while the upstream was offline.
-func (m *Mirror) releaseInRepo(ctx context.Context, repo string, p PendingRelease, isPinned pinCheck) error {
+// startRelease loads the graph of repo. The graph is nil if repo has no link of this kind, or if its
+// blobs could not be fetched again.
+func (m *Mirror) startRelease(ctx context.Context, repo string, kind metadata.LinkKind, isPinned pinCheck) (r release, g *repoGraph, err error) {
 	u, name, err := m.upstreamFor(repo)
-	if err != nil {
-		return nil // the upstream's settings exclude it now, so it could not be fetched again
+	if err != nil || !u.IsOnline() {
+		return r, nil, nil
 	}
-	g, err := m.loadRepoGraph(ctx, repo)
-	if err != nil {
-		return err
+	if found, err := m.links.HasLinkOfKind(repo, kind); err != nil || !found {
+		return r, nil, err
 	}
-	targets := g.releaseTargets(p)
-	required, err := g.requiredManifests(isPinned, targets, nil)
-	if err != nil {
-		return err
+	if g, err = m.loadRepoGraph(ctx, repo); err != nil {
+		return r, nil, err
 	}
-	irreplaceable, candidates := digestSet{}, digestSet{}
-	for d := range targets {
-		if required[d] {
-			continue
-		}
-		linked := slices.DeleteFunc(slices.Clone(g.manifests[d].blobs), g.isUnlinked)
-		canRefetch, err := m.upstreamHasBlobs(ctx, u, repo, name, linked)
-		if err != nil {
-			return err
-		}
-		irreplaceable[d] = !canRefetch
-		for _, b := range linked {
-			candidates[b.Digest] = true
-		}
-	}
-	return m.unlinkUnrequired(ctx, repo, candidates, func(g *repoGraph) (digestSet, error) {
-		return g.requiredManifests(isPinned, targets, irreplaceable)
-	})
+	return release{m: m, u: u, repo: repo, upstreamRepo: name, isPinned: isPinned}, g, nil
 }
 
-// unlinkUnrequired unlinks the candidate blobs that no required manifest names. It reads the
-// repository afresh, because the requests to the upstream may have taken long, and again whenever
-// the settings change, because a pin or a sync may have been added.
-func (m *Mirror) unlinkUnrequired(ctx context.Context, repo string, candidates digestSet, findRequired func(*repoGraph) (digestSet, error)) error {
-	var requiredBlobs digestSet
-	var version uint64
-	for _, blob := range slices.Sorted(maps.Keys(candidates)) {
-		if now := m.Catalog.SettingsVersion(); requiredBlobs == nil || now != version {
-			g, err := m.loadRepoGraph(ctx, repo)
-			if err != nil {
-				return err
-			}
-			required, err := findRequired(g)
-			if err != nil {
-				return err
-			}
-			requiredBlobs, version = g.blobsOf(required), now
-		}
-		if requiredBlobs[blob] {
-			continue
-		}
-		if _, err := m.Catalog.UnlinkBlob(ctx, repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+// unlinkUnrequired removes the links of those candidates that nothing requires and that the
+// upstream can supply again. It looks again at what is required after its requests to the upstream,
+// which may take long, and whenever the settings change.
+func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates digestSet) error {
+	unrequired, err := g.unrequiredBlobs(ctx, candidates, r.isPinned)
+	if err != nil || len(unrequired) == 0 {
+		return err
+	}
+	moving, err := r.listMovingImages(ctx)
+	if err != nil {
+		return err
+	}
+	idle := without(unrequired, g.blobsOf(g.withDependents(moving)))
+	isDeferred := len(idle) < len(unrequired)
+	irreplaceable, err := r.findIrreplaceable(ctx, g, idle)
+	if err != nil {
+		return err
+	}
+	for blob := range within(candidates, irreplaceable) { // so that the upstream is not asked again
+		if err := r.m.links.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
+	}
+	idle = without(idle, irreplaceable)
+	var version uint64
+	var keptForMoves digestSet
+	for i, blob := range slices.Sorted(maps.Keys(idle)) {
+		if now := r.m.Catalog.SettingsVersion(); i == 0 || now != version {
+			if unrequired, keptForMoves, err = r.recheck(ctx, idle); err != nil {
+				return err
+			}
+			version = now
+		}
+		if isDeferred = isDeferred || keptForMoves[blob]; !unrequired[blob] || keptForMoves[blob] {
+			continue
+		}
+		if err := r.m.links.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+			return err
+		}
+	}
+	if isDeferred { // no event reports a copy that gives up
+		return ErrReleaseNotDue
 	}
 	return nil
 }
 
-// upstreamHasBlobs reports whether the upstream's repository has all of the blobs.
-func (m *Mirror) upstreamHasBlobs(ctx context.Context, u *upstreamConfig, repo, upstreamRepo string, blobs []oci.Descriptor) (bool, error) {
-	for _, b := range blobs {
-		_, err := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: upstreamRepo, Reference: b.Digest.String(), Blob: true, Cause: CauseKeep})
-		if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
-			return false, nil
-		}
-		if err != nil {
-			return false, err
-		}
+// recheck returns the candidates that may be unlinked as of the latest commit, except for those of
+// moving tags, which it returns too. It asks for the moves first, so that one which ends meanwhile
+// shows in the tags.
+func (r release) recheck(ctx context.Context, candidates digestSet) (unrequired, moving digestSet, err error) {
+	images, err := r.listMovingImages(ctx)
+	if err == nil {
+		err = r.m.Catalog.Sync(ctx)
 	}
-	return true, nil
-}
-
-// repoGraph is a snapshot of all manifests of one repository, and of the syncs that match it.
-type repoGraph struct {
-	*copier
-	manifests map[digest.Digest]*graphManifest
-	// dependents lists for each manifest its children, its referrers, and the manifests with
-	// its attachment tags. They are held and released with it.
-	dependents map[digest.Digest][]digest.Digest
-	syncs      []*syncPlan
-}
-
-type graphManifest struct {
-	tags  []string
-	blobs []oci.Descriptor
-}
-
-func (m *Mirror) loadRepoGraph(ctx context.Context, repo string) (g *repoGraph, err error) {
-	g = &repoGraph{copier: m.newLocalCopier(repo), manifests: map[digest.Digest]*graphManifest{}, dependents: map[digest.Digest][]digest.Digest{}}
-	if g.syncs, err = m.syncsOfRepo(repo); err != nil {
-		return nil, err
-	}
-	err = m.Catalog.Images(ctx, func(name string) bool { return name == repo }, func(_ string, d digest.Digest, tags []string) bool {
-		g.manifests[d] = &graphManifest{tags: tags}
-		return true
-	})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	for d, node := range g.manifests {
-		for v, err := range oci.Walk(ctx, d, g.loadManifest, oci.WalkFilter{}) {
-			if err != nil {
-				return nil, err
-			}
-			node.blobs = v.Blobs
-			for _, child := range v.Manifest.Children {
-				g.dependents[d] = append(g.dependents[d], child.Digest)
-			}
-			if subject := v.Manifest.Subject; subject != nil {
-				g.dependents[subject.Digest] = append(g.dependents[subject.Digest], d)
-			}
-			break // the outer loop visits the children
-		}
-		for _, tag := range node.tags {
-			if subject := AttachedTo(tag); subject != "" {
-				g.dependents[subject] = append(g.dependents[subject], d)
-			}
-		}
+	if u, _, err := r.m.upstreamFor(r.repo); err != nil || !u.IsOnline() {
+		return nil, nil, nil
 	}
-	return g, nil
+	g, err := r.m.loadRepoGraph(ctx, r.repo)
+	if err != nil {
+		return nil, nil, err
+	}
+	unrequired, err = g.unrequiredBlobs(ctx, candidates, r.isPinned)
+	return unrequired, g.blobsOf(g.withDependents(images)), err
 }
 
-func (g *repoGraph) isUnlinked(b oci.Descriptor) bool { return !g.isLinked(b) }
-
-// addWithDependents adds the manifest d to set, and all that depend on it, if the repository has them.
-func (g *repoGraph) addWithDependents(set digestSet, d digest.Digest) {
-	for todo := []digest.Digest{d}; len(todo) > 0; todo = todo[1:] {
-		if next := todo[0]; !set[next] && g.manifests[next] != nil {
-			set[next] = true
-			todo = append(todo, g.dependents[next]...)
-		}
+// listMovingImages returns the images that the coordinator is copying for tags of the repository.
+// Below feature level 7 the coordinator may not know that request.
+func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) {
+	if !r.m.links.RecordsLinkKinds() {
+		return nil, nil
 	}
+	f, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Moves: true, Cause: CauseKeep})
+	return f.Moving, err
 }
 
-// releaseTargets returns the manifests that p selects, with their dependents. It leaves out the
-// untagged manifests of a synced repository, which may be older images that the sync keeps.
-func (g *repoGraph) releaseTargets(p PendingRelease) digestSet {
-	targets := digestSet{}
-	for d, node := range g.manifests {
-		maybeSynced := len(g.syncs) > 0 && len(node.tags) == 0
-		if p.selects(d, node.tags) && !maybeSynced {
-			g.addWithDependents(targets, d)
-		}
-	}
-	return targets
-}
-
-// requiredManifests returns the manifests whose blobs must stay linked: those that are pinned,
-// synced or irreplaceable, with their dependents. A manifest outside targets also counts if all its
-// blobs are linked, because a push or a removed sync holds it; one that was only cached does not.
-func (g *repoGraph) requiredManifests(isPinned pinCheck, targets, irreplaceable digestSet) (digestSet, error) {
-	required := digestSet{}
-	for d, node := range g.manifests {
-		pinned, err := isPinned(g.repo, node.tags)
-		if err != nil {
+// findIrreplaceable asks the upstream for each of the blobs. It returns all blobs of the images that
+// name one which the upstream lacks.
+func (r release) findIrreplaceable(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
+	missing := digestSet{}
+	for blob := range blobs {
+		_, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep})
+		if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
+			missing[blob] = true
+		} else if err != nil {
 			return nil, err
 		}
-		synced := slices.ContainsFunc(g.syncs, func(s *syncPlan) bool { return slices.ContainsFunc(node.tags, s.matchesTag) })
-		heldByOthers := !targets[d] && len(node.blobs) > 0 && !slices.ContainsFunc(node.blobs, g.isUnlinked)
-		if pinned || synced || heldByOthers || irreplaceable[d] {
-			g.addWithDependents(required, d)
+	}
+	var images []digest.Digest
+	for d, node := range g.manifests {
+		if slices.ContainsFunc(node.blobs, func(b oci.Descriptor) bool { return missing[b.Digest] }) {
+			images = append(images, d)
 		}
 	}
-	return required, nil
-}
-
-// blobsOf returns the blobs that the manifests name.
-func (g *repoGraph) blobsOf(manifests digestSet) digestSet {
-	blobs := digestSet{}
-	for d := range manifests {
-		for _, b := range g.manifests[d].blobs {
-			blobs[b.Digest] = true
-		}
-	}
-	return blobs
+	return g.blobsOf(g.withDependents(images)), nil
 }

@@ -155,7 +155,7 @@ func (r *syncRun) execute(ctx context.Context) error {
 		if ctx.Err() != nil {
 			break
 		}
-		c := newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, selectsTag: r.plan.matchesTag})
+		c := newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, isRun: true, selectsTag: r.plan.matchesTag})
 		c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
 		if err := r.startRepository(ctx, c, &workers); err != nil && ctx.Err() == nil {
 			r.recordFailure(c.repo, "", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // A tag in the metadata names the image that clients get when the upstream is down. A synced or
@@ -24,6 +25,7 @@ type tagMoveState struct {
 	tagLocks  [64]sync.Mutex // striped by hash; held from reading a tag until it is written
 	confirmMu sync.Mutex     // held from reading a cached upstream answer until it is replaced
 	copying   sync.Map       // set of the pendingMoves that have a background copy
+	attempts  sync.Map       // set of the *pendingMoves for which provisional links are being made now
 }
 
 // pendingMove is a lagging tag and the image that it will move to.
@@ -42,8 +44,9 @@ func (m *Mirror) storedTagDigest(ctx context.Context, tag reference) (digest.Dig
 }
 
 // moveTag points a tag at the manifest to, if the tag still names from, as it did before the
-// upstream was asked. Otherwise it may name a newer image, and the result is errOvertaken.
-func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte) error {
+// upstream was asked. Otherwise it may name a newer image, and the result is errOvertaken. The
+// same write makes the links of keep permanent.
+func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte, keep []digest.Digest) error {
 	mu := &o.moves.tagLocks[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tagLocks))]
 	mu.Lock()
 	defer mu.Unlock()
@@ -53,12 +56,7 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 	case current != from:
 		return errOvertaken
 	}
-	if from != "" { // before the move, so that a crash in between cannot lose the release
-		if err := o.m.recordTagRelease(ctx, tag, from); err != nil {
-			return err
-		}
-	}
-	return o.m.storeManifest(ctx, tag.repo, to, body, []string{tag.name})
+	return o.m.storeManifest(ctx, metadata.Put{Repo: tag.repo, Tags: []string{tag.name}, Manifest: to, Body: body, Keep: keep})
 }
 
 // cacheTagAnswer caches the upstream's answer for a tag, unless a later answer is cached. It returns
@@ -87,12 +85,12 @@ func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, fr
 		return fetched, false, err
 	}
 	if rule == nil {
-		if err := o.moveTag(ctx, tag, from, parsed, body); !errors.Is(err, errOvertaken) {
+		if err := o.moveTag(ctx, tag, from, parsed, body, nil); !errors.Is(err, errOvertaken) {
 			return fetched, false, err
 		}
 	}
 	if !o.m.hasManifest(q.Repo, to) {
-		err = o.m.storeManifest(ctx, q.Repo, parsed, body, nil)
+		err = o.m.storeManifest(ctx, metadata.Put{Repo: q.Repo, Manifest: parsed, Body: body})
 	}
 	return fetched, true, err
 }
@@ -123,13 +121,14 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	if err != nil || len(complete) == 0 {
 		return nil, err
 	}
+	rule.syncPlatforms = slices.Clone(rule.platforms)
 	for _, image := range complete {
 		if isPinned && image.Platform != nil {
 			rule.platforms = append(rule.platforms, *image.Platform)
 		}
 	}
 	if allPlatforms {
-		rule.platforms = nil
+		rule.platforms, rule.syncPlatforms = nil, nil
 	}
 	return rule, nil
 }
@@ -158,6 +157,27 @@ func (o *upstreamClient) startPendingMove(ctx context.Context, q lookupRequest, 
 	})
 }
 
+// listMovingImages returns the images that are being copied for lagging tags of repo.
+func (o *upstreamClient) listMovingImages(repo string) (images []digest.Digest) {
+	for key := range o.moves.copying.Range {
+		if pending := key.(pendingMove); pending.tag.repo == repo && !o.isObsolete(pending) {
+			images = append(images, pending.to)
+		}
+	}
+	for key := range o.moves.attempts.Range {
+		if attempt := key.(*pendingMove); attempt.tag.repo == repo {
+			images = append(images, attempt.to)
+		}
+	}
+	return images
+}
+
+// isObsolete reports whether the upstream has since named another image for the tag.
+func (o *upstreamClient) isObsolete(pending pendingMove) bool {
+	last, isConfirmed := o.confirmedTags.get(pending.tag)
+	return isConfirmed && last.digest != pending.to
+}
+
 // copyPendingMove copies the image of a lagging tag and moves the tag, unless the move has become
 // obsolete.
 func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMove, upstreamRepo string) error {
@@ -167,8 +187,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 		return err
 	}
 	defer release()
-	last, isConfirmed := o.confirmedTags.get(pending.tag)
-	if u := o.m.upstreams.Current().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || isConfirmed && last.digest != pending.to {
+	if u := o.m.upstreams.Current().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || o.isObsolete(pending) {
 		return nil
 	}
 	from, err := o.m.storedTagDigest(ctx, pending.tag)
@@ -186,8 +205,5 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 		}
 	}
 	_, err = c.copyTag(ctx, pending.tag.name)
-	if !rule.isSync {
-		err = errors.Join(err, o.m.recordReleaseIfUnpinned(ctx, pending))
-	}
 	return err
 }

@@ -26,6 +26,6 @@
 // lost or repeated event does no harm, and it does not matter which node changed a pin. The status
 // of a pin uses the same comparison: requiredImages and Mirror.Diff.
 //
-// Before the worker links anything for a pin, it stores a mirror.PendingRelease. Once the pin is
-// gone, the Raft leader's worker unlinks the blobs and deletes that record.
+// The worker's links are provisional. After each change that may leave one without a use, the Raft
+// leader's worker removes those that nothing requires, with Mirror.ReleaseUnrequired.
 package prefetch

@@ -46,12 +46,6 @@ func (p pin) isExact() bool {
 	return p.Tag != "" && !strings.Contains(p.Repo, "*") && !strings.Contains(p.Tag, "*")
 }
 
-// pendingRelease returns the record that releases the pin's mirrored images after its removal.
-// Pins that differ only in their zone share it.
-func (p pin) pendingRelease() mirror.PendingRelease {
-	return mirror.PendingRelease{Repo: p.resolvedRepo, Tag: p.Tag}
-}
-
 // pinsOfRepo returns the indexes of the pins whose repository pattern matches repo.
 func pinsOfRepo(pins []pin, repo string) (indexes []int) {
 	name := oci.Components(repo)
@@ -146,7 +140,9 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 			if home != repo {
 				return metadata.Elsewhere
 			}
-			tags = append(tags, tag)
+			if tag != metadata.AnyTag { // the links of a guess would be released, and made again, for ever
+				tags = append(tags, tag)
+			}
 			if subject, err := oci.ParseDigest(mirror.AttachedTo(tag).String()); err == nil && !slices.Contains(subjects, subject) {
 				subjects = append(subjects, subject)
 			}

@@ -160,8 +160,24 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.Pin) err
 	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
 	for _, spelling := range []admin.Pin{p, normalized} {
 		if slices.Contains(stored, spelling) {
+			k.releaseAfterCommit(plan, spelling)
 			return k.s.pinTable().Delete(plan, pinRowID(spelling))
 		}
 	}
 	return oci.ErrNotFound.Because("there is no pin %.400s", p)
+}
+
+// releaseAfterCommit releases the links that a removed pin got below feature level 7. The worker
+// cannot tell later that they were a pin's.
+func (k pinKind) releaseAfterCommit(plan *settings.Plan, p admin.Pin) {
+	plan.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
+		repo := p.Repo
+		if resolve, err := k.s.cfg.Mirror.PatternResolver(plan); err == nil {
+			repo, _ = resolve(repo)
+		}
+		if removed, err := compilePin(p, repo); err == nil {
+			k.s.cfg.Mirror.ReleaseUnclassified(ctx, removed.repos, removed.coversTags, k.s.AnyZonePins)
+		}
+		return nil
+	})
 }

@@ -58,9 +58,9 @@ type Mirror interface {
 	Diff(ctx context.Context, repo string, d digest.Digest) (mirror.ImageDiff, error)
 	Keep(ctx context.Context, repo string, d digest.Digest) error
 
-	PendingReleases() (map[mirror.PendingRelease]uint64, error)
-	RecordRelease(ctx context.Context, p mirror.PendingRelease) error
-	FinishRelease(ctx context.Context, p mirror.PendingRelease) error
+	ReleasableRepos(ctx context.Context) ([]string, error)
+	ReleaseUnrequired(ctx context.Context, repo string) error
+	ReleaseUnclassified(ctx context.Context, repos oci.Pattern, wasCovered func(tags []string) bool, isPinned func(repo string, tags []string) (bool, error))
 }
 
 // Members is gossip's view of the mesh. mesh.Members implements it.
@@ -117,11 +117,12 @@ type Service struct {
 	queue  *queue
 	status statusCache
 
-	droppedEvents atomic.Bool // the queue had no room for an image since the last scan
+	droppedEvents atomic.Bool  // the queue had no room for an image since the last scan
+	repoTaskDelay atomic.Int64 // in nanoseconds; 0 unless Run is running
 }
 
-// New returns a Service that only accepts OnNamed until Connect is called. The catalog, the
-// mirror and the blobs all call the Service, so it must exist before they do.
+// New returns a Service that only accepts OnNamed and OnLinkChange until Connect is called. The
+// catalog, the mirror and the blobs all call the Service, so it must exist before they do.
 func New() *Service {
 	return &Service{queue: newQueue(), status: statusCache{lock: make(chan struct{}, 1)}}
 }

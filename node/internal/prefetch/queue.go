@@ -16,7 +16,8 @@ const (
 	taskScan     taskKind = iota // compare all pins with the metadata
 	taskResolve                  // fetch the manifests of repo:tag from the upstream
 	taskImage                    // fetch this node's blobs of the image repo@digest
-	taskRelease                  // finish the mirror.PendingRelease with this repo, tag and digest
+	taskRelease                  // remove the provisional links of repo that nothing requires
+	taskScanRepo                 // compare the pins with the images of repo
 	taskBlob                     // make a cached copy of the blob repo@digest
 	numTaskKinds                 // not a kind
 )
@@ -44,11 +45,12 @@ type queue struct {
 
 // queueEntry is the state of a task that is ready, running, or waiting for its retry.
 type queueEntry struct {
-	isRunning bool
-	runAgain  bool          // the task was added while it was running
-	isRetry   bool          // at least one back-off has ended since the task last succeeded
-	delay     time.Duration // of the last back-off
-	timer     *time.Timer   // not nil while the task waits for its retry
+	isRunning  bool
+	runAgain   bool          // the task was added while it was running
+	againAfter time.Duration // not 0 if addAfter added the task while it was running
+	isRetry    bool          // at least one back-off has ended since the task last succeeded
+	delay      time.Duration // of the last back-off
+	timer      *time.Timer   // not nil while the task waits
 }
 
 func newQueue() *queue {
@@ -81,6 +83,38 @@ func (q *queue) addWithLimit(t task, limit int) bool {
 		q.pushLocked(t)
 	}
 	return true
+}
+
+// addAfter makes t ready after delay, unless it is ready or waiting already. If t is running, the
+// delay begins when it ends. addAfter drops t and returns false if the queue has limit other tasks.
+func (q *queue) addAfter(t task, delay time.Duration, limit int) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch e := q.entries[t]; {
+	case e == nil && len(q.entries) >= limit:
+		return false
+	case e == nil:
+		q.entries[t] = &queueEntry{}
+		q.pushAfterLocked(t, delay, false)
+	case e.isRunning:
+		e.againAfter = delay
+	}
+	return true
+}
+
+// pushAfterLocked makes t ready after delay, which with isBackoff follows a failure.
+func (q *queue) pushAfterLocked(t task, delay time.Duration, isBackoff bool) {
+	e := q.entries[t]
+	var timer *time.Timer
+	timer = time.AfterFunc(delay, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if e.timer == timer { // otherwise add has made the task ready already
+			e.timer, e.isRetry = nil, isBackoff
+			q.pushLocked(t)
+		}
+	})
+	e.timer = timer
 }
 
 func (q *queue) pushLocked(t task) {
@@ -134,25 +168,20 @@ func (q *queue) finish(t task, err error, firstDelay time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	e := q.entries[t]
-	e.isRunning = false
+	againAfter := e.againAfter
+	e.isRunning, e.againAfter = false, 0
 	switch {
 	case e.runAgain:
 		e.runAgain = false
 		q.pushLocked(t)
+	case err == nil && againAfter > 0:
+		e.delay = 0
+		q.pushAfterLocked(t, againAfter, false)
 	case err == nil:
 		delete(q.entries, t)
 	default:
 		e.delay = min(max(2*e.delay, firstDelay), maxRetryDelay)
-		var timer *time.Timer
-		timer = time.AfterFunc(e.delay, func() {
-			q.mu.Lock()
-			defer q.mu.Unlock()
-			if e.timer == timer { // otherwise add has made the task ready already
-				e.timer, e.isRetry = nil, true
-				q.pushLocked(t)
-			}
-		})
-		e.timer = timer
+		q.pushAfterLocked(t, e.delay, true)
 	}
 }
 

@@ -32,6 +32,33 @@ func TestQueueBackoff(t *testing.T) {
 	})
 }
 
+// TestQueueDelays: one run covers a burst of delayed events, and an event during a run causes another.
+func TestQueueDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q, release, began := newQueue(), task{kind: taskRelease, repo: "app"}, time.Now()
+		runs := make(chan float64, 10)
+		go q.serve(t.Context(), taskRelease, time.Hour, func(context.Context, task, bool) error {
+			runs <- time.Since(began).Seconds()
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		for range 3 { // at seconds 0, 3 and 6
+			if !q.addAfter(release, 5*time.Second, 1) || q.addAfter(task{kind: taskRelease, repo: "other"}, time.Second, 1) {
+				t.Error("the limit must drop only the other task")
+			}
+			time.Sleep(3 * time.Second)
+		}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if len(runs) != 2 || len(q.entries) > 0 {
+			t.Fatalf("%d runs; %d tasks are left", len(runs), len(q.entries))
+		}
+		if first, second := <-runs, <-runs; first != 5 || second != 14 {
+			t.Errorf("runs at seconds %v and %v, want 5 and 14", first, second)
+		}
+	})
+}
+
 // TestQueueCoalesces: a task is queued once, runs again if it was added while running, and is
 // dropped beyond the limit. Other kinds do not wait for it.
 func TestQueueCoalesces(t *testing.T) {

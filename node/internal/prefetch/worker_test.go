@@ -4,18 +4,14 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 func TestNeedsFullScan(t *testing.T) {
-	first, second := mirror.PendingRelease{Repo: "a"}, mirror.PendingRelease{Repo: "b"}
 	for name, tc := range map[string]struct {
 		change func(*scanInputs)
 		want   bool
 	}{
 		"an unrelated setting": {func(*scanInputs) {}, false},
-		"a new release":        {func(in *scanInputs) { in.releases[second] = 9 }, false},
-		"a finished release":   {func(in *scanInputs) { delete(in.releases, first) }, true},
 		"a changed upstream":   {func(in *scanInputs) { in.upstreams["docker.io"]++ }, true},
 		"a pin's zone":         {func(in *scanInputs) { in.all[0].Zone = "ship" }, true},
 	} {
@@ -24,7 +20,6 @@ func TestNeedsFullScan(t *testing.T) {
 			inputs[i] = scanInputs{
 				all:       []pin{{Pin: admin.Pin{Zone: "shop", Repo: "a"}}},
 				upstreams: map[string]uint64{"docker.io": 3},
-				releases:  map[mirror.PendingRelease]uint64{first: 5},
 			}
 		}
 		tc.change(&inputs[1])

@@ -1,0 +1,189 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// digestSet is a set of manifests or of blobs.
+type digestSet = map[digest.Digest]bool
+
+// without returns a copy of set that lacks the members of others.
+func without(set, others digestSet) digestSet {
+	rest := maps.Clone(set)
+	maps.DeleteFunc(rest, func(d digest.Digest, _ bool) bool { return others[d] })
+	return rest
+}
+
+// within returns the members of set that others has too.
+func within(set, others digestSet) digestSet { return without(set, without(set, others)) }
+
+// repoGraph is a snapshot of all manifests of one repository, and of the syncs that match it.
+type repoGraph struct {
+	m         *Mirror
+	repo      string
+	manifests map[digest.Digest]*graphManifest
+	// dependents lists for each manifest its children, its referrers, and the manifests with
+	// its attachment tags. They are held and released with it.
+	dependents map[digest.Digest][]digest.Digest
+	syncs      []*syncPlan
+	links      map[digest.Digest]metadata.LinkKind // of the blobs that the manifests name, if linked
+}
+
+type graphManifest struct {
+	tags  []string
+	blobs []oci.Descriptor
+}
+
+func (m *Mirror) loadRepoGraph(ctx context.Context, repo string) (g *repoGraph, err error) {
+	g = &repoGraph{m: m, repo: repo, manifests: map[digest.Digest]*graphManifest{}, dependents: map[digest.Digest][]digest.Digest{}}
+	if g.syncs, err = m.syncsOfRepo(repo); err != nil {
+		return nil, err
+	}
+	manifests, err := m.links.ManifestsOf(ctx, repo)
+	if err != nil {
+		return nil, err
+	}
+	for d, tags := range manifests {
+		g.manifests[d] = &graphManifest{tags: tags}
+	}
+	for d, node := range g.manifests {
+		for v, err := range oci.Walk(ctx, d, m.localLoader(repo), oci.WalkFilter{}) {
+			if err != nil {
+				return nil, err
+			}
+			node.blobs = v.Blobs
+			for _, child := range v.Manifest.Children {
+				g.dependents[d] = append(g.dependents[d], child.Digest)
+			}
+			if subject := v.Manifest.Subject; subject != nil {
+				g.dependents[subject.Digest] = append(g.dependents[subject.Digest], d)
+			}
+			break // the outer loop visits the children
+		}
+		for _, tag := range node.tags {
+			if subject := AttachedTo(tag); subject != "" {
+				g.dependents[subject] = append(g.dependents[subject], d)
+			}
+		}
+	}
+	return g, g.loadLinks()
+}
+
+func (g *repoGraph) loadLinks() (err error) {
+	g.links = map[digest.Digest]metadata.LinkKind{}
+	for _, node := range g.manifests {
+		for _, b := range node.blobs {
+			if _, isKnown := g.links[b.Digest]; isKnown || !g.m.isLinked(g.repo, b, false) {
+				continue
+			}
+			if g.links[b.Digest], err = g.m.links.LinkKind(g.repo, b.Digest); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// withDependents returns the roots and all manifests that depend on them, as far as the repository
+// has them. It passes through those that it lacks: a pin also covers the signature of an absent platform.
+func (g *repoGraph) withDependents(roots []digest.Digest) digestSet {
+	set := digestSet{}
+	for todo := slices.Clone(roots); len(todo) > 0; todo = todo[1:] {
+		if next := todo[0]; !set[next] {
+			set[next] = true
+			todo = append(todo, g.dependents[next]...)
+		}
+	}
+	maps.DeleteFunc(set, func(d digest.Digest, _ bool) bool { return g.manifests[d] == nil })
+	return set
+}
+
+// manifestsCoveredBy returns the manifests that the pins cover, with their dependents.
+func (g *repoGraph) manifestsCoveredBy(isPinned pinCheck) (digestSet, error) {
+	var roots []digest.Digest
+	for d, node := range g.manifests {
+		pinned, err := isPinned(g.repo, node.tags)
+		if err != nil {
+			return nil, err
+		}
+		if pinned {
+			roots = append(roots, d)
+		}
+	}
+	return g.withDependents(roots), nil
+}
+
+// unrequiredBlobs returns those candidates that no pinned image has, and that no sync selects. A
+// sync may not have made the links of the latter permanent yet. In a repository with a sync, every
+// unclassified link may belong to an older image of that sync.
+func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, isPinned pinCheck) (digestSet, error) {
+	pinned, err := g.manifestsCoveredBy(isPinned)
+	if err != nil {
+		return nil, err
+	}
+	unrequired := without(candidates, g.blobsOf(pinned))
+	if len(g.syncs) > 0 {
+		unrequired = without(unrequired, g.blobsOfKind(metadata.LinkUnclassified))
+	}
+	for _, s := range g.syncs {
+		for d, node := range g.manifests {
+			if len(unrequired) == 0 || !slices.ContainsFunc(node.tags, s.matchesTag) {
+				continue
+			}
+			c := g.m.newLocalCopier(g.repo)
+			c.filter.Platforms, c.isPermanent = s.platforms, true
+			diff, err := c.diff(ctx, d)
+			if err != nil && !errors.Is(err, errOtherPlatforms) {
+				return nil, err
+			}
+			for _, b := range diff.Unlinked {
+				delete(unrequired, b.Digest)
+			}
+		}
+	}
+	return unrequired, nil
+}
+
+// unclassifiedOnlyIn returns the blobs with unclassified links that only the manifests explain.
+// Another manifest explains its links if it has all of them, because one that was only cached does not.
+func (g *repoGraph) unclassifiedOnlyIn(manifests digestSet) digestSet {
+	isUnlinked := func(b oci.Descriptor) bool { _, ok := g.links[b.Digest]; return !ok }
+	var others []digest.Digest
+	for d, node := range g.manifests {
+		if !manifests[d] && len(node.blobs) > 0 && !slices.ContainsFunc(node.blobs, isUnlinked) {
+			others = append(others, d)
+		}
+	}
+	blobs := without(g.blobsOf(manifests), g.blobsOf(g.withDependents(others)))
+	return within(blobs, g.blobsOfKind(metadata.LinkUnclassified))
+}
+
+// blobsOfKind returns the blobs whose links have this kind.
+func (g *repoGraph) blobsOfKind(kind metadata.LinkKind) digestSet {
+	blobs := digestSet{}
+	for d, k := range g.links {
+		if k == kind {
+			blobs[d] = true
+		}
+	}
+	return blobs
+}
+
+// blobsOf returns the blobs that the manifests name.
+func (g *repoGraph) blobsOf(manifests digestSet) digestSet {
+	blobs := digestSet{}
+	for d := range manifests {
+		for _, b := range g.manifests[d].blobs {
+			blobs[b.Digest] = true
+		}
+	}
+	return blobs
+}
