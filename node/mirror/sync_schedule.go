@@ -32,6 +32,9 @@ type syncsRequest struct {
 // or had a temporary failure.
 const failedSyncRetryDelay = 10 * time.Minute
 
+// maxClockSkew is how far the clock of the node that ran a sync may be ahead of this node's.
+const maxClockSkew = time.Minute
+
 // syncScheduler tracks the syncs that run on this node.
 type syncScheduler struct {
 	mu     sync.Mutex
@@ -43,6 +46,9 @@ type syncScheduler struct {
 func (p *syncPlan) nextRunTime() time.Time {
 	if p.last.Of != p.revision {
 		return time.Time{} // this revision of the sync has never run
+	}
+	if time.Until(p.last.Ended) > maxClockSkew {
+		return time.Time{} // a wrong clock dated the last run, so its age is unknown
 	}
 	if p.last.Early {
 		return p.last.Ended.Add(min(p.Every, failedSyncRetryDelay))
