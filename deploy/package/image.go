@@ -99,7 +99,7 @@ func (i *image) add(name, bin string) error {
 	os, arch, _ := strings.Cut(name, "/")
 	on := platform{Architecture: arch, OS: os}
 	if arch == "arm" {
-		on.Variant = "v7"
+		on.Variant = "v6" // runtimes on ARMv7 accept it too
 	}
 	described, err := i.document(typeConfig, i.config(on, digest(plain)))
 	if err != nil {

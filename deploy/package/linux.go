@@ -26,7 +26,7 @@ const description = `Container registry without a centre
 func writePackages(out string, s *source, platform, bin string) error {
 	arch := strings.TrimPrefix(platform, "linux/")
 	if arch == "arm" {
-		arch = "arm7"
+		arch = "arm7" // selects the names armhf and armv7hl; the binary also runs on ARMv6
 	}
 	for format, legal := range map[string]string{"deb": "/usr/share/doc/flotilla/copyright", "rpm": "/usr/share/licenses/flotilla/LICENSE"} {
 		stage, err := newStage(s, format, arch)

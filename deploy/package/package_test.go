@@ -133,7 +133,7 @@ func TestImage(t *testing.T) {
 		read(m.Layers[0], nil)
 		found = append(found, c.OS+"/"+c.Architecture+"/"+c.Variant)
 	}
-	if got := strings.Join(found, " "); got != "linux/amd64/ linux/arm/v7" {
+	if got := strings.Join(found, " "); got != "linux/amd64/ linux/arm/v6" {
 		t.Errorf("platforms %s", got)
 	}
 }
@@ -186,5 +186,13 @@ func TestPackageVersion(t *testing.T) {
 		if got := packageVersion(version); got != want {
 			t.Errorf("%s: %s, want %s", version, got, want)
 		}
+	}
+}
+
+// The system of a Raspberry Pi Zero is called armhf too, and its CPU is an ARMv6.
+func TestARMBuildRunsOnARMv6(t *testing.T) {
+	out, err := (&source{root: "."}).command("linux/arm", "go", "env", "GOARM")
+	if got := strings.TrimSpace(string(out)); err != nil || got != "6" {
+		t.Errorf("GOARM is %q: %v", got, err)
 	}
 }

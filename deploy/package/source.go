@@ -75,7 +75,7 @@ func (s *source) command(platform string, name string, args ...string) ([]byte, 
 	cmd := exec.Command(name, args...)
 	cmd.Dir = s.root
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=", "GOWORK=off", "GOEXPERIMENT=", "GOFIPS140=off",
-		"GOOS="+goos, "GOARCH="+arch, "GOAMD64=v1", "GOARM64=v8.0", "GOARM=7")
+		"GOOS="+goos, "GOARCH="+arch, "GOAMD64=v1", "GOARM64=v8.0", "GOARM=6") // Raspberry Pi OS is armhf on ARMv6 too
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
