@@ -18,6 +18,9 @@ func (c *Catalog) LocalBackup(ctx context.Context) (b *Backup, currentAsOf time.
 		return nil, time.Time{}, err
 	}
 	defer leave()
+	if err := c.checkNotReadOnly(); err != nil { // a backup is read from a checkpoint on disk
+		return nil, time.Time{}, err
+	}
 	_, markerErr := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
 	if c.Cluster().ID == "" || markerErr != nil && !c.Proven() {
 		return nil, time.Time{}, oci.ErrUnavailable.Because("this node reaches no leader, and has not received all metadata yet: back up another node")

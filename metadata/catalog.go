@@ -19,6 +19,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // Catalog is this node's replica of the metadata, and its Raft server. Open one per process. It is
@@ -42,6 +43,7 @@ type Catalog struct {
 
 	futures        sync.WaitGroup // goroutines that wait on Raft futures
 	leaderWatchers leaderWatchers
+	dials          backoff.Schedule // by member ID; see dial
 
 	pendingProposals atomic.Int64  // proposals that Raft has not finished yet
 	proposals        atomic.Uint64 // total entries proposed as leader
@@ -53,6 +55,15 @@ type Catalog struct {
 
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
 	resync      atomic.Pointer[resyncMarker] // non-nil during a resync
+
+	readOnly     readOnlyState
+	shutDownRaft func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft
+	failOnce     sync.Once          // guards the call of Config.Fatal
+	failed       chan error         // capacity 1; receives the failure of a store, for Open
+
+	voteDurations voteDurations
+	electionDelay *electionDelay
+	reloadMu      sync.Mutex // serializes reloadRaftConfig
 
 	reconfigureMu sync.Mutex       // held while the Raft configuration changes or a backup is restored
 	demotions     pendingDemotions // members that must give up their vote
@@ -119,8 +130,12 @@ type Config struct {
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
 	// entry unknown to this version. The process must then exit. Fatal must not call the Catalog,
-	// because Close may wait for that disk.
+	// because Close may wait for that disk. A disk that is read-only or full is not fatal, unless
+	// Close then hangs; see Catalog.IsReadOnly.
 	Fatal func(error)
+	// IsDiskReadOnly, if set, reports whether the node's disk has turned read-only. It is called
+	// every Timing.Tick, so it must not write.
+	IsDiskReadOnly func() bool
 	// OnCommit, if set, receives the time from proposing an entry on this node to applying it.
 	// OnLogged, if set, receives the duration of each append to the local log. Neither may block.
 	OnCommit, OnLogged func(time.Duration)
@@ -146,6 +161,8 @@ type Config struct {
 	OutAfter time.Duration
 	Timing   Timing
 	Log      *slog.Logger // nil discards the log
+
+	wrapLog func(walStore) walStore // lets tests slow down or fail the log; may be nil
 }
 
 // Timing lets tests shorten the timeouts. A zero field takes the default given in its comment. All
@@ -270,6 +287,9 @@ func (c *Catalog) Status() Status {
 		Elections:  c.elections.Load(),
 	}
 	s.Voters, s.Replicas = c.servers()
+	if c.IsReadOnly() {
+		s.State, s.Commit, s.Applied = "shutdown", c.state.Applied(), c.state.Applied()
+	}
 	if s.State != "leader" {
 		heard := c.raft.LastContact()
 		if heard.IsZero() {
@@ -278,6 +298,16 @@ func (c *Catalog) Status() Status {
 		s.LastContact = time.Since(heard)
 	}
 	return s
+}
+
+// IsOneOfSeveralVoters reports whether this node votes together with others. Only then can the mesh
+// gain from its exit when its disk hangs.
+func (c *Catalog) IsOneOfSeveralVoters() bool {
+	if c.startedRaft.Load() == nil || c.IsReadOnly() {
+		return false
+	}
+	voters, _ := c.servers()
+	return len(voters) > 1 && slices.Contains(voters, c.cfg.ID)
 }
 
 // StepDown transfers leadership to another live voter, if this node is the leader and there is one.

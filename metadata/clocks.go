@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -19,11 +20,23 @@ import (
 
 const maxClockSkew = time.Minute // tolerated difference between two clocks
 
+// Machines without a battery may boot with a clock that is years ahead, all alike, until NTP corrects
+// it. Log time could never return from there. So a leap of more than maxClockLeap is followed only
+// after the clock has insisted on it for leapDelay.
+const (
+	maxClockLeap = 365 * 24 * time.Hour
+	leapDelay    = time.Hour
+	// firstPlausibleYear separates real log times from those of a new mesh, or of an unset clock.
+	firstPlausibleYear = 2020
+)
+
 // clockState is what a leader remembers about checking its clock against the voters'.
 type clockState struct {
 	sync.Mutex                 // held while commandTimestamp queries the voters
 	distrustUntil time.Time    // most voters disagreed, and are not asked again before this time
 	lastStall     logTimeStall // the last time that log time was held back
+
+	leapSeenAt atomic.Pointer[time.Time] // since when the clock has been maxClockLeap ahead; nil if it is not
 }
 
 // logTimeStall records a write for which log time was held back, because the leader's clock was not
@@ -94,8 +107,11 @@ func (c *Catalog) expiryBaseTime(ctx context.Context) (time.Time, error) {
 }
 
 // checkClockQuorum returns nil if a majority of the voters, counting this node, have clocks within
-// maxClockSkew of now.
+// maxClockSkew of now, and now is no sudden leap.
 func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
+	if err := c.checkClockLeap(now); err != nil {
+		return err
+	}
 	voters, _ := c.servers()
 	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(voters...))
 	defer cancel()
@@ -122,6 +138,25 @@ func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 		}
 	}
 	return oci.ErrUnavailable.Because("the clocks of most voters differ from this node's").Wrap(errors.Join(errs...))
+}
+
+// checkClockLeap returns an error during the first leapDelay in which now is more than maxClockLeap
+// ahead of log time.
+func (c *Catalog) checkClockLeap(now time.Time) error {
+	logged := c.LogTime()
+	if logged.Year() < firstPlausibleYear || now.Sub(logged) <= maxClockLeap {
+		c.clock.leapSeenAt.Store(nil)
+		return nil
+	}
+	seenAt := time.Now()
+	if earlier := c.clock.leapSeenAt.Load(); earlier != nil {
+		seenAt = *earlier
+	}
+	c.clock.leapSeenAt.Store(&seenAt)
+	if time.Since(seenAt) >= leapDelay {
+		return nil
+	}
+	return oci.ErrUnavailable.Because("this node's clock is more than a year ahead of the last change, and is not trusted for an hour")
 }
 
 // checkMemberClock returns an error if the clock of member id differs from this node's by more than

@@ -53,3 +53,20 @@ func TestClocks(t *testing.T) {
 		t.Errorf("of nobody it knows %v", got)
 	}
 }
+
+// A lone node that boots years ahead takes writes, but log time follows only a clock that stays there.
+func TestBootYearsAhead(t *testing.T) {
+	n := newMesh(t).add("z")
+	n.skew.Store(int64(10 * maxClockLeap))
+	must(t, n.push("app", "v1", 1))
+	if ahead := time.Until(n.LogTime()); ahead > time.Hour || n.verifyClock(t.Context()) == nil {
+		t.Fatalf("the clock is trusted, or log time is %v ahead", ahead)
+	}
+	earlier := time.Now().Add(-leapDelay)
+	n.clock.leapSeenAt.Store(&earlier)
+	must(t, n.verifyClock(t.Context()))
+	must(t, n.push("app", "v2", 2))
+	if ahead := time.Until(n.LogTime()); ahead < 9*maxClockLeap {
+		t.Errorf("after an hour, log time is only %v ahead", ahead)
+	}
+}

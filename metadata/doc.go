@@ -6,6 +6,7 @@
 //	open.go                startup, bootstrap and shutdown
 //	open_stores.go         opens the log, state and snapshots, and checks their consistency
 //	ready.go               when a starting node may serve reads
+//	readonly.go            serves reads without Raft when the disk is read-only or full
 //	tasks.go               goroutine ownership, and batching of calls
 //
 //	reads.go               reads, and the consistency that each needs
@@ -36,6 +37,7 @@
 //	voters_plan.go         chooses the voters and their zones
 //	voters_reach.go        moves leadership to the voter that the most members reach
 //	election_delay.go      lets voters in the preferred zones campaign first
+//	election_timeout.go    lengthens elections on slow disks
 //	members_ownership.go   draining, and marking members as out after a long outage
 //	members_remove.go      removal of a member
 //
@@ -43,6 +45,7 @@
 //	raft_commit_mark.go    replays committed entries after a crash, without a leader
 //	raft_log.go            the Raft log on disk, with a watchdog for hung writes
 //	raft_log_checksums.go  detects and repairs corrupt log entries
+//	raft_log_readonly.go   opens the log on a disk that takes no writes
 //	raft_transport.go      outbound RPCs, retried when a member returns
 //	raft_batch.go          sizes each request to the member's link
 //	raft_heartbeats.go     throttles heartbeats between zones
@@ -103,7 +106,7 @@
 //
 // Ages are measured in log time, which comes from the leaders' clocks. A clock that is far
 // ahead of log time is used only while most voters agree with it. The leader runs expiry
-// only under the same condition.
+// only under the same condition. A leap of more than a year is followed only after an hour.
 //
 // # Settings
 //

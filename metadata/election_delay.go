@@ -3,6 +3,7 @@ package metadata
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +14,7 @@ import (
 type electionDelay struct {
 	electionTimeout   time.Duration // minimum length of an election round
 	hasPreferredVoter func() bool   // reports whether another voter should campaign first
+	roundTimeout      atomic.Int64  // Raft's current election timeout, which slow disks extend; 0 if unknown
 
 	mu                        sync.Mutex
 	term                      uint64
@@ -24,7 +26,7 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	if d.term != term || now.Sub(d.lastAttempt) > 4*d.electionTimeout { // a new term or a long gap starts a new delay
+	if d.term != term || now.Sub(d.lastAttempt) > 4*max(d.electionTimeout, time.Duration(d.roundTimeout.Load())) { // a new term or a long gap starts a new delay
 		d.term, d.firstAttempt = term, now
 	}
 	d.lastAttempt = now

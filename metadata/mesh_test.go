@@ -89,6 +89,9 @@ type testNode struct {
 
 	appends atomic.Int64 // writes to its log
 
+	isDiskReadOnly atomic.Bool // Config.IsDiskReadOnly
+	logFaults      logFaults
+
 	isStopping    atomic.Bool  // Config.IsStopping
 	awaitedLeader atomic.Value // last argument of Config.OnSlowTagRead
 }
@@ -358,7 +361,9 @@ func (n *testNode) start(found *Cluster) {
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			return m.dial(ctx, n.id, id, false)
 		},
-		IsLinkBroken: m.isLinkBroken,
+		IsLinkBroken:   m.isLinkBroken,
+		IsDiskReadOnly: n.isDiskReadOnly.Load,
+		wrapLog:        n.logFaults.wrap,
 
 		Client:    &http.Client{Transport: plain{transport}},
 		Alive:     func() []string { return m.alive(n.id) },

@@ -13,7 +13,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // limits holds the size limits of the Raft log and of expiry. Tests use smaller values.
@@ -32,7 +31,7 @@ const rpcTimeout = 10 * time.Second
 
 // Open opens the metadata in cfg.Dir and starts the Raft server, without waiting for a leader. With
 // an empty directory, the node belongs to no mesh until Found creates one or a leader replicates its
-// log to it.
+// log to it. On a disk that is read-only or full, Open returns a read-only replica (readonly.go).
 func Open(cfg Config) (*Catalog, error) {
 	return open(cfg, defaultLimits())
 }
@@ -54,46 +53,76 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
+	if cfg.IsDiskReadOnly == nil {
+		cfg.IsDiskReadOnly = func() bool { return false }
+	}
 	cfg.Timing = cfg.Timing.withDefaults()
 	c := &Catalog{
 		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: newTaskGroup(), openedAt: time.Now(),
 		barrierDue: make(chan struct{}, 1), membersChanged: make(chan struct{}, 1), reconcileDue: make(chan struct{}, 1),
-		standingCheckDue: make(chan struct{}, 1),
+		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1),
 	}
+	c.readOnly.begun = make(chan struct{})
+	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex}
 	c.termQueries.of = make(map[string]*callBatcher[uint64])
 	c.streams = newStreamLayer(cfg.ID, cfg.Listener, c.dial)
-	err := c.start()
-	if err == nil {
-		return c, nil
+	if err := c.startOrGiveUp(); err != nil {
+		return nil, fmt.Errorf("open metadata: %w", err)
 	}
-	c.Close()
-	return nil, fmt.Errorf("open metadata: %w", err)
+	return c, nil
+}
+
+// startOrGiveUp calls start, and closes c if that fails. A store that fails during the start may block
+// forever. Its goroutine is then abandoned, so that the process can end.
+func (c *Catalog) startOrGiveUp() error {
+	result, abandoned := make(chan error), make(chan struct{})
+	go func() {
+		err := c.start()
+		if err != nil {
+			c.Close()
+		}
+		select {
+		case result <- err:
+		case <-abandoned:
+			c.Close()
+		}
+	}()
+	var failure error
+	select {
+	case err := <-result:
+		return err
+	case failure = <-c.failed:
+	}
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(stuckTimeout):
+		close(abandoned)
+		c.streams.Close()
+		return failure
+	}
 }
 
 func (c *Catalog) start() error {
-	var once sync.Once
-	fatal := func(err error) {
-		once.Do(func() {
-			if u := (*state.Unfit)(nil); errors.As(err, &u) && c.startedRaft.Load() != nil {
-				voters, _ := c.servers()
-				err = c.scheduleResync(u, voters)
-			}
-			c.log.Error("the metadata has failed: this node ends", "error", err)
-			c.cfg.Fatal(err)
-		})
-	}
-	snaps, err := c.openOrResyncStores(fatal)
+	stores, err := c.openRaftStores()
 	if err != nil {
 		return err
 	}
-	c.snaps = snaps
-	if err := c.startRaft(snaps); err != nil {
+	c.tasks.start(func(ctx context.Context) { // before Raft's first write
+		t := time.NewTicker(time.Second)
+		defer t.Stop()
+		c.logs.runWatchdog(ctx, t.C)
+	})
+	if err := c.startRaft(stores); err != nil {
 		return err
 	}
+	if c.IsReadOnly() {
+		c.leaveRaft()
+	}
 	c.startTasks()
-	if c.isSoleVoter() {
+	if c.isSoleVoter() && !c.IsReadOnly() {
 		if err := c.electSelf(); err != nil {
 			return err
 		}
@@ -122,7 +151,7 @@ func (c *Catalog) raftConfig(log raftLogger) *raft.Config {
 	return conf
 }
 
-func (c *Catalog) startRaft(snaps *snapshotStore) error {
+func (c *Catalog) startRaft(stores raftStores) error {
 	log := newRaftLogger(c.log)
 	conf := c.raftConfig(log)
 	conf.NoSnapshotRestoreOnStart = true // openStores has already restored it if needed
@@ -138,6 +167,7 @@ func (c *Catalog) startRaft(snaps *snapshotStore) error {
 		heartbeatSignals: make(map[raft.ServerID]chan struct{}), removed: make(map[raft.ServerID]bool),
 		failedHeartbeats: make(map[raft.ServerID]time.Time), abortStalledCalls: c.streams.abortStalledCalls,
 		inbox: make(chan raft.RPC), isEligibleLeader: c.isEligibleLeader, attachPrevEntryTime: c.logs.attachPrevEntryTime,
+		electionDelay: c.electionDelay, isReadOnly: c.IsReadOnly, onVoteReply: c.observeVoteReply,
 	}
 	c.trans.isLeaderInTerm = func(term uint64) bool {
 		r := c.startedRaft.Load() // nil until the observer that notifies leaderWatchers is registered
@@ -148,25 +178,25 @@ func (c *Catalog) startRaft(snaps *snapshotStore) error {
 		_, leader := r.LeaderWithID()
 		return string(leader) == c.cfg.ID && r.CurrentTerm() == term
 	}
-	c.trans.electionDelay = &electionDelay{electionTimeout: c.cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
 	// Cache recent entries, which each replication and the FSM read again.
-	cached, err := raft.NewLogCache(64, c.logs)
+	cached, err := raft.NewLogCache(64, stores.logs)
 	if err != nil {
 		return fmt.Errorf("cache raft log: %w", err)
 	}
 	c.trans.readEntry = func(index uint64) (*raft.Log, bool) { return c.readAppendedEntry(cached, index) }
-	if c.commitMark, err = openCommitMark(c.cfg.Dir); err != nil {
-		return err
-	}
-	if c.raft, err = raft.NewRaft(conf, markingFSM{fsm{c.state}, c.commitMark}, cached, c.logs, snaps, c.trans); err != nil {
+	if c.raft, err = raft.NewRaft(conf, markingFSM{fsm{c.state}, c.commitMark}, cached, stores.stable, stores.snaps, c.trans); err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
+	c.shutDownRaft = sync.OnceValue(c.raft.Shutdown) // only the first call returns a future that waits
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch data := o.Data.(type) {
 		case raft.LeaderObservation:
 			c.leaderWatchers.notify(string(data.LeaderID))
 			c.logLeaderChange(string(data.LeaderID))
 			wake(c.reconcileDue)
+			if data.LeaderID != "" {
+				c.forgetVoteReplies()
+			}
 		case raft.RaftState:
 			if data == raft.Leader {
 				c.elections.Add(1)
@@ -179,6 +209,7 @@ func (c *Catalog) startRaft(snaps *snapshotStore) error {
 		return false
 	}))
 	c.startedRaft.Store(c.raft)
+	c.applyElectionTimeout() // NewRaft has stored the term, which measured the disk
 	c.streams.loops.Go(c.filterInboundRPCs)
 	return nil
 }
@@ -195,11 +226,7 @@ func (c *Catalog) logLeaderChange(id string) {
 }
 
 func (c *Catalog) startTasks() {
-	c.tasks.start(func(ctx context.Context) {
-		t := time.NewTicker(time.Second)
-		defer t.Stop()
-		c.logs.runWatchdog(ctx, t.C)
-	})
+	c.tasks.start(c.watchForReadOnlyDisk)
 	c.tasks.start(c.limitLogSizeLoop)
 	c.tasks.start(c.syncStateLoop)
 	c.tasks.start(c.announceCommitsLoop)
@@ -211,7 +238,16 @@ func (c *Catalog) startTasks() {
 	}
 }
 
+var errMemberDown = errors.New("the member has long been down, and is dialled again later")
+
+// dial opens a Raft connection. Raft retries every second forever, so a member that gossip reports as
+// down is dialled less and less often. Once gossip sees it, there is no delay.
 func (c *Catalog) dial(id string, timeout time.Duration) (net.Conn, error) {
+	if slices.Contains(c.cfg.Alive(), id) {
+		c.dials.Forget(id)
+	} else if !c.dials.Allow(id, time.Now()) {
+		return nil, errMemberDown
+	}
 	ctx, leave, err := c.tasks.enter(context.Background())
 	if err != nil {
 		return nil, err
@@ -219,7 +255,11 @@ func (c *Catalog) dial(id string, timeout time.Duration) (net.Conn, error) {
 	defer leave()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return c.cfg.Dial(ctx, id)
+	conn, err := c.cfg.Dial(ctx, id)
+	if err == nil {
+		c.dials.Forget(id)
+	}
+	return conn, err
 }
 
 // electSelf starts an election immediately. It is for the only voter, which has no other candidate
@@ -303,6 +343,7 @@ func (c *Catalog) publishMembers() {
 	c.trans.heartbeats.updateZones(c.cfg.ID, members)
 	c.cfg.OnMembers(members, roster.Cluster)
 	c.disconnectRemovedMembers(members)
+	c.dials.Retain(c.lastMemberIDs)
 	wake(c.standingCheckDue)
 }
 
@@ -325,10 +366,13 @@ func (c *Catalog) Close() error {
 }
 
 func (c *Catalog) close() error {
+	if c.IsReadOnly() {
+		defer c.reportIfStuck()()
+	}
 	c.tasks.close()
 	if c.raft != nil {
 		c.awaitRaftFutures()
-		shut := c.raft.Shutdown()
+		shut := c.shutDownRaft()
 		c.closeTransport() // RPCs in flight would delay the shutdown by up to rpcTimeout
 		if err := shut.Error(); err != nil {
 			c.log.Warn("Raft reported an error at shutdown", "error", err)

@@ -7,15 +7,41 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
+
+// raftStores holds the storage that Raft works on.
+type raftStores struct {
+	logs   raft.LogStore
+	stable raft.StableStore
+	snaps  raft.SnapshotStore
+}
+
+// openRaftStores opens the log, state and snapshots, read-only if the disk takes no writes.
+func (c *Catalog) openRaftStores() (raftStores, error) {
+	if err := checkNoPendingRecovery(c.cfg.Dir); err != nil {
+		return raftStores{}, err
+	}
+	err := c.findUnwritableCause(nil)
+	if err == nil {
+		c.snaps, err = c.openOrResyncStores(c.onStoreFailure)
+	}
+	if err == nil {
+		c.commitMark, err = openCommitMark(c.cfg.Dir)
+	}
+	if !durable.IsUnwritable(err) {
+		return raftStores{logs: c.logs, stable: c.logs, snaps: c.snaps}, err
+	}
+	_ = c.closeStores() // the disk may refuse a last write
+	return c.openReadOnlyStores(err)
+}
 
 // openOrResyncStores opens the log, state and snapshots. If they are corrupt or have diverged from
 // the mesh, it discards them and starts a resync (resync.go).
 func (c *Catalog) openOrResyncStores(fatal func(error)) (*snapshotStore, error) {
-	if err := checkNoPendingRecovery(c.cfg.Dir); err != nil {
-		return nil, err
-	}
 	if err := os.MkdirAll(c.raftDir(), 0o700); err != nil {
 		return nil, fmt.Errorf("make raft folder: %w", err)
 	}
@@ -56,15 +82,12 @@ func (c *Catalog) openStores(fatal func(error)) (*snapshotStore, error) {
 	if c.logs, err = openLogStore(c.raftDir(), newRaftLogger(c.log), c.limits, fatal); err != nil {
 		return nil, err
 	}
-	c.logs.onAppend = c.cfg.OnLogged
-	if c.state, err = state.Open(state.Config{
-		Dir: filepath.Join(c.cfg.Dir, "state"), Log: c.log, Fatal: fatal,
-		OnMembers: func() {
-			wake(c.membersChanged)
-			wake(c.reconcileDue)
-		},
-		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
-	}); err != nil {
+	if c.cfg.wrapLog != nil {
+		c.logs.walStore = c.cfg.wrapLog(c.logs.walStore)
+	}
+	c.logs.onAppend, c.logs.onStableWrite = c.observeAppend, c.observeStableWrite
+	c.logs.toleratesStall = func() bool { return !c.IsOneOfSeveralVoters() }
+	if c.state, err = state.Open(c.stateConfig(fatal)); err != nil {
 		return nil, err
 	}
 	c.logs.syncState, c.logs.applied, c.logs.lastDispatched = c.state.Sync, c.state.Applied, c.lastDispatchedCommand
@@ -85,12 +108,31 @@ func (c *Catalog) openStores(fatal func(error)) (*snapshotStore, error) {
 	if err := replayToCommitMark(c.cfg.Dir, c.state, c.logs); err != nil {
 		return nil, state.Damaged(err)
 	}
-	if mesh := c.state.Cluster(); mesh.ID != "" && c.cfg.Epoch != 0 && mesh.Epoch != c.cfg.Epoch {
-		return nil, fmt.Errorf("the metadata is of epoch %s of the mesh, and this node of epoch %s: one of them is from before a recovery", mesh.Epoch, c.cfg.Epoch)
+	if err := c.checkEpoch(); err != nil {
+		return nil, err
 	}
 	c.state.Serve()
 	c.logs.verified.Store(true)
 	return snaps, nil
+}
+
+func (c *Catalog) stateConfig(fatal func(error)) state.Config {
+	return state.Config{
+		Dir: filepath.Join(c.cfg.Dir, "state"), Log: c.log, Fatal: fatal,
+		OnMembers: func() {
+			wake(c.membersChanged)
+			wake(c.reconcileDue)
+		},
+		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
+	}
+}
+
+// checkEpoch returns an error if the state is not of the epoch that the node presents to its peers.
+func (c *Catalog) checkEpoch() error {
+	if mesh := c.state.Cluster(); mesh.ID != "" && c.cfg.Epoch != 0 && mesh.Epoch != c.cfg.Epoch {
+		return fmt.Errorf("the metadata is of epoch %s of the mesh, and this node of epoch %s: one of them is from before a recovery", mesh.Epoch, c.cfg.Epoch)
+	}
+	return nil
 }
 
 // readVotersFromDisk returns the voters according to the local snapshots and log.

@@ -46,7 +46,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 		return indexMessage{index}, err
 	}))
 	mux.HandleFunc("POST /metadata/term", c.jsonHandler(func(context.Context, []byte) (any, error) {
-		return termMessage{c.raft.CurrentTerm()}, nil
+		return termMessage{c.raft.CurrentTerm()}, c.checkNotReadOnly() // a read-only voter is no part of a quorum
 	}))
 	mux.HandleFunc("POST /metadata/clock", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
@@ -133,7 +133,8 @@ func (c *Catalog) serveApplied(ctx context.Context, body []byte) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, appliedWaitTimeout)
 	defer cancel()
 	_ = c.state.WaitApplied(ctx, in.Index) // the returned index shows whether the wait succeeded
-	return indexMessage{c.state.Applied()}, nil
+	// A read-only member must not look fit for a vote or the leadership, even if it has every entry.
+	return indexMessage{c.state.Applied()}, c.checkNotReadOnly()
 }
 
 // hasApplied reports whether member id confirms, before ctx ends, that it has applied the entry at

@@ -86,6 +86,9 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
 	hint, maybeAppended := "", false
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+		if err := c.checkNotReadOnly(); err != nil {
+			return proposalResult{}, err
+		}
 		leader := hint
 		if leader == "" {
 			leader = c.leader()
@@ -173,7 +176,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 	if err := c.checkFeatureLevel(cmd); err != nil {
 		return proposalResult{}, err
 	}
-	if c.raft.State() != raft.Leader {
+	if c.raft.State() != raft.Leader || c.IsReadOnly() {
 		return proposalResult{}, errNotLeader.WithDetail(c.leader())
 	}
 	if m := cmd.GetMember(); m.GetRemoved() {
@@ -246,6 +249,9 @@ func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) erro
 
 // leader returns the UUID of the current leader, or "" if none is known.
 func (c *Catalog) leader() string {
+	if c.IsReadOnly() { // an RPC in progress may have set a leader after the shutdown
+		return ""
+	}
 	_, id := c.raft.LeaderWithID()
 	return string(id)
 }

@@ -61,6 +61,11 @@ func replayToCommitMark(dir string, s *state.State, logs *logStore) error {
 	if term == 0 || term != binary.BigEndian.Uint64(mark[8:]) || uint64(appendedAt) != binary.BigEndian.Uint64(mark[16:]) {
 		return nil
 	}
+	return replayLog(s, logs, index)
+}
+
+// replayLog applies the entries up to index that s lacks, which must be committed.
+func replayLog(s *state.State, logs *logStore, index uint64) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read raft log: %w", err)

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -32,6 +33,8 @@ func (c *Catalog) filterInboundRPCs() {
 			}
 			select {
 			case c.trans.inbox <- rpc:
+			case <-c.readOnly.begun:
+				rpc.Respond(nil, errMemberReadOnly)
 			case <-c.streams.done:
 				return
 			}
@@ -41,9 +44,14 @@ func (c *Catalog) filterInboundRPCs() {
 	}
 }
 
-// interceptRPC answers an RPC that Raft must not see, and reports whether it did: a vote request
-// from a candidate that a resync rules out, or entries from a diverged log.
+// interceptRPC answers an RPC that Raft must not see, and reports whether it did: any RPC to a
+// read-only replica, a vote request from a candidate that a resync rules out, a pre-vote request
+// during an election, or entries from a diverged log.
 func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
+	if c.IsReadOnly() {
+		rpc.Respond(nil, errMemberReadOnly)
+		return true
+	}
 	term := c.raft.CurrentTerm()
 	switch a := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
@@ -52,7 +60,9 @@ func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 		}
 		rpc.Respond(&raft.RequestVoteResponse{Term: term}, nil)
 	case *raft.RequestPreVoteRequest:
-		if c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
+		// While a term or vote is being stored, an election is under way. Raft would grant the request
+		// afterwards, and the second candidate would split the vote.
+		if c.logs.stableWrites.Load() == 0 && c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
 			return false
 		}
 		rpc.Respond(&raft.RequestPreVoteResponse{Term: term}, nil)
@@ -181,7 +191,12 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	if end := (state.Position{Term: args.LastLogTerm, Index: args.LastLogIndex}); !t.isEligibleLeader(end) {
 		return fmt.Errorf("ask for a vote: %w", errResyncing)
 	}
-	return t.NetworkTransport.RequestVote(id, target, args, resp)
+	began := time.Now()
+	err := t.NetworkTransport.RequestVote(id, target, args, resp)
+	if err == nil {
+		t.onVoteReply(time.Since(began))
+	}
+	return err
 }
 
 // RequestPreVote implements raft.WithPreVote. It applies the same check as RequestVote, and

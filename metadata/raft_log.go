@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
+	"github.com/hashicorp/raft-wal/metadb"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -19,9 +21,10 @@ import (
 // logStore is Raft's log store and stable store: raft-wal with a watchdog.
 //
 // Raft handles disk errors, but a leader whose append hangs keeps sending heartbeats while nothing
-// commits (hashicorp/raft#503). So a write that lasts hungTicks is fatal. A failed write is fatal
-// too, because a second fsync may falsely succeed after a failed one. A full disk is not fatal: Raft
-// steps down and retries.
+// commits (hashicorp/raft#503). So a write that lasts hungTicks is fatal where another voter can take
+// over. A failed write is fatal too, because a second fsync may falsely succeed after a failed one. A
+// full disk is not fatal: Raft steps down and retries. Catalog.onStoreFailure decides whether a fatal
+// error ends the process, or only its part in Raft.
 //
 // logStore also caches what Raft does not expose about each entry: its term, its size, and the last
 // command at or before it.
@@ -36,8 +39,14 @@ type logStore struct {
 	applied        func() uint64       // returns the state's applied index
 	lastDispatched func() uint64       // Catalog.lastDispatchedCommand; nil when Raft is not running
 	onAppend       func(time.Duration) // receives the duration of each append; may be nil
+	onStableWrite  func(time.Duration) // receives the duration of each write of a term or vote; may be nil
+	toleratesStall func() bool         // reports whether stalledTicks applies instead of hungTicks; may be nil
 	sealed         atomic.Bool         // a resync will discard the log, so appends must not be acknowledged
 	verified       atomic.Bool         // the log passed its checks at startup, so corruption is now fatal
+
+	stableWrites atomic.Int32      // writes of a term or vote that are in progress
+	stableMu     sync.Mutex        // held during such a write
+	stableValues map[string]string // what this process has made durable, by key; guarded by stableMu
 
 	watchdogMu    sync.Mutex
 	pendingWrites map[*string]int // watchdog ticks elapsed for each write in progress
@@ -72,18 +81,33 @@ const hungTicks = 10 // watchdog ticks, one second each, after which a write cou
 // termKey is the stable store key under which Raft keeps its current term.
 const termKey = "CurrentTerm"
 
+// stalledTicks replaces hungTicks on a node whose exit would help no other, and only stop its pulls.
+// Flash cards stall for tens of seconds and then work again.
+const stalledTicks = 300
+
+var errHung = errors.New("no answer from the disk")
+
 // emptiedKey is the stable store key for the state's applied index at the time the log was last
 // emptied.
 const emptiedKey = "flotilla-emptied"
 
 func openLogStore(dir string, log raftLogger, b limits, fatal func(error)) (*logStore, error) {
-	w, err := wal.Open(dir, wal.WithSegmentSize(b.segmentSize), wal.WithLogger(log))
+	meta := new(metadb.BoltMetaDB)
+	w, err := wal.Open(dir, wal.WithSegmentSize(b.segmentSize), wal.WithLogger(log), wal.WithMetaStore(meta))
 	if err != nil {
+		_ = meta.Close() // raft-wal leaves it locked
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
-	s := &logStore{walStore: w, fatal: fatal, sizeCheckBytes: b.maxLogBytes / 16, pendingWrites: make(map[*string]int), sizeCheckDue: make(chan struct{}, 1), closed: make(chan struct{})}
+	return newLogStore(w, b, fatal), nil
+}
+
+func newLogStore(w walStore, b limits, fatal func(error)) *logStore {
+	s := &logStore{
+		walStore: w, fatal: fatal, sizeCheckBytes: b.maxLogBytes / 16, sizeCheckDue: make(chan struct{}, 1), closed: make(chan struct{}),
+		stableValues: make(map[string]string), pendingWrites: make(map[*string]int),
+	}
 	s.sizeCheckDue <- struct{}{} // check the size of the existing log too
-	return s, nil
+	return s
 }
 
 // IsMonotonic implements raft.MonotonicLogStore, as raft-wal does.
@@ -107,17 +131,41 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 }
 
 func (s *logStore) Set(key, val []byte) error {
-	return s.watchedWrite("write raft's vote or term", func() error { return s.walStore.Set(key, val) })
+	return s.writeStable(key, string(val), func() error { return s.walStore.Set(key, val) })
+}
+
+const stableWriteName = "write raft's vote or term"
+
+// writeStable calls write, unless this process has already stored val under key. Raft often repeats
+// a term or a candidate, and each write costs two syncs. A value that an earlier process left may
+// not be durable, so it does not count.
+func (s *logStore) writeStable(key []byte, val string, write func() error) error {
+	s.stableWrites.Add(1)
+	defer s.stableWrites.Add(-1)
+	s.stableMu.Lock()
+	defer s.stableMu.Unlock()
+	if old, ok := s.stableValues[string(key)]; ok && old == val {
+		return nil
+	}
+	delete(s.stableValues, string(key)) // after a failure, the disk may have either value
+	began := time.Now()
+	if err := s.watchedWrite(stableWriteName, write); err != nil {
+		return err
+	}
+	s.stableValues[string(key)] = val
+	if s.onStableWrite != nil {
+		s.onStableWrite(time.Since(began))
+	}
+	return nil
 }
 
 // SetUint64 implements raft.StableStore. On failure it reports a fatal error and blocks until Close.
 // Raft panics if it cannot save its term, and the node must not continue with a term that it would
 // forget.
 func (s *logStore) SetUint64(key []byte, val uint64) error {
-	const what = "write raft's vote or term"
-	err := s.watchedWrite(what, func() error { return s.walStore.SetUint64(key, val) })
+	err := s.writeStable(key, strconv.FormatUint(val, 10), func() error { return s.walStore.SetUint64(key, val) })
 	if err != nil {
-		s.fatal(fmt.Errorf("%s: %w", what, err))
+		s.fatal(fmt.Errorf("%s: %w", stableWriteName, err))
 		<-s.closed
 	}
 	return err
@@ -224,8 +272,8 @@ func isDiskFailure(err error) bool {
 	}
 }
 
-// runWatchdog reports a fatal error when a write lasts hungTicks. It counts ticks rather than
-// elapsed time, so that a process suspended for a minute sees only one tick.
+// runWatchdog reports a fatal error when a write lasts hungTicks or stalledTicks. It counts ticks
+// rather than elapsed time, so that a process suspended for a minute sees only one tick.
 func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 	for {
 		select {
@@ -233,19 +281,24 @@ func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 			return
 		case <-ticks:
 		}
-		var hung string
-		s.watchdogMu.Lock()
-		for what := range s.pendingWrites {
-			if s.pendingWrites[what]++; s.pendingWrites[what] >= hungTicks {
-				hung = *what
-			}
-		}
-		s.watchdogMu.Unlock()
-		if hung != "" {
-			s.fatal(fmt.Errorf("%s: no answer from the disk for %d s", hung, hungTicks))
+		what, age := s.oldestWrite(1)
+		if age >= stalledTicks || age >= hungTicks && (s.toleratesStall == nil || !s.toleratesStall()) {
+			s.fatal(fmt.Errorf("%s: %w for %d s", what, errHung, age))
 			return
 		}
 	}
+}
+
+// oldestWrite adds elapsed ticks to each write in progress, and returns the oldest with its ticks.
+func (s *logStore) oldestWrite(elapsed int) (what string, age int) {
+	s.watchdogMu.Lock()
+	defer s.watchdogMu.Unlock()
+	for w := range s.pendingWrites {
+		if s.pendingWrites[w] += elapsed; s.pendingWrites[w] > age {
+			what, age = *w, s.pendingWrites[w]
+		}
+	}
+	return what, age
 }
 
 // cacheEntryInfo adds appended entries to the cache, and signals sizeCheckDue when enough bytes have
@@ -401,6 +454,8 @@ func (c *Catalog) limitLogSizeLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-c.readOnly.begun:
+			return
 		case <-c.logs.sizeCheckDue:
 		}
 		if _, all := c.logs.countNewestWithin(c.limits.maxLogBytes); all {
@@ -421,14 +476,14 @@ func (c *Catalog) limitLogSizeLoop(ctx context.Context) {
 
 // compactLog makes Raft take a snapshot that leaves at most keep entries in the log.
 func (c *Catalog) compactLog(ctx context.Context, keep uint64) error {
-	conf := c.raft.ReloadableConfig()
-	conf.TrailingLogs = min(keep, c.limits.trailingLogs)
-	if err := c.raft.ReloadConfig(conf); err != nil {
+	setTrailingLogs := func(n uint64) error {
+		return c.reloadRaftConfig(func(conf *raft.ReloadableConfig) { conf.TrailingLogs = n })
+	}
+	if err := setTrailingLogs(min(keep, c.limits.trailingLogs)); err != nil {
 		return err
 	}
 	err := c.awaitFuture(ctx, func() raft.Future { return c.raft.Snapshot() })
-	conf.TrailingLogs = c.limits.trailingLogs
-	return errors.Join(err, c.raft.ReloadConfig(conf))
+	return errors.Join(err, setTrailingLogs(c.limits.trailingLogs))
 }
 
 // wake signals c, a channel of capacity 1, without blocking.

@@ -144,7 +144,8 @@ func (c *Catalog) syncStateLoop(ctx context.Context) {
 			return
 		case <-time.After(stateSyncInterval):
 		}
-		if at := c.state.Applied(); at != synced && c.state.Sync() == nil {
+		c.pollDisk() // pebble never returns from a failed sync
+		if at := c.state.Applied(); at != synced && !c.IsReadOnly() && c.state.Sync() == nil {
 			synced = at
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -38,6 +39,36 @@ func (b *badDisk) SetUint64(key []byte, val uint64) error {
 		return b.err
 	}
 	return b.walStore.SetUint64(key, val)
+}
+
+// logFaults slows down or fails the log of a running node.
+type logFaults struct {
+	stableDelay atomic.Int64  // nanoseconds that each write of a term or vote takes
+	appendErrno atomic.Uint64 // error of each append; 0 for none
+}
+
+func (f *logFaults) wrap(s walStore) walStore { return faultyLog{s, f} }
+
+type faultyLog struct {
+	walStore
+	faults *logFaults
+}
+
+func (l faultyLog) StoreLogs(logs []*raft.Log) error {
+	if errno := l.faults.appendErrno.Load(); errno != 0 {
+		return &os.PathError{Op: "write", Path: "log", Err: syscall.Errno(errno)}
+	}
+	return l.walStore.StoreLogs(logs)
+}
+
+func (l faultyLog) Set(key, val []byte) error {
+	<-time.After(time.Duration(l.faults.stableDelay.Load()))
+	return l.walStore.Set(key, val)
+}
+
+func (l faultyLog) SetUint64(key []byte, val uint64) error {
+	<-time.After(time.Duration(l.faults.stableDelay.Load()))
+	return l.walStore.SetUint64(key, val)
 }
 
 func testLogStore(t *testing.T) (*logStore, *badDisk, chan error) {
@@ -312,5 +343,41 @@ func TestTruncationFails(t *testing.T) {
 	s.walStore = noRoom{s.walStore}
 	if err := s.DeleteRange(1, 1); !errors.Is(err, syscall.ENOSPC) || len(died) != 1 {
 		t.Errorf("%v, and the node was told %v", err, died)
+	}
+}
+
+// A stalled write ends only a node whose exit lets another voter take over. The others report it, and
+// wait much longer.
+func TestStalledWriteWithoutVote(t *testing.T) {
+	m := grow(t, 4, 3)
+	for _, n := range append(m.running(), newMesh(t).add("z")) {
+		voters := n.Status().Voters
+		s, disk, died := testLogStore(t)
+		s.toleratesStall, disk.hang = n.logs.toleratesStall, make(chan struct{})
+		stored := make(chan error)
+		go func() { stored <- s.StoreLog(logEntry(1, raft.LogCommand, 1)) }()
+		eventually(t, "the append to begin", func() error {
+			if _, age := s.oldestWrite(1); age == 0 {
+				return errors.New("no write")
+			}
+			return nil
+		})
+		ticks := make(chan time.Time, stalledTicks)
+		for range stalledTicks {
+			ticks <- time.Time{}
+		}
+		s.runWatchdog(t.Context(), ticks)
+		want := stalledTicks
+		if len(voters) > 1 && contains(voters, n.id) {
+			want = hungTicks
+		}
+		if _, age := s.oldestWrite(0); age != want || !errors.Is(<-died, errHung) {
+			t.Errorf("%s, with the voters %v, ended after %d ticks, want %d", n.id, voters, age, want)
+		}
+		if err := (&Catalog{cfg: n.cfg, logs: s}).CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("the stall is reported as %v", err)
+		}
+		close(disk.hang)
+		must(t, <-stored)
 	}
 }

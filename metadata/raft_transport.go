@@ -28,6 +28,9 @@ type transport struct {
 	isEligibleLeader    func(end state.Position) bool        // see Catalog.isEligibleLeader
 	attachPrevEntryTime func(*raft.AppendEntriesRequest)     // see logStore.attachPrevEntryTime
 	readEntry           func(index uint64) (*raft.Log, bool) // see Catalog.readAppendedEntry
+	isReadOnly          func() bool                          // see Catalog.IsReadOnly
+	onVoteReply         func(took time.Duration)             // see Catalog.observeVoteReply
+	readOnlyMembers     sync.Map                             // set of member IDs; see noteReadOnlyMember
 	budgets             batchBudgets
 	acks                logAcks
 
@@ -47,6 +50,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		begun := time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 		t.heartbeats.recordResult(id, args.Term, err)
+		t.noteReadOnlyMember(id, err)
 		if err == nil {
 			t.onHeartbeatSuccess(id)
 		} else {
@@ -156,6 +160,7 @@ func (t *transport) onPeerChange(id raft.ServerID, removed bool) {
 	}
 	t.removed[id] = true
 	t.budgets.reset(id)
+	t.readOnlyMembers.Delete(string(id))
 	t.releaseWaitersLocked(id)
 }
 

@@ -119,7 +119,12 @@ func (c *Catalog) isLeaderUnreachable() bool {
 	return c.raft.State() != raft.Leader && time.Since(heard) > c.leaderWaitTimeout()
 }
 
+// unconfirmedReadError explains a failed attempt to catch up. If the replica is read-only, that is
+// the whole explanation.
 func unconfirmedReadError(cause error) error {
+	if errors.Is(cause, oci.ErrDiskFull) {
+		return cause
+	}
 	return oci.ErrUnavailable.Because("this node cannot confirm the latest state with the leader").Wrap(cause)
 }
 
@@ -136,6 +141,8 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return err
+		case <-c.readOnly.begun:
+			return c.checkNotReadOnly()
 		case <-leaderChanged:
 		case <-time.After(pause):
 		}
@@ -146,6 +153,9 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 
 // catchUpOnce obtains a read index and waits until this replica has applied it.
 func (c *Catalog) catchUpOnce(ctx context.Context) error {
+	if err := c.checkNotReadOnly(); err != nil {
+		return err
+	}
 	r, err := c.soleVoterReadIndex()
 	if err != nil {
 		r, err = c.readIndexCalls.awaitNext(ctx)
@@ -185,7 +195,7 @@ func (c *Catalog) isCurrentAsSoleVoter() bool {
 // is the leader and the only voter.
 func (c *Catalog) soleVoterReadIndex() (readIndex, error) {
 	began := time.Now()
-	if c.raft.State() != raft.Leader || !c.isSoleVoter() {
+	if c.raft.State() != raft.Leader || !c.isSoleVoter() || c.IsReadOnly() {
 		return readIndex{}, errNotLeader
 	}
 	term, index, err := c.lastCommittedCommand()
@@ -362,6 +372,9 @@ func (c *Catalog) Writable(ctx context.Context) error {
 		return err
 	}
 	defer leave()
+	if err := c.CheckDisk(); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 	defer cancel()
 	if err := c.catchUpWithRetry(ctx); err != nil {

@@ -40,6 +40,10 @@ func (c *Catalog) catchUpAfterStart(ctx context.Context) {
 		c.readState.lastErr = err
 		c.readState.Unlock()
 		mayServe := wasCaughtUp && c.resync.Load() == nil && c.cfg.TagReads != Strict
+		if c.IsReadOnly() { // no leader can help, so there is nothing to wait for
+			c.servesAlone.Store(mayServe)
+			return
+		}
 		if mayServe && !c.servesAlone.Load() && time.Since(c.openedAt) >= c.cfg.Timing.Alone && c.isLeaderUnreachable() {
 			c.servesAlone.Store(true)
 			c.log.Warn("no leader is reachable: this node serves the metadata that it has, and refuses pushes")
@@ -68,6 +72,9 @@ func (c *Catalog) ServesAlone() bool { return c.servesAlone.Load() }
 func (c *Catalog) Ready() error {
 	if c.Proven() || c.ServesAlone() {
 		return nil
+	}
+	if err := c.checkNotReadOnly(); err != nil {
+		return err
 	}
 	c.readState.Lock()
 	lastErr := c.readState.lastErr

@@ -175,7 +175,7 @@ func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (c
 	if !c.isCaughtUpLeader() {
 		return false, nil
 	}
-	members, alive := c.state.Members(), c.cfg.Alive()
+	members, alive := c.state.Members(), c.writableMembers()
 	voters, nonVoters := c.servers()
 	for _, m := range members {
 		if slices.Contains(alive, m.ID) && !slices.Contains(voters, m.ID) && !slices.Contains(nonVoters, m.ID) {

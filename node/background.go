@@ -26,6 +26,8 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
+		{"note expired accounts", n.minTaskInterval(), nil, n.saveExpiryMark},
+		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
 		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},

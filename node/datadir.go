@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -30,11 +31,14 @@ import (
 //   - last-backup: the time of the last backup through this node
 //   - fenced: present if the mesh was recovered without this node
 //   - recoveries.json: where the log ended in recoveries that continued with it
+//   - expired.json: when this node last saw an account expire
 //   - raft/: the metadata
 type dataDir struct {
 	dir  string
 	lock *os.File
 	key  ed25519.PrivateKey
+
+	wasReadOnly atomic.Bool // see isReadOnly
 
 	mu    sync.Mutex // guards state
 	state nodeState

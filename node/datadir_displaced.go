@@ -24,6 +24,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -62,9 +63,10 @@ func machineFingerprint(name string) string {
 
 // probeMissingMembers periodically probes the addresses of unreachable members until ctx ends.
 func (n *Node) probeMissingMembers(ctx context.Context) {
+	var remoteProbes backoff.Schedule
 	for round := 0; ; round++ {
 		var probes sync.WaitGroup
-		for _, m := range n.membersToProbe(round) {
+		for _, m := range n.membersToProbe(round, &remoteProbes) {
 			probes.Go(func() { n.recordAddressTakeover(m, n.probeMemberAddress(ctx, m)) })
 		}
 		probes.Wait()
@@ -79,26 +81,26 @@ func (n *Node) probeMissingMembers(ctx context.Context) {
 // markForProbe includes a member in the next round of probes, even if gossip reports it as up.
 func (n *Node) markForProbe(id string) { n.probeDue.Store(id, true) }
 
-// membersToProbe returns all missing members of this zone, and one from the other zones in rotation,
-// because each of those probes crosses a link. It clears the marks of markForProbe.
-func (n *Node) membersToProbe(round int) (targets []metadata.Member) {
-	alive := n.members.Alive()
-	var remote []metadata.Member
-	for _, m := range n.catalog.Members() {
+// membersToProbe returns all missing members of this zone, and those whose address was taken over.
+// Probes of other zones cross a link, so it adds at most one of their members, in rotation, as
+// remoteProbes allows. It clears the marks of markForProbe.
+func (n *Node) membersToProbe(round int, remoteProbes *backoff.Schedule) (targets []metadata.Member) {
+	alive, members := n.members.Alive(), n.catalog.Members()
+	var remote []string
+	for _, m := range members {
 		_, doubted := n.probeDue.LoadAndDelete(m.ID)
 		_, replaced := n.takeovers.Load(m.ID)
 		switch {
 		case m.ID == n.id() || slices.Contains(alive, m.ID) && !doubted && !replaced:
-		case m.Zone == n.cfg.Zone:
+		case m.Zone == n.cfg.Zone || replaced:
 			targets = append(targets, m)
 		default:
-			remote = append(remote, m)
+			remote = append(remote, m.ID)
 		}
 	}
-	if len(remote) > 0 {
-		targets = append(targets, remote[round%len(remote)])
-	}
-	return targets
+	first := round % max(len(remote), 1)
+	due := remoteProbes.Due(slices.Concat(remote[first:], remote[:first]), 1, time.Now())
+	return append(targets, slices.DeleteFunc(members, func(m metadata.Member) bool { return !slices.Contains(due, m.ID) })...)
 }
 
 // probeMemberAddress connects to m's address. If a node of another mesh answers, it sends a

@@ -24,6 +24,8 @@
 //	datadir_mount.go          detects an empty directory whose disk is not mounted
 //	datadir_displaced.go      detects a member that was started on an empty directory
 //	datadir_fence.go          keeps a node from starting after a recovery without it
+//	datadir_readonly.go       serves from a read-only or full disk, and restarts when it is writable
+//	datadir_expiry.go         remembers across boots that accounts have expired
 //	os_*.go                   descriptor limits of each system
 //
 // Membership:

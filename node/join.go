@@ -90,6 +90,9 @@ func (n *Node) announceSelf(ctx context.Context) error {
 		if n.isRemoved(ctx) { // a removed node would never find a leader
 			return permanentError{ErrRemoved}
 		}
+		if n.catalog.IsReadOnly() { // the record is updated after the next writable start
+			return nil
+		}
 		if err := rejectUnreachableLoopback(n.selfMember(), n.catalog.Members()); err != nil && n.isAddrGuessed {
 			return fmt.Errorf("this machine has no network yet: %w", err)
 		}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -48,6 +49,8 @@ type Node struct {
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
+
+	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
 	// The peer port, and connections to other nodes.
 	peerPort      *trust.Port
@@ -104,7 +107,8 @@ type Node struct {
 }
 
 // Run starts a node and blocks until ctx has ended and the node has stopped, or returns the error
-// that made the node fail. It restarts the node when the machine's address changes.
+// that made the node fail. It restarts the node when the machine's address changes, and when a
+// read-only or full disk takes writes again.
 func Run(ctx context.Context, cfg Config) error {
 	for {
 		n, err := Start(ctx, cfg)
@@ -113,7 +117,7 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 		err = n.Wait(ctx)
 		var moved addressChangedError
-		if !errors.As(err, &moved) {
+		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -141,7 +145,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	var lifetime context.Context
 	lifetime, n.cancel = context.WithCancel(context.Background())
 	if err := n.startComponents(ctx, lifetime); err != nil {
-		n.stopOnce()
+		_ = n.stopUnlessStuck() // err is the first failure
 		return nil, err
 	}
 	return n, nil
@@ -174,6 +178,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
 	}
+	n.openedCatalog.Store(n.catalog)
 	n.mirror = n.openMirror()
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err
@@ -240,17 +245,29 @@ func (n *Node) Wait(ctx context.Context) error {
 		if err := n.delayShutdown(); err != nil {
 			return n.stopAfterFailure(err)
 		}
+		return n.stopUnlessStuck()
+	case err := <-n.fatal:
+		return n.stopAfterFailure(err)
+	}
+}
+
+// stopUnlessStuck stops the node, and returns nil once it has stopped. If the node fails meanwhile, it
+// waits only failureShutdownTimeout longer, and then returns that failure.
+func (n *Node) stopUnlessStuck() error {
+	stopped := n.stopInBackground()
+	for {
 		select {
-		case <-n.stopInBackground():
+		case <-stopped:
 			return nil
 		case err := <-n.fatal: // most likely a hung disk, which also blocks the shutdown
+			if errors.Is(err, errWritableAgain) {
+				continue
+			}
 			if n.stopWithTimeout() {
 				return nil
 			}
 			return err
 		}
-	case err := <-n.fatal:
-		return n.stopAfterFailure(err)
 	}
 }
 
@@ -267,6 +284,11 @@ func (n *Node) stopAfterFailure(err error) error {
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
 		n.stopOnce()
 		return err
+	}
+	if errors.Is(err, errWritableAgain) {
+		n.log.Info("the disk takes writes again; restarting the node")
+		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // new clients are refused meanwhile
+		return cmp.Or(n.stopUnlessStuck(), err)
 	}
 	n.stopWithTimeout()
 	return err
@@ -356,6 +378,9 @@ func (n *Node) stopComponents() {
 		}
 		n.blobs.Close()
 	}
+	if n.auth != nil {
+		n.saveExpiryMark(ctx)
+	}
 	if n.catalog != nil {
 		if err := n.catalog.Close(); err != nil {
 			n.log.Warn("could not close the metadata cleanly", "error", err)
@@ -400,7 +425,7 @@ func (n *Node) Ready() error {
 	if why := n.joinErr.Load(); why != nil && !n.catalog.ServesAlone() {
 		return oci.ErrUnavailable.Because("this node has not joined the mesh yet: %v", *why)
 	}
-	if err := n.rejoin.Ready(); err != nil {
+	if err := n.rejoin.Ready(); err != nil && !n.catalog.IsReadOnly() { // a read-only node cannot catch up
 		return err
 	}
 	if err := n.catalog.Ready(); err != nil {
@@ -418,7 +443,7 @@ func (n *Node) Writable(ctx context.Context) error {
 	if why := n.displacedErr.Load(); why != nil {
 		return *why
 	}
-	if err := n.disk.Full(); err != nil {
+	if err := n.checkDisk(); err != nil {
 		return err
 	}
 	if err := n.catalog.Writable(ctx); err != nil {

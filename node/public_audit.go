@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // openAuditLog returns the logger for --audit-log, or nil if the flag is not set.
@@ -20,10 +22,13 @@ func (n *Node) openAuditLog() (*slog.Logger, error) {
 		n.audit = &auditWriter{out: os.Stdout, log: n.log}
 	default:
 		f, err := openAuditFile(n.cfg.AuditLog)
-		if err != nil {
+		if err != nil && !durable.IsUnwritable(err) {
 			return nil, fmt.Errorf("%w: --audit-log: %w", ErrConfig, err)
 		}
 		n.audit = &auditWriter{path: n.cfg.AuditLog, out: f, log: n.log}
+		if err != nil { // the node serves as it would if the disk had stopped taking writes later
+			n.audit.out = unwritableFile{err}
+		}
 	}
 	return slog.New(slog.NewJSONHandler(n.audit, nil)), nil
 }
@@ -33,6 +38,12 @@ func (n *Node) openAuditLog() (*slog.Logger, error) {
 func openAuditFile(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|syscall.O_NONBLOCK, 0o600)
 }
+
+// unwritableFile stands in for an audit log that a read-only or full disk kept from being opened.
+type unwritableFile struct{ err error }
+
+func (f unwritableFile) Write([]byte) (int, error) { return 0, f.err }
+func (unwritableFile) Close() error                { return nil }
 
 // Write deadlines for an audit log that is a pipe. The short one applies after a failed write, so
 // that a stalled reader does not slow down every request.

@@ -19,6 +19,8 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Htpasswd:     n.cfg.Htpasswd,
 		Certificates: n.cfg.TLSClientCA != "",
 		PublicURL:    n.cfg.PublicURL,
+		LogTime:      n.catalog.LogTime,
+		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
 	})
 	if err != nil {

@@ -48,7 +48,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
 		s.Health = err.Error()
-	} else if err := n.disk.Full(); err != nil {
+	} else if err := n.checkDisk(); err != nil {
 		s.Health = err.Error()
 	} else if raft.Leader == "" {
 		s.Health = "no leader: pulls are served, pushes are refused"

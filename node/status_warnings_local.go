@@ -29,6 +29,7 @@ func (n *Node) healthChecks() []healthCheck {
 			return certExpiryProblem(n.publicCertificate(), time.Now())
 		}},
 		{"no other member answers", "other members answer again", n.isolationProblem},
+		{"the metadata cannot be written", "the problem of the metadata has ended", n.metadataDiskProblem},
 	}
 }
 

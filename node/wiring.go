@@ -134,7 +134,8 @@ func (n *Node) openDisk() (*disk.Store, error) {
 	}
 	reserve := int64(min(metadataReserve, size/4))
 	store, err := disk.Open(disk.Config{
-		Dir: n.cfg.Data, Reserve: reserve, ScrubRate: n.cfg.sizes.scrubRate, Log: n.log, Fatal: n.fail, Bad: n.onDamagedBlob,
+		Dir: n.cfg.Data, Reserve: reserve, ScrubRate: n.cfg.sizes.scrubRate, Log: n.log, Fatal: n.failUnlessReadOnly, Bad: n.onDamagedBlob,
+		ToleratesStalls: n.toleratesDiskStalls,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
@@ -212,7 +213,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			}
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
-		IsLinkBroken: func(from, to string) bool { return n.links.View().IsBroken(from, to) },
+		IsDiskReadOnly: n.dataDir.isReadOnly,
+		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 
 		Client:        n.dialer.Client(true),
 		Body:          n.readManifest,
@@ -314,7 +316,7 @@ func (n *Node) servePublic() (err error) {
 		Uploads: n.blobs,
 		Catalog: n.catalog,
 		Health:  n,
-		Room:    n.disk.Full,
+		Room:    n.checkDisk,
 		Status:  func(ctx context.Context, digests bool) any { return n.statusForClient(ctx, digests) },
 		Where:   n.prefetch.Where,
 		Sites:   n.prefetch,

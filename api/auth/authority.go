@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -44,7 +45,12 @@ type Config struct {
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
-	Log  *slog.Logger
+	// LogTime, if set, returns the time of the mesh's last change. It stands in for a clock that is
+	// earlier than the creation of an account.
+	LogTime func() time.Time
+	// ExpiryMark is the last result of MarkExpiredAccounts before this start, or zero.
+	ExpiryMark ExpiryMark
+	Log        *slog.Logger
 }
 
 // Authority authenticates and authorizes requests on one node. It is safe for concurrent use.
@@ -54,7 +60,10 @@ type Authority struct {
 	acceptsClientCerts bool
 	publicURL          string
 	now                func() time.Time
+	logTime            func() time.Time // may be nil
 	log                *slog.Logger
+
+	expiryMark atomic.Pointer[ExpiryMark] // never nil
 
 	snapshots settings.Cache[*snapshot]
 
@@ -65,6 +74,7 @@ type Authority struct {
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
 	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
+	futureKey           tokenKey      // newest key that was dated in the future, with Made set to when this node saw that; guarded by rotationLock
 
 	accountRates       *clientRateLimiter // requests, by account
 	addressRates       *clientRateLimiter // anonymous requests, by address
@@ -92,7 +102,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		now: cfg.Now, log: cfg.Log,
+		now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),
@@ -100,6 +110,7 @@ func New(cfg Config) (*Authority, error) {
 		accountRates: newClientRateLimiter(), addressRates: newClientRateLimiter(), wrongPasswordRates: newClientRateLimiter(), logoutRates: newClientRateLimiter(),
 		initialSync: newInitialSync(),
 	}
+	a.expiryMark.Store(&cfg.ExpiryMark)
 	if cfg.Htpasswd != "" {
 		if a.htpasswd, err = openHtpasswd(cfg.Htpasswd, cfg.Now(), cfg.Log); err != nil {
 			return nil, err

@@ -12,6 +12,7 @@
 //
 //	accounts.go             users and robots of the mesh
 //	account_requests.go     account operations in the form that the admin API uses
+//	expiry.go               expiry of accounts when the clock is wrong
 //	htpasswd.go             accounts from this node's htpasswd file
 //	client_certs.go         accounts from client certificates
 //	password.go             password checks with bounded CPU use and uniform timing

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -69,6 +70,8 @@ func (a *Authority) Prove(ctx context.Context, change bool) error {
 		return nil
 	case !change && hasStoredSettings:
 		return nil
+	case errors.Is(err, oci.ErrDiskFull): // the disk takes no writes, which the client should be told
+		return err
 	}
 	return oci.ErrUnavailable.Because("this node has not received the current accounts and access policy yet").Wrap(err)
 }

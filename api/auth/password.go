@@ -222,7 +222,7 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 			return Principal{}, err
 		}
 	}
-	if err := acc.checkUsable(a.now()); err != nil {
+	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
 		return Principal{}, err
 	}
 	return Principal{name: name, generation: acc.generation}, nil

@@ -74,7 +74,7 @@ func (a *Authority) Decide(name, repo string) (d Decision, err error) {
 	}
 	if acc, ok := a.lookupAccount(s, name); ok {
 		d.Admin = acc.isAdmin
-		if err := acc.checkUsable(a.now()); err != nil {
+		if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
 			return Decision{Rule: -1}, err
 		}
 	}

@@ -171,7 +171,7 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	case !ok, !p.byCertificate && acc.generation != p.generation:
 		return false, oci.ErrUnauthorized.Because("the account has changed since the login: log in again")
 	}
-	if err := acc.checkUsable(a.now()); err != nil {
+	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
 		return false, err
 	}
 	return acc.isAdmin, nil

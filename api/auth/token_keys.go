@@ -115,7 +115,7 @@ func (ring *keyring) rotatedKeys(now time.Time) []tokenKey {
 // key, the old one stays in use.
 func (a *Authority) ensureSigningKey(ctx context.Context) (tokenKey, error) {
 	k, ok, err := a.newestKey()
-	if err != nil || ok && a.now().Sub(k.Made) <= keyRotationInterval {
+	if err != nil || ok && a.now().Sub(k.Made).Abs() <= keyRotationInterval {
 		return k, err
 	}
 	if ok {
@@ -159,7 +159,7 @@ func (a *Authority) rotateSigningKey(ctx context.Context) (tokenKey, error) {
 	ring, err := a.currentKeyring()
 	old, ok := ring.newest()
 	now := a.now()
-	if err != nil || ok && (now.Sub(old.Made) <= keyRotationInterval || now.Before(a.nextRotationAttempt)) {
+	if err != nil || ok && (a.keyAge(old, now) <= keyRotationInterval || now.Before(a.nextRotationAttempt)) {
 		return old, err // another request has just rotated the key, or the last attempt failed recently
 	}
 	// A client that disconnects must not cancel the rotation.
@@ -178,6 +178,19 @@ func (a *Authority) rotateSigningKey(ctx context.Context) (tokenKey, error) {
 		return old, nil
 	}
 	return tokenKey{}, oci.ErrUnavailable.Wrap(fmt.Errorf("agree on a token key: %w", err))
+}
+
+// keyAge returns the age of the newest key k. A key that a wrong clock dated in the future ages from
+// when this node first saw it, because it would otherwise never be rotated. The caller must hold
+// rotationLock.
+func (a *Authority) keyAge(k tokenKey, now time.Time) time.Duration {
+	if !k.Made.After(now) {
+		return now.Sub(k.Made)
+	}
+	if a.futureKey.ID != k.ID {
+		a.futureKey = tokenKey{ID: k.ID, Made: now}
+	}
+	return now.Sub(a.futureKey.Made)
 }
 
 // proposeKey commits ring with a new key. If another node changed the list first, proposeKey syncs

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
@@ -131,8 +132,9 @@ func (m *Members) classifyJoinError(addr string, err error) error {
 func (m *Members) rejoinLoop(ctx context.Context) {
 	tick := time.NewTicker(m.timing.Rejoin)
 	defer tick.Stop()
+	var calls backoff.Schedule
 	for {
-		if lost := m.rejoinAddrs(); len(lost) > 0 {
+		if lost := m.dueRejoinAddrs(&calls, time.Now()); len(lost) > 0 {
 			n, err := m.Join(ctx, lost)
 			switch {
 			case n > 0:
@@ -150,6 +152,33 @@ func (m *Members) rejoinLoop(ctx context.Context) {
 		case <-m.rejoinCh:
 		}
 	}
+}
+
+// dueRejoinAddrs returns the addresses to try at now. Those that have long been lost are tried less
+// often, except by a node that is cut off: its attempts cost nothing while its link is down, and heal
+// the mesh as soon as the link returns.
+func (m *Members) dueRejoinAddrs(calls *backoff.Schedule, now time.Time) []string {
+	addrs := m.rejoinAddrs()
+	if m.isCutOff() {
+		calls.Retain(nil)
+		return addrs
+	}
+	return calls.Due(addrs, len(addrs), now)
+}
+
+// isCutOff reports whether this node sees at most half of the roster's weight. That holds for at least
+// one side of every partition, and sites of weight 0 that are switched off do not affect it.
+func (m *Members) isCutOff() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var seen, total uint64
+	for _, r := range m.roster {
+		total += uint64(r.Weight)
+		if e, ok := m.entries[r.ID]; r.ID == m.id || ok && m.isLivePeer(e) {
+			seen += uint64(r.Weight)
+		}
+	}
+	return 2*seen <= total
 }
 
 // rejoinAddrs returns the gossip addresses of lost members. It adds the seeds if a roster member is

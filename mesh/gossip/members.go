@@ -39,7 +39,7 @@ type Timing struct {
 	PushPull  time.Duration // interval between full state syncs
 	Suspicion int           // memberlist's SuspicionMult: probe intervals from suspect to down, scaled by log(nodes)
 	Stream    time.Duration // timeout for a TCP dial, and for each exchange over TCP
-	Rejoin    time.Duration // interval between attempts to reach lost members and seeds
+	Rejoin    time.Duration // shortest interval between attempts to reach lost members and seeds
 	Settle    time.Duration // grace period after Start before a member that has not been seen counts as down
 }
 

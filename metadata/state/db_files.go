@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -115,13 +116,24 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// corruptionListener returns a listener that fails the state when pebble finds a corrupt record. The
-// reader gets an error, and the node exits to resync its metadata. Without a listener, pebble would
-// call Fatalf inside the read.
-func (s *State) corruptionListener() *pebble.EventListener {
-	return &pebble.EventListener{DataCorruption: func(info pebble.DataCorruptionInfo) {
-		if s.serving.Load() {
-			s.Fatal(Damaged(fmt.Errorf("%s: %w", info.Path, info.Details)))
-		}
-	}}
+// eventListener returns a listener that fails the state in two cases:
+//
+//   - Pebble finds a corrupt record. The reader gets an error, and the node exits to resync its
+//     metadata. Without a listener, pebble would call Fatalf inside the read.
+//   - The disk refuses a flush before Serve. Pebble retries forever, and its Open waits for that.
+func (s *State) eventListener() *pebble.EventListener {
+	logger := pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}
+	return &pebble.EventListener{
+		DataCorruption: func(info pebble.DataCorruptionInfo) {
+			if s.serving.Load() {
+				s.Fatal(Damaged(fmt.Errorf("%s: %w", info.Path, info.Details)))
+			}
+		},
+		BackgroundError: func(err error) {
+			logger.Errorf("background error: %s", err)
+			if !s.serving.Load() && errors.As(err, new(syscall.Errno)) {
+				s.Fatal(fmt.Errorf("pebble: %w", err))
+			}
+		},
+	}
 }

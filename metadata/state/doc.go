@@ -40,6 +40,7 @@
 //	record.go               encoding of values
 //	db_read.go              point reads and prefix scans
 //	db_walk.go              scans across all repositories
+//	db_overlay.go           opens a database on a disk that takes no writes
 //	db_files.go             database directories, and pebble's logging
 //
 //	snapshot_stream.go      stream format of snapshots and backups

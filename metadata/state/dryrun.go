@@ -13,12 +13,22 @@ import (
 
 // OpenReadOnly opens an existing state without modifying its files.
 func OpenReadOnly(cfg Config) (*State, error) {
+	return openWithoutWriting(cfg, func(_ string, o *pebble.Options) error {
+		o.ReadOnly = true
+		return nil
+	})
+}
+
+// openWithoutWriting opens an existing state. configure must keep pebble from writing to dir.
+func openWithoutWriting(cfg Config, configure func(dir string, o *pebble.Options) error) (*State, error) {
 	s := newState(cfg)
 	name, err := s.readCurrent()
+	dir, o := filepath.Join(s.dir, name), s.pebbleOptions()
 	if err == nil {
-		o := s.pebbleOptions()
-		o.ReadOnly = true
-		s.db, err = pebble.Open(filepath.Join(s.dir, name), o)
+		err = configure(dir, o)
+	}
+	if err == nil {
+		s.db, err = pebble.Open(dir, o)
 	}
 	if err != nil {
 		s.cache.Unref()

@@ -37,7 +37,7 @@ type Checkpoint struct {
 func (s *State) OpenCheckpoint(dir string) (*Checkpoint, error) {
 	db, err := pebble.Open(dir, &pebble.Options{
 		FS: vfs.Default, ReadOnly: true, CacheSize: 1 << 20, MaxOpenFiles: 256,
-		Logger: pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}, EventListener: s.corruptionListener(),
+		Logger: pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}, EventListener: s.eventListener(),
 	})
 	if err != nil {
 		return nil, err

@@ -196,7 +196,7 @@ func (s *State) pebbleOptions() *pebble.Options {
 		MaxOpenFiles:       256,
 		FormatMajorVersion: pebble.FormatValueSeparation,
 		Logger:             pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)},
-		EventListener:      s.corruptionListener(),
+		EventListener:      s.eventListener(),
 	}
 	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
 	return o
@@ -336,6 +336,9 @@ func (s *State) Fatal(err error) {
 	})
 }
 
+// StopApplying makes the state ignore further entries, and makes waiters return err. Reads continue.
+func (s *State) StopApplying(err error) { s.wakeWaiters(err) }
+
 // Failure returns the error that stops entries from being applied, or nil.
 func (s *State) Failure() error {
 	s.waiting.Lock()
@@ -411,7 +414,15 @@ func (s *State) Sync() error {
 		return err
 	}
 	defer s.mu.RUnlock()
-	return db.LogData(nil, pebble.Sync)
+	b := db.NewBatch()
+	defer b.Close()
+	if err = b.LogData(nil, nil); err == nil {
+		err = commitBatch(b, pebble.Sync)
+	}
+	if err != nil {
+		s.Fatal(fmt.Errorf("sync state: %w", err))
+	}
+	return err
 }
 
 // acquireDB returns the database with s.mu read-locked. On success, the caller must call

@@ -38,6 +38,9 @@ type Config struct {
 	// Fatal, if set, is called once when a sync fails or the disk hangs. It may run inside the
 	// failing write, so it must return quickly and must not call the Store.
 	Fatal func(error)
+	// ToleratesStalls, if set, reports whether a disk may stall for minutes before it counts as hung.
+	// Writes are refused meanwhile.
+	ToleratesStalls func() bool
 	// Bad, if set, is called for each blob that is found corrupt and taken out of service. It runs
 	// inside the Scrub or Check that found the blob.
 	Bad func(digest.Digest)

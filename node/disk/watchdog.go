@@ -5,11 +5,19 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // hungTicks is the watchdog's timeout, in ticks of one second.
 const hungTicks = 10
+
+// stalledTicks is how long the watchdog waits for its probe if Config.ToleratesStalls allows it.
+const stalledTicks = 300
+
+var errStalled = oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
 
 // watchdog detects a hung disk, on which a sync blocks forever instead of failing. A long operation
 // alone proves nothing, since it may be writing gigabytes to a slow disk. So after hungTicks the
@@ -18,6 +26,9 @@ const hungTicks = 10
 // tick, not the whole pause.
 type watchdog struct {
 	probe func() // performs a small sync; returns when it has succeeded or failed
+
+	toleratesStalls func() bool // see Config.ToleratesStalls; may be nil
+	isStalled       atomic.Bool // the running probe has taken hungTicks
 
 	mu      sync.Mutex
 	pending map[*operation]struct{} // operations in progress
@@ -51,7 +62,9 @@ func (w *watchdog) track(name string) (done func()) {
 func (w *watchdog) run(ctx context.Context, ticks <-chan time.Time, onHang func(error)) {
 	var slow string
 	var probeDone chan struct{} // non-nil while a probe runs; closed when it returns
-	for waited := 0; waited < hungTicks; {
+	waited := 0
+	for waited < hungTicks || waited < stalledTicks && w.toleratesStalls != nil && w.toleratesStalls() {
+		w.isStalled.Store(waited >= hungTicks)
 		select {
 		case <-ctx.Done():
 			return
@@ -66,7 +79,7 @@ func (w *watchdog) run(ctx context.Context, ticks <-chan time.Time, onHang func(
 			}
 		}
 	}
-	onHang(fmt.Errorf("%s: no answer from the disk for %d s", slow, 2*hungTicks))
+	onHang(fmt.Errorf("%s: no answer from the disk for %d s", slow, hungTicks+waited))
 }
 
 // ageOperations adds one tick to every pending operation, and returns the name of one that has
@@ -120,7 +133,7 @@ func (w *watchdog) instrument(hooks osHooks) osHooks {
 
 // startWatchdog runs the watchdog in the background until ctx ends.
 func (s *Store) startWatchdog(ctx context.Context) {
-	s.watchdog.probe = s.probeDisk
+	s.watchdog.probe, s.watchdog.toleratesStalls = s.probeDisk, s.cfg.ToleratesStalls
 	s.watchdog.running.Go(func() {
 		ticker := time.NewTicker(time.Second)
 		defer ticker.Stop()

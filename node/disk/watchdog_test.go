@@ -130,3 +130,32 @@ func testHungDisk(t *testing.T, step string, busy bool, b []byte, d digest.Diges
 		t.Errorf("held: %v", held)
 	}
 }
+
+// A node whose exit would help no other outwaits a stall of minutes, and refuses writes meanwhile.
+func TestToleratedStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		answered, ticks := make(chan struct{}), make(chan time.Time)
+		w := &watchdog{probe: func() { <-answered }, toleratesStalls: func() bool { return true }}
+		var hung error
+		w.running.Go(func() { w.run(t.Context(), ticks, func(err error) { hung = err }) })
+		pass := func(n int) {
+			for range n {
+				ticks <- time.Time{}
+			}
+			synctest.Wait()
+		}
+		defer w.track("test")()
+		if pass(hungTicks + stalledTicks - 1); hung != nil || !w.isStalled.Load() {
+			t.Errorf("during the stall: stalled %v, %v", w.isStalled.Load(), hung)
+		}
+		answered <- struct{}{}
+		if pass(0); w.isStalled.Load() {
+			t.Error("writes are still refused after the stall")
+		}
+		if pass(hungTicks + stalledTicks); hung == nil {
+			t.Error("a disk that never answers is tolerated")
+		}
+		close(answered)
+		w.running.Wait()
+	})
+}

@@ -229,6 +229,9 @@ func (s *Store) checkWritable(n int64) error {
 	if s.closed.Load() {
 		return oci.ErrUnavailable.Because("shutting down")
 	}
+	if s.watchdog.isStalled.Load() {
+		return errStalled
+	}
 	if n < 0 {
 		n = smallBufferSize
 	}

@@ -1,3 +1,3 @@
 // Package durable replaces files atomically: after a crash or a power cut, a file
-// has either its old or its new content.
+// has either its old or its new content. It also finds out whether a disk takes writes at all.
 package durable

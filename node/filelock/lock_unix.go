@@ -10,9 +10,14 @@ import (
 )
 
 // Lock takes an exclusive lock on a file without blocking. Closing the file or exiting releases
-// it.
+// it. On a read-only file system, the file must exist.
 func Lock(name string) (*os.File, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, unix.EROFS) {
+		if existing, openErr := os.Open(name); openErr == nil {
+			f, err = existing, nil
+		}
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,13 @@ import (
 )
 
 // LastTime returns when this node last completed a backup, in Unix seconds, or 0 if it never has.
-func (a *Archiver) LastTime() int64 { return a.last.Load() }
+// A time in the future counts as never, so that a wrong clock cannot silence alerts about backups.
+func (a *Archiver) LastTime() int64 {
+	if last := a.last.Load(); last <= time.Now().Add(time.Hour).Unix() {
+		return last
+	}
+	return 0
+}
 
 func (a *Archiver) loadLastTime() {
 	text, err := os.ReadFile(a.cfg.TimeFile)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync"
+	"time"
 )
 
 // maxInvitations is how many members one Check of the leader contacts.
@@ -23,7 +24,7 @@ func (s *Service) inviteUnseenMembers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var invitations sync.WaitGroup
-	for _, id := range unseen[:min(len(unseen), maxInvitations)] {
+	for _, id := range s.invitations.Due(unseen, maxInvitations, time.Now()) {
 		invitations.Go(func() {
 			addr, err := s.cfg.FetchGossipAddr(ctx, id)
 			if err == nil && addr != "" { // older versions do not tell the address

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -67,6 +68,7 @@ type Service struct {
 	// These fields belong to Check.
 	backoff     time.Duration
 	nextAttempt time.Time
+	invitations backoff.Schedule // by member ID
 }
 
 // New returns a Service. It does nothing until Check is called.

@@ -1,0 +1,59 @@
+package auth
+
+import "time"
+
+// A machine without a battery boots with a clock in the past, at which an expired account would be
+// valid again. So expiry is also judged by times that are known to have passed. These can be wrong
+// too, after a boot with a clock far ahead, and must not lock out valid accounts then.
+
+// maxClockSetback is how far an ExpiryMark may be ahead of a plausible clock. A mark that is further
+// ahead was made by a wrong clock.
+const maxClockSetback = 365 * 24 * time.Hour
+
+// ExpiryMark records that this node has seen accounts expire. The node stores it across restarts.
+type ExpiryMark struct {
+	At time.Time `json:"at"`
+	// Revision is the newest revision among these accounts. The mark does not apply to later ones, so
+	// rotating a robot undoes a wrong mark.
+	Revision uint64 `json:"revision"`
+}
+
+// expiryTimeFor returns the time with which the expiry of acc is compared.
+func (a *Authority) expiryTimeFor(acc *account) time.Time {
+	now := a.now()
+	if acc.expiresAt.IsZero() {
+		return now
+	}
+	isClockWrong := now.Add(clockLeeway).Before(acc.createdAt)
+	if mark := a.expiryMark.Load(); mark.At.After(now) && acc.revision <= mark.Revision && (isClockWrong || mark.At.Sub(now) <= maxClockSetback) {
+		now = mark.At
+	}
+	if isClockWrong && a.logTime != nil {
+		if logged := a.logTime(); logged.After(now) {
+			return logged
+		}
+	}
+	return now
+}
+
+// MarkExpiredAccounts updates the ExpiryMark if an account has expired that it does not cover, and
+// returns it for the caller to store. Call it periodically.
+func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
+	old, now := *a.expiryMark.Load(), a.now()
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return old, false
+	}
+	mark = ExpiryMark{At: now.UTC()}
+	for _, acc := range s.accounts {
+		if !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt) {
+			mark.Revision = max(mark.Revision, acc.revision)
+			hasChanged = hasChanged || acc.revision > old.Revision || acc.expiresAt.After(old.At) || old.At.Sub(now) > maxClockSetback
+		}
+	}
+	if !hasChanged {
+		return old, false
+	}
+	a.expiryMark.Store(&mark)
+	return mark, true
+}

@@ -1,0 +1,77 @@
+package auth_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// One robot lasts a day, and one 90 days. The node runs at some time, and then boots at another.
+func TestExpiryAfterBootWithWrongClock(t *testing.T) {
+	const day = 24 * time.Hour
+	made := morning().now()
+	later, unset, ahead := made.Add(2*day), time.Unix(60, 0), made.AddDate(10, 0, 0)
+	for _, row := range []struct {
+		name                string
+		ran, logTime, boots time.Time
+		dayErr              *oci.Error
+	}{
+		{"1970, after the robot expired on an idle mesh", later, made, unset, oci.ErrUnauthorized},
+		{"1970, after the robot expired while the node was off", made, later, unset, oci.ErrUnauthorized},
+		{"1970, before the robot expires", made, made, unset, nil},
+		{"two days behind", later, made, made.Add(time.Hour), oci.ErrUnauthorized},
+		{"right, after a boot years ahead", ahead, ahead, made.Add(time.Hour), nil},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			m, c := newAgreed(), morning()
+			n := newNode(t, m, c, nil)
+			furnish(t, n)
+			secrets := map[string]string{}
+			for name, span := range map[string]time.Duration{"daily": day, "quarterly": 90 * day} {
+				_, secret, _, err := n.AddRobot(ctxOf(t), "test", name, made.Add(span), false)
+				wantErr(t, "add "+name, err, nil)
+				secrets[name] = secret
+			}
+			c.pass(row.ran.Sub(made))
+			mark, _ := n.MarkExpiredAccounts()
+			if _, hasChanged := n.MarkExpiredAccounts(); hasChanged {
+				t.Error("the mark is to be stored again")
+			}
+			n = newNode(t, m, newClock(row.boots), func(cfg *auth.Config) {
+				cfg.ExpiryMark, cfg.LogTime = mark, func() time.Time { return row.logTime }
+			})
+			wantErr(t, "daily", n.may(basic("daily", secrets["daily"]), "shared/x", auth.Pull), row.dayErr)
+			wantErr(t, "quarterly", n.may(basic("quarterly", secrets["quarterly"]), "shared/x", auth.Pull), nil)
+		})
+	}
+}
+
+// A clock that was only months ahead cannot be told from a right one. Rotating the robot repairs it.
+func TestRotationUndoesWrongExpiryMark(t *testing.T) {
+	n := house(t)
+	_, _, _, err := n.AddRobot(ctxOf(t), "test", "ci", n.clock.now().Add(time.Hour), false)
+	wantErr(t, "add", err, nil)
+	n.clock.pass(1000 * time.Hour)
+	n.MarkExpiredAccounts()
+	n.clock.pass(-1000 * time.Hour)
+	secret, _, err := n.RotateRobot(ctxOf(t), "test", "ci")
+	wantErr(t, "rotate", err, nil)
+	wantErr(t, "the new secret", n.may(basic("ci", secret), "shared/x", auth.Pull), nil)
+}
+
+func TestKeyOfTheFutureIsRotated(t *testing.T) {
+	const decade = 10 * 365 * 24 * time.Hour
+	n := house(t)
+	n.clock.pass(decade)
+	n.token(t, "ann", annPassword)
+	n.clock.pass(-decade)
+	for want := 1; want <= 2; want++ {
+		n.token(t, "ann", annPassword)
+		if keys := signingKeys(t, n); len(keys) != want {
+			t.Errorf("%d keys on day %d", len(keys), want)
+		}
+		n.clock.pass(25 * time.Hour)
+	}
+}

@@ -1,0 +1,95 @@
+package metadata
+
+import (
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// A candidate stores its term and vote, and then a voter stores the same: three writes each, of two
+// syncs. On a slow disk that takes longer than Timing.Election, and every round would time out. So a
+// round lasts as long as these writes were measured to take. Fast disks never exceed the minimum. The
+// heartbeat timeout is not extended, so the loss of a leader is noticed as quickly on any disk.
+
+const (
+	writesPerVote = 3
+	syncsPerWrite = 2
+	// maxElectionStretch limits a round, in multiples of Timing.Election.
+	maxElectionStretch = 20
+)
+
+// voteDurations measures how long storing a vote takes. It is safe for concurrent use.
+type voteDurations struct {
+	mu    sync.Mutex
+	write time.Duration // one write of this node's term or vote
+	reply time.Duration // slowest response to a vote request since a leader was last known
+}
+
+// electionTimeout returns the time for one round, with a margin of a quarter.
+func (v *voteDurations) electionTimeout(least time.Duration) time.Duration {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	own := writesPerVote * v.write
+	return min(max((own+max(own, v.reply))*5/4, least), maxElectionStretch*least)
+}
+
+// updateVoteDurations calls change with c.voteDurations locked, and adapts Raft's election timeout.
+// It does not block, so Raft's goroutines may call it.
+func (c *Catalog) updateVoteDurations(change func(*voteDurations)) {
+	c.voteDurations.mu.Lock()
+	change(&c.voteDurations)
+	c.voteDurations.mu.Unlock()
+	c.applyElectionTimeout()
+}
+
+func (c *Catalog) applyElectionTimeout() {
+	err := c.reloadRaftConfig(func(conf *raft.ReloadableConfig) {
+		conf.ElectionTimeout = c.voteDurations.electionTimeout(c.cfg.Timing.Election)
+		c.electionDelay.roundTimeout.Store(int64(conf.ElectionTimeout))
+	})
+	if err != nil {
+		c.log.Warn("could not adapt the election timeout to the disk", "error", err)
+	}
+}
+
+func (c *Catalog) observeStableWrite(took time.Duration) {
+	c.updateVoteDurations(func(v *voteDurations) { v.write = took })
+}
+
+// observeAppend lowers the estimate after the disk has become faster. An append never raises it,
+// because a large one says little about a small write.
+func (c *Catalog) observeAppend(took time.Duration) {
+	c.updateVoteDurations(func(v *voteDurations) { v.write = min(v.write, syncsPerWrite*took) })
+	if c.cfg.OnLogged != nil {
+		c.cfg.OnLogged(took)
+	}
+}
+
+// observeVoteReply lets a node with a fast disk wait for a voter with a slow one. A response that
+// arrives after the election was not needed for it.
+func (c *Catalog) observeVoteReply(took time.Duration) {
+	if c.startedRaft.Load() != nil && c.leader() == "" {
+		c.updateVoteDurations(func(v *voteDurations) { v.reply = max(v.reply, took) })
+	}
+}
+
+func (c *Catalog) forgetVoteReplies() {
+	c.updateVoteDurations(func(v *voteDurations) { v.reply = 0 })
+}
+
+// reloadRaftConfig applies change to Raft's configuration. It does nothing before Raft has started.
+func (c *Catalog) reloadRaftConfig(change func(*raft.ReloadableConfig)) error {
+	r := c.startedRaft.Load()
+	if r == nil {
+		return nil
+	}
+	c.reloadMu.Lock()
+	defer c.reloadMu.Unlock()
+	old := r.ReloadableConfig()
+	conf := old
+	if change(&conf); conf == old {
+		return nil
+	}
+	return r.ReloadConfig(conf)
+}

@@ -1,0 +1,84 @@
+package metadata
+
+import (
+	"testing"
+	"time"
+)
+
+// After a power cut, the voters need longer to store a vote than two election timeouts last.
+func TestElectionWithSlowSyncs(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name            string
+		returning, slow int
+	}{
+		{"three slow voters", 3, 3},
+		{"a slow voter and a fast one", 2, 1},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			m := grow(t, 3, 3)
+			must(t, m.leader().push("app", "v1", 1))
+			for _, n := range m.nodes {
+				must(t, n.pull("app", "v1", 1))
+			}
+			for _, n := range m.nodes {
+				n.stop()
+			}
+			for i, n := range m.nodes[:row.returning] {
+				if i < row.slow {
+					n.logFaults.stableDelay.Store(int64(quick.Election * 3 / 4))
+				}
+				n.start(nil)
+			}
+			must(t, m.leader().push("app", "v2", 2))
+		})
+	}
+}
+
+func TestElectionTimeout(t *testing.T) {
+	const least = 1500 * time.Millisecond
+	for _, row := range []struct {
+		name               string
+		write, reply, want time.Duration
+	}{
+		{"SSD", 2 * time.Millisecond, 10 * time.Millisecond, least},
+		{"hard disk, and a voter behind a satellite", 40 * time.Millisecond, 700 * time.Millisecond, least},
+		{"syncs of 1 s", 2 * time.Second, 0, 15 * time.Second},
+		{"syncs of 1 s at the voter", 0, 6 * time.Second, 7500 * time.Millisecond},
+		{"a stall", time.Minute, 0, maxElectionStretch * least},
+	} {
+		v := voteDurations{write: row.write, reply: row.reply}
+		if got := v.electionTimeout(least); got != row.want {
+			t.Errorf("%s: %v, want %v", row.name, got, row.want)
+		}
+	}
+}
+
+// One stalled write does not slow down the next failover.
+func TestElectionTimeoutRecovers(t *testing.T) {
+	n := newMesh(t).add("z")
+	n.observeStableWrite(time.Minute)
+	if got := n.raft.ReloadableConfig(); got.ElectionTimeout != maxElectionStretch*quick.Election || got.HeartbeatTimeout != quick.Election {
+		t.Errorf("after a stall: %+v", got)
+	}
+	n.observeAppend(time.Millisecond)
+	if got := n.raft.ReloadableConfig().ElectionTimeout; got != quick.Election {
+		t.Errorf("after a fast append: %v", got)
+	}
+}
+
+// Long rounds must not restart the delay each time, or a voter outside the preferred zones would never
+// campaign.
+func TestElectionDelayWithLongRounds(t *testing.T) {
+	d := &electionDelay{electionTimeout: time.Second, hasPreferredVoter: func() bool { return true }}
+	d.roundTimeout.Store(int64(10 * time.Second))
+	if !d.shouldWait(2) {
+		t.Error("the first round is not skipped")
+	}
+	d.firstAttempt = d.firstAttempt.Add(-20 * time.Second)
+	d.lastAttempt = d.firstAttempt
+	if d.shouldWait(2) {
+		t.Error("the second round is skipped too")
+	}
+}

@@ -1,0 +1,87 @@
+package metadata
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	wal "github.com/hashicorp/raft-wal"
+	walfs "github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/segment"
+	"github.com/hashicorp/raft-wal/types"
+	"go.etcd.io/bbolt"
+)
+
+// openReadOnlyLogStore opens an existing log without modifying its files. raft-wal has no such mode,
+// so it gets a file system and a meta store that do not write.
+func openReadOnlyLogStore(dir string, log raftLogger, b limits, fatal func(error)) (*logStore, error) {
+	w, err := wal.Open(dir, wal.WithLogger(log), wal.WithMetaStore(new(readOnlyMetaStore)),
+		wal.WithSegmentFiler(segment.NewFiler(dir, readOnlyWALFiles{walfs.New()})))
+	if err != nil {
+		return nil, fmt.Errorf("open raft log: %w", err)
+	}
+	return newLogStore(w, b, fatal), nil
+}
+
+// readOnlyMetaStore implements types.MetaStore on the file of metadb.BoltMetaDB.
+type readOnlyMetaStore struct {
+	stable map[string][]byte // Raft's term and vote, as of Load
+}
+
+func (m *readOnlyMetaStore) Load(dir string) (segments types.PersistentState, err error) {
+	db, err := bbolt.Open(filepath.Join(dir, metadb.FileName), 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+	if err != nil {
+		return segments, err
+	}
+	defer db.Close()
+	m.stable = make(map[string][]byte)
+	err = db.View(func(tx *bbolt.Tx) error {
+		meta, stable := tx.Bucket([]byte(metadb.MetaBucket)), tx.Bucket([]byte(metadb.StableBucket))
+		if meta == nil || stable == nil {
+			return types.ErrCorrupt
+		}
+		if err := json.Unmarshal(meta.Get([]byte(metadb.MetaKey)), &segments); err != nil {
+			return err
+		}
+		return stable.ForEach(func(key, val []byte) error {
+			m.stable[string(key)] = bytes.Clone(val)
+			return nil
+		})
+	})
+	return segments, err
+}
+
+// CommitState discards the list of segments. raft-wal adds an empty one if the last is sealed.
+func (*readOnlyMetaStore) CommitState(types.PersistentState) error { return nil }
+
+func (m *readOnlyMetaStore) GetStable(key []byte) ([]byte, error) { return m.stable[string(key)], nil }
+func (*readOnlyMetaStore) SetStable(_, _ []byte) error            { return syscall.EROFS }
+func (*readOnlyMetaStore) Close() error                           { return nil }
+
+// readOnlyWALFiles implements types.VFS without changing the disk.
+type readOnlyWALFiles struct{ *walfs.FS }
+
+func (readOnlyWALFiles) OpenWriter(dir, name string) (types.WritableFile, error) {
+	return os.Open(filepath.Join(dir, name))
+}
+
+// Create stands in for the last segment, if a crash or a full disk kept it from being created.
+func (readOnlyWALFiles) Create(_, _ string, _ uint64) (types.WritableFile, error) {
+	return emptySegment{}, nil
+}
+
+func (readOnlyWALFiles) Delete(_, _ string) error { return nil }
+
+// emptySegment is a segment file without entries, to which none can be added.
+type emptySegment struct{}
+
+func (emptySegment) ReadAt([]byte, int64) (int, error)  { return 0, io.EOF }
+func (emptySegment) WriteAt([]byte, int64) (int, error) { return 0, syscall.EROFS }
+func (emptySegment) Sync() error                        { return syscall.EROFS }
+func (emptySegment) Close() error                       { return nil }

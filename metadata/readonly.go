@@ -1,0 +1,265 @@
+package metadata
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// A replica whose disk is read-only or completely full cannot take part in Raft, but its data is
+// still good. It becomes read-only, at startup or later: Raft is shut down, every RPC is refused, and
+// reads behave as on a node that is cut off. It casts no vote and acknowledges no entry, so the other
+// members treat it as down. Only a new Open makes it writable again.
+
+const (
+	// minFreeBytes is the space without which Open does not try to write. Pebble needs it to flush its
+	// WAL and to begin a new one.
+	minFreeBytes = 8 << 20
+	// stuckTimeout is how long Open and Close wait for stores that have failed. Pebble and Raft never
+	// return from some failed writes.
+	stuckTimeout = 3 * time.Second
+)
+
+// errMemberReadOnly is the response of a read-only replica to every Raft RPC. Its text is part of the
+// protocol: the leader recognizes it.
+var errMemberReadOnly = errors.New("the member cannot write to its disk")
+
+// readOnlyState records whether the replica is read-only.
+type readOnlyState struct {
+	reason atomic.Pointer[oci.Error] // nil while the replica is writable
+	begun  chan struct{}             // closed when reason is set
+}
+
+// begin records the failed write cause as the reason, and reports whether it is the first.
+func (r *readOnlyState) begin(cause error) bool {
+	reason := oci.ErrUnavailable.Because("this node's disk is full, with no room for its metadata: it serves what it holds, and refuses pushes until space is freed")
+	if errors.Is(cause, syscall.EROFS) {
+		reason = oci.ErrUnavailable.Because("this node's disk is read-only: it serves what it holds, and refuses pushes until the disk is repaired and mounted writable")
+	}
+	if !r.reason.CompareAndSwap(nil, reason.Wrap(oci.ErrDiskFull.Because("write the metadata").Wrap(cause))) {
+		return false
+	}
+	close(r.begun)
+	return true
+}
+
+// IsReadOnly reports whether this replica has left Raft because its disk is read-only or full.
+func (c *Catalog) IsReadOnly() bool { return c.readOnly.reason.Load() != nil }
+
+// checkNotReadOnly returns ErrUnavailable, caused by ErrDiskFull, if the replica is read-only.
+func (c *Catalog) checkNotReadOnly() error {
+	if reason := c.readOnly.reason.Load(); reason != nil {
+		return reason
+	}
+	return nil
+}
+
+// CheckDisk returns ErrUnavailable with the reason while this replica is read-only, or while a write
+// to its log is stalled.
+func (c *Catalog) CheckDisk() error {
+	c.pollDisk()
+	if err := c.checkNotReadOnly(); err != nil {
+		return err
+	}
+	if _, age := c.logs.oldestWrite(0); age >= hungTicks {
+		return oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
+	}
+	return nil
+}
+
+// HasRoom reports whether Open would find dir writable now.
+func HasRoom(dir string) bool { return durable.CheckRoom(dir, minFreeBytes) == nil }
+
+// findUnwritableCause returns the error with which the disk refuses writes, or nil if it takes them
+// or fails in another way. failure is a store's error, or nil. It may not tell the cause: pebble
+// flattens errors to text, and ext4 fails with EIO just before it turns read-only.
+func (c *Catalog) findUnwritableCause(failure error) error {
+	size := minFreeBytes
+	switch {
+	case errors.Is(failure, errHung), errors.As(failure, new(*state.Unfit)):
+		return nil
+	case c.cfg.IsDiskReadOnly():
+		return syscall.EROFS
+	case durable.IsUnwritable(failure):
+		return failure
+	case errors.Is(failure, wal.ErrSealed): // the next segment could not be created
+		size += c.limits.segmentSize
+	}
+	if err := durable.CheckRoom(c.cfg.Dir, size); durable.IsUnwritable(err) {
+		return err
+	}
+	return nil
+}
+
+// onStoreFailure handles a fatal error of the log or the state. If the disk merely refuses writes, a
+// running replica becomes read-only. Otherwise the process must end.
+func (c *Catalog) onStoreFailure(err error) {
+	if c.IsReadOnly() {
+		return
+	}
+	isRunning := c.startedRaft.Load() != nil
+	if isRunning && !c.tasks.isClosed() {
+		if cause := c.findUnwritableCause(err); cause != nil {
+			c.becomeReadOnly(cause)
+			return
+		}
+	}
+	c.failOnce.Do(func() {
+		if u := (*state.Unfit)(nil); errors.As(err, &u) && isRunning {
+			voters, _ := c.servers()
+			err = c.scheduleResync(u, voters)
+		}
+		c.log.Error("the metadata has failed: this node ends", "error", err)
+		c.failed <- err
+		c.cfg.Fatal(err)
+	})
+}
+
+// becomeReadOnly takes a running replica out of Raft. It does not block, because it may run inside the
+// failed write.
+func (c *Catalog) becomeReadOnly(cause error) {
+	if c.readOnly.begin(cause) {
+		c.leaveRaft()
+	}
+}
+
+// leaveRaft stops Raft and the application of entries. The transport stays open to refuse RPCs, which
+// costs less traffic than the leader's attempts to reconnect would.
+func (c *Catalog) leaveRaft() {
+	reason := c.checkNotReadOnly()
+	c.log.Error("the metadata is read-only", "reason", reason)
+	c.state.StopApplying(reason)
+	c.shutDownRaft()
+}
+
+// watchForReadOnlyDisk makes an idle replica read-only before a write fails.
+func (c *Catalog) watchForReadOnlyDisk(ctx context.Context) {
+	for ctx.Err() == nil && !c.IsReadOnly() {
+		c.pollDisk()
+		sleep(ctx, c.cfg.Timing.Tick)
+	}
+}
+
+func (c *Catalog) pollDisk() {
+	if c.cfg.IsDiskReadOnly() {
+		c.becomeReadOnly(syscall.EROFS)
+	}
+}
+
+// reportIfStuck calls Config.Fatal unless cancel is called within stuckTimeout. Close uses it on a
+// read-only replica, whose failure has not been reported.
+func (c *Catalog) reportIfStuck() (cancel func() bool) {
+	return time.AfterFunc(stuckTimeout, func() {
+		c.failOnce.Do(func() {
+			c.cfg.Fatal(fmt.Errorf("the metadata cannot be closed after a failed write: %w", c.checkNotReadOnly()))
+		})
+	}).Stop
+}
+
+// openReadOnlyStores opens the state and the log without writing, after the disk has refused a write
+// with cause. It returns stores in memory for Raft, which then only reports the voters and the term.
+func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error) {
+	if marker, err := readResyncMarker(c.cfg.Dir); marker != nil || err != nil || !Exists(c.cfg.Dir) {
+		return stores, fmt.Errorf("the disk takes no writes, and holds no complete metadata: %w", errors.Join(cause, err))
+	}
+	c.readOnly.begin(cause)
+	if c.logs, err = openReadOnlyLogStore(c.raftDir(), newRaftLogger(c.log), c.limits, c.onStoreFailure); err != nil {
+		return stores, errors.Join(cause, err)
+	}
+	if c.state, err = state.OpenInMemory(c.stateConfig(c.onStoreFailure)); err != nil {
+		return stores, errors.Join(cause, err)
+	}
+	if err := c.checkEpoch(); err != nil {
+		return stores, err
+	}
+	c.snaps = &snapshotStore{dir: c.snapshotDir(), state: c.state, log: c.log}
+	voters, err := c.readVotersFromDisk()
+	if err == nil {
+		err = c.replayInMemory(voters)
+	}
+	if err != nil {
+		c.log.Warn("the last changes before this start may be missing", "error", err)
+	}
+	return c.newMemoryStores(voters)
+}
+
+// replayInMemory applies the committed entries that a crash kept from the state, provided that the
+// log continues the state. The only voter has committed its whole log.
+func (c *Catalog) replayInMemory(voters []string) error {
+	isBehindSnapshot, err := c.snaps.isNewerThanState()
+	if err != nil {
+		return err
+	}
+	have := c.state.Last()
+	if term := c.logs.termAt(have.Index); isBehindSnapshot || term != 0 && term != have.Term {
+		return errors.New("the raft log does not continue the state")
+	}
+	if !slices.Equal(voters, []string{c.cfg.ID}) {
+		return replayToCommitMark(c.cfg.Dir, c.state, c.logs)
+	}
+	last, err := c.logs.LastIndex()
+	if err != nil {
+		return err
+	}
+	return replayLog(c.state, c.logs, last)
+}
+
+// newMemoryStores returns stores with the stored term, and with a configuration of voters and the
+// other members.
+func (c *Catalog) newMemoryStores(voters []string) (raftStores, error) {
+	var conf raft.Configuration
+	for _, m := range c.state.Members() {
+		server := raft.Server{Suffrage: raft.Nonvoter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.ID)}
+		if slices.Contains(voters, m.ID) {
+			server.Suffrage = raft.Voter
+		}
+		conf.Servers = append(conf.Servers, server)
+	}
+	memory := raft.NewInmemStore()
+	term, err := c.logs.GetUint64([]byte(termKey))
+	return raftStores{logs: memory, stable: memory, snaps: raft.NewDiscardSnapshotStore()}, errors.Join(err,
+		memory.SetUint64([]byte(termKey), term),
+		memory.StoreLog(&raft.Log{Index: 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf)}))
+}
+
+// SetHeartbeatHandler implements raft.Transport. Heartbeats bypass filterInboundRPCs, so a read-only
+// replica refuses them here.
+func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
+	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
+		if t.isReadOnly() {
+			rpc.Respond(nil, errMemberReadOnly)
+			return
+		}
+		handle(rpc)
+	})
+}
+
+// noteReadOnlyMember records whether member id is read-only, given the result of a heartbeat to it.
+func (t *transport) noteReadOnlyMember(id raft.ServerID, err error) {
+	switch {
+	case err == nil:
+		t.readOnlyMembers.Delete(string(id))
+	case err.Error() == errMemberReadOnly.Error():
+		t.readOnlyMembers.Store(string(id), true)
+	}
+}
+
+// writableMembers returns the live members, except those that refused this node's last heartbeat as
+// read-only. The leader moves the votes and blobs of these to others, as if they were down.
+func (c *Catalog) writableMembers() []string {
+	return slices.DeleteFunc(slices.Clone(c.cfg.Alive()), func(id string) bool {
+		_, isReadOnly := c.trans.readOnlyMembers.Load(id)
+		return isReadOnly
+	})
+}

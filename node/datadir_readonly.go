@@ -1,0 +1,97 @@
+package node
+
+// This file handles a data directory that takes no writes. The node then serves what it holds, like a
+// node that is cut off; see metadata/readonly.go and disk/readonly.go. Once the directory
+// is writable again, the node restarts.
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"syscall"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// resumeFreeBytes is the free space at which a node restarts whose disk had no room for the metadata.
+// It is well above what a start needs, including a segment of the Raft log, so that the node does not
+// restart over and over.
+const resumeFreeBytes = 64 << 20
+
+// errWritableAgain makes Run restart the node.
+var errWritableAgain = errors.New("the disk takes writes again: restart this node")
+
+// isReadOnly reports whether the directory is read-only, or has been since it was opened. After such
+// an interruption, only a restart can tell what the disk has stored.
+func (f *dataDir) isReadOnly() bool {
+	if !f.wasReadOnly.Load() && f.refusesWrites() {
+		f.wasReadOnly.Store(true)
+	}
+	return f.wasReadOnly.Load()
+}
+
+// refusesWrites opens the lock file for writing, which writes nothing. The mount flags would not show
+// that ext4 has stopped writing after an error.
+func (f *dataDir) refusesWrites() bool {
+	file, err := os.OpenFile(f.path("lock"), os.O_WRONLY, 0)
+	if err == nil {
+		_ = file.Close()
+	}
+	return errors.Is(err, syscall.EROFS)
+}
+
+// checkDisk returns nil if this node's disk can store a push, otherwise the reason.
+func (n *Node) checkDisk() error {
+	if err := n.disk.Full(); err != nil {
+		return err
+	}
+	return n.catalog.CheckDisk()
+}
+
+// metadataDiskProblem is a health check. It is silent while the check of the blob store reports the
+// same disk.
+func (n *Node) metadataDiskProblem() string {
+	if err := n.catalog.CheckDisk(); err != nil && n.disk.Full() == nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// failUnlessReadOnly handles a failure of the blob store. The error that makes a file system turn
+// read-only also fails the sync that met it, but leaves the stored blobs readable.
+func (n *Node) failUnlessReadOnly(err error) {
+	if !n.dataDir.isReadOnly() {
+		n.fail(err)
+	}
+}
+
+// toleratesDiskStalls reports whether the node should outwait a stalled disk instead of ending. Only
+// the exit of a voter lets another node take over.
+func (n *Node) toleratesDiskStalls() bool {
+	catalog := n.openedCatalog.Load()
+	return catalog == nil || !catalog.IsOneOfSeveralVoters()
+}
+
+// restartIfWritableAgain ends this run of a read-only node whose disk has been repaired or emptied.
+func (n *Node) restartIfWritableAgain(context.Context) {
+	if !n.catalog.IsReadOnly() || n.dataDir.refusesWrites() {
+		return
+	}
+	free, total, err := n.disk.Free()
+	if err == nil && (n.dataDir.isReadOnly() || free >= min(resumeFreeBytes, total/2)) && metadata.HasRoom(n.dataDir.path(catalogDir)) {
+		n.fail(errWritableAgain)
+	}
+}
+
+// declineWhileReadOnly wraps the mirror's peer routes. A read-only node cannot store what an upstream
+// sends, so it responds like a node that may not contact upstreams, and the caller asks the next one.
+func (n *Node) declineWhileReadOnly(mirror http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if n.catalog.IsReadOnly() {
+			w.WriteHeader(http.StatusMisdirectedRequest)
+			return
+		}
+		mirror.ServeHTTP(w, r)
+	})
+}
