@@ -35,8 +35,8 @@ func (b *Blobs) isInSilentZone(node string) bool {
 // zone has vanished. isWaiting is called once, just before, and can still prevent that. The
 // check runs in the background, and at most one runs for a download at a time.
 //
-// A slow link and a source that computes a delta are silent too. So a source is abandoned only if a
-// holder outside its zone answers, and the source does not answer a ping in three times as long.
+// A source that computes a delta sends nothing either. So a source is abandoned only if it does not
+// answer a ping, and a node outside its zone holds the blob.
 func (dl *download) watchForSilentZone(node string, isWaiting func() bool, abandon func()) {
 	b := dl.b
 	zone, isRemote := b.remoteZoneOf(node)
@@ -50,25 +50,10 @@ func (dl *download) watchForSilentZone(node string, isWaiting func() bool, aband
 		if len(others) == 0 {
 			return
 		}
-		began, answered := time.Now(), make(chan struct{})
-		b.tasks.start(ctx, func(ctx context.Context) {
-			if b.ping(ctx, node) == nil {
-				close(answered)
-			}
-		})
-		hasOtherHolder := b.isHeldByAny(ctx, others[:min(2*r.Replicas(), len(others))], dl.digest)
-		select {
-		case <-ctx.Done():
-			return
-		case <-silenceDeadline(began):
-		}
-		select {
-		case <-answered:
-		default:
-			if hasOtherHolder && isWaiting() {
-				b.announceSilentZone(ctx, zone)
-				abandon()
-			}
+		hasOtherHolder := func() bool { return b.isHeldByAny(ctx, others[:min(2*r.Replicas(), len(others))], dl.digest) }
+		if b.isZoneSilent(ctx, zone, []string{node}, hasOtherHolder) && isWaiting() {
+			b.announceSilentZone(ctx, zone)
+			abandon()
 		}
 	})
 }

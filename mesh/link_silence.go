@@ -125,18 +125,38 @@ func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 	})
 }
 
-// silenceDeadline fires when a zone that was asked at began counts as silent. Call it when a node
-// outside that zone has answered: the zone gets three times as long, and at least silenceProbeDelay.
-func silenceDeadline(began time.Time) <-chan time.Time {
-	return time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began)))))
+// isZoneSilent reports whether none of suspects, which are nodes of one other zone, answers a ping in
+// time. A slow link is silent too, so the time depends on askReference, which must get an answer from
+// outside that zone: the suspects get three times as long as that took, and at least
+// silenceProbeDelay. A later answer still clears the zone's mark.
+func (b *Blobs) isZoneSilent(ctx context.Context, zone string, suspects []string, askReference func() bool) bool {
+	began, answered := time.Now(), make(chan struct{})
+	b.tasks.start(ctx, func(ctx context.Context) {
+		if b.pingAny(ctx, suspects) {
+			b.silentZones.remove(zone)
+			close(answered)
+		}
+	})
+	if !askReference() {
+		return false
+	}
+	select {
+	case <-ctx.Done():
+		return false
+	case <-answered:
+	case <-time.After(time.Until(began.Add(max(silenceProbeDelay, 3*time.Since(began))))):
+	}
+	select {
+	case <-answered: // the answer wins if both were ready
+		return false
+	default:
+		return true
+	}
 }
 
 // CheckZoneOf checks in the background whether the zone of node has vanished, and if so has this zone
 // ask it last for blobs. It is for a client that already waits for node, so that the client does not
-// wait for the same zone again when it pulls the layers.
-//
-// A slow link is silent too. So the zone counts as vanished only if a third zone answers, and none of
-// the pinged nodes of the zone answers in three times as long.
+// wait for the same zone again when it pulls the layers. The check needs a third zone that answers.
 func (b *Blobs) CheckZoneOf(node string) {
 	zone, isRemote := b.remoteZoneOf(node)
 	if !isRemote || b.silentZones.has(zone) || !b.silentZones.tryStartCheck() {
@@ -156,43 +176,28 @@ func (b *Blobs) CheckZoneOf(node string) {
 		return
 	}
 	b.tasks.start(context.Background(), func(ctx context.Context) {
-		began := time.Now()
-		suspect, reference := b.pingSome(ctx, inside), b.pingSome(ctx, outside)
-		var verdict <-chan time.Time
-		isMarked := false
-		for left := min(len(inside), zoneCheckPings); left > 0; {
-			select {
-			case <-ctx.Done():
-				return
-			case err := <-reference:
-				if err == nil && verdict == nil {
-					verdict = silenceDeadline(began)
-				}
-			case <-verdict:
-				b.announceSilentZone(ctx, zone)
-				isMarked = true
-			case err := <-suspect:
-				if left--; err != nil {
-					continue
-				}
-				if isMarked {
-					b.silentZones.remove(zone)
-				}
-				return
-			}
+		if b.isZoneSilent(ctx, zone, inside, func() bool { return b.pingAny(ctx, outside) }) {
+			b.announceSilentZone(ctx, zone)
 		}
 	})
 }
 
-// pingSome pings up to zoneCheckPings random nodes of ids in the background, and delivers the result
-// of each ping. It shuffles ids.
-func (b *Blobs) pingSome(ctx context.Context, ids []string) <-chan error {
+// pingAny pings up to zoneCheckPings random nodes of ids, and reports whether one answers. It returns
+// at the first answer, and shuffles ids.
+func (b *Blobs) pingAny(ctx context.Context, ids []string) bool {
 	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-	results := make(chan error, zoneCheckPings)
+	results, started := make(chan error, zoneCheckPings), 0
 	for _, id := range ids[:min(len(ids), zoneCheckPings)] {
-		b.tasks.start(ctx, func(ctx context.Context) { results <- b.ping(ctx, id) })
+		if b.tasks.start(ctx, func(ctx context.Context) { results <- b.ping(ctx, id) }) {
+			started++
+		}
 	}
-	return results
+	for range started {
+		if <-results == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // warmUpLinks opens connections to a few owners in other zones in the background, if pushes wait for

@@ -103,11 +103,16 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	if len(localOwners) == 0 && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
 	}
-	if b.isHeldByAny(ctx, localOwners, d) {
-		return true
-	}
 	// The owners come first, so that a member that stays down does not make every HEAD ask the whole mesh.
-	return !b.isDeniedByAll(ctx, r.Owners(d), d) || !b.isDeniedByAll(ctx, r.Nodes(), d)
+	var asked []ring.Node
+	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
+		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
+		if isHeld, unanswered := b.askForBlob(ctx, group, d); isHeld || unanswered > 0 {
+			return true
+		}
+		asked = append(asked, group...)
+	}
+	return false
 }
 
 // isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
@@ -115,13 +120,6 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
 	isHeld, _ := b.askForBlob(ctx, nodes, d)
 	return isHeld
-}
-
-// isDeniedByAll reports whether every other live node among nodes says within silenceTimeout that it
-// lacks d.
-func (b *Blobs) isDeniedByAll(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
-	isHeld, unanswered := b.askForBlob(ctx, nodes, d)
-	return !isHeld && unanswered == 0
 }
 
 // askForBlob asks the other live nodes among nodes for d, until one holds it.
