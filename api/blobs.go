@@ -145,17 +145,27 @@ func setDigestHeaders(h http.Header, d digest.Digest) {
 	h.Set("Etag", `"`+d.String()+`"`)
 }
 
-// serveBytes is serveContent for content in memory. A request without a range or a precondition
-// gets the same response without the seeks and the copy of http.ServeContent.
-func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content []byte) error {
-	if r.Header["Range"] != nil || r.Header["If-Match"] != nil || r.Header["If-None-Match"] != nil {
-		return serveContent(w, r, d, bytes.NewReader(content))
-	}
+// isPlainRequest reports whether r has neither a range nor a precondition. Such a request does not
+// need the seeks and the copy of http.ServeContent.
+func isPlainRequest(r *http.Request) bool {
+	return r.Header["Range"] == nil && r.Header["If-Match"] == nil && r.Header["If-None-Match"] == nil
+}
+
+// writePlainHeader sends the header that serveContent would send for a plain request.
+func writePlainHeader(w http.ResponseWriter, d digest.Digest, size int64) {
 	h := w.Header()
 	setDigestHeaders(h, d)
 	h.Set("Accept-Ranges", "bytes")
-	h.Set("Content-Length", strconv.Itoa(len(content)))
+	h.Set("Content-Length", strconv.FormatInt(size, 10))
 	w.WriteHeader(http.StatusOK)
+}
+
+// serveBytes is serveContent for content in memory.
+func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content []byte) error {
+	if !isPlainRequest(r) {
+		return serveContent(w, r, d, bytes.NewReader(content))
+	}
+	writePlainHeader(w, d, int64(len(content)))
 	if r.Method == http.MethodHead {
 		return nil
 	}
@@ -165,7 +175,11 @@ func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content
 
 // serveHeadFromSize responds to a HEAD request without opening the content.
 func serveHeadFromSize(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64) error {
-	return serveContent(w, r, d, io.NewSectionReader(nil, 0, size)) // http.ServeContent only seeks for HEAD, and never reads
+	if !isPlainRequest(r) {
+		return serveContent(w, r, d, io.NewSectionReader(nil, 0, size)) // http.ServeContent only seeks for HEAD, and never reads
+	}
+	writePlainHeader(w, d, size)
+	return nil
 }
 
 // rangeErrorFilter suppresses the plain-text 416 response of http.ServeContent, so that writeError
