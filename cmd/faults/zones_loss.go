@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"slices"
 	"sync"
@@ -74,6 +75,7 @@ type lossRun struct {
 	bystanders map[string]*pusher // by zone: push while another zone is lost
 	oldBlobs   []part             // uploaded with "survive node", and in no image yet; see uploadOldBlobs
 	lostImages int                // reported after earlier losses
+	reused     chan struct{}      // closed when the pushes of the current loss that reuse old blobs are confirmed
 }
 
 // loseZones loses each zone in turn, beginning with the leader's, with pushes in flight.
@@ -215,7 +217,15 @@ func (run *lossRun) loseZone(ctx context.Context, number int, plan lossPlan) err
 	run.say("%s (%d of %d votes, leader: %v), cut at %s, killed %.1f s later: %d pushes confirmed, %d lost; push RTO %.1f s, pull delay %.1f s",
 		what, len(inZone(voters, plan.zone)), len(voters), len(voters) > 0 && voters[0].Zone == plan.zone, formatClock(cutAt),
 		plan.killDelay.Seconds(), result.confirmed, result.lost, result.pushRTO.Seconds(), result.pullDelay.Seconds())
-	return run.failBack(ctx, result.manualStep, doomed)
+	if err := run.failBack(ctx, result.manualStep, doomed); err != nil || isClosed(run.reused) {
+		return err
+	}
+	// The loss interrupted a push that would have replaced the files that confineToZone deleted. Nothing
+	// tells a node of such a deletion before its next periodic pass, so the run asks for that pass.
+	return poll(ctx, time.Minute, "a pass starts", func(ctx context.Context) error {
+		_, err := run.operate(ctx, survivors[0], http.MethodPost, "/flotilla/v1/gc", http.StatusAccepted)
+		return err
+	})
 }
 
 func killAll(nodes []*rig.Node) {
@@ -250,6 +260,7 @@ func (run *lossRun) pushUntilLoss(ctx context.Context, number int, plan lossPlan
 	pushing, cancel := context.WithCancel(ctx)
 	var clients sync.WaitGroup
 	reused, uploaded := make(chan struct{}), make(chan struct{})
+	run.reused = reused
 	reuseAt, uploadAt := pickOne(run.rand, nodes), pickOne(run.rand, nodes)
 	clients.Go(func() {
 		for _, p := range reuses {
