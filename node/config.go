@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -284,6 +285,9 @@ func (c Config) validate() error {
 	}
 	if c.TLSClientCA != "" && c.TLSCert == "" {
 		bad("--tls-client-ca needs --tls-cert and --tls-key")
+	}
+	if err := auth.CheckPublicURL(c.PublicURL); err != nil {
+		bad("--public-url: %w", err)
 	}
 	if c.AuditPulls && c.AuditLog == "" {
 		bad("--audit-pulls needs --audit-log")

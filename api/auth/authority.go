@@ -122,6 +122,18 @@ func New(cfg Config) (*Authority, error) {
 	return a, err
 }
 
+// CheckPublicURL returns the error that New would return for this Config.PublicURL.
+func CheckPublicURL(text string) error {
+	_, err := normalizePublicURL(text)
+	return err
+}
+
+// CheckHtpasswd returns the error that New would return for this Config.Htpasswd.
+func CheckHtpasswd(path string) error {
+	_, err := openHtpasswd(path, time.Now(), slog.New(slog.DiscardHandler))
+	return err
+}
+
 // normalizePublicURL validates the URL and returns it in the form of a browser's Origin header:
 // lower case, with no trailing slash and no default port.
 func normalizePublicURL(text string) (string, error) {

@@ -35,7 +35,7 @@ func configCommand() *cobra.Command {
 func configValidateCommand() *cobra.Command {
 	var cfg node.Config
 	var logs *logOptions
-	var asJSON bool
+	var asJSON, skipFiles bool
 	c := &cobra.Command{
 		Use:   "validate [FILE]",
 		Short: "Validate the settings that serve would use, and print those that are set",
@@ -43,7 +43,8 @@ func configValidateCommand() *cobra.Command {
 command takes the flags of serve, and reads the same environment variables and the
 configuration file given by --config or FILE. A FILE whose name ends in .env contains
 lines such as FLOTILLA_ZONE=paris. Unknown settings are errors here, whereas serve
-only warns about them. The command does not start a node, and reads no other file.`,
+only warns about them. The command also reads the certificates, keys, accounts and
+secret that the settings name. It starts no node and changes no file.`,
 		Example: `  flotilla config validate /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -74,12 +75,17 @@ only warns about them. The command does not start a node, and reads no other fil
 			if _, err := logs.newLogger(c.ErrOrStderr()); err != nil {
 				return err
 			}
-			if err := cfg.Check(); err != nil {
+			if err := errors.Join(checkReplicasFlag(cfg), cfg.Check()); err != nil {
 				return usageError{err}
+			}
+			if !skipFiles {
+				if err := cfg.CheckFiles(); err != nil {
+					return usageError{fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)}
+				}
 			}
 			given := map[string]string{}
 			c.Flags().VisitAll(func(f *pflag.Flag) {
-				if f.Changed && f.Name != "json" {
+				if f.Changed && f.Name != "json" && f.Name != "skip-files" {
 					given[f.Name] = f.Value.String()
 				}
 			})
@@ -88,6 +94,7 @@ only warns about them. The command does not start a node, and reads no other fil
 	}
 	logs = addServeFlags(c.Flags(), &cfg)
 	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&skipFiles, "skip-files", false, "do not read the files that the settings name")
 	return c
 }
 

@@ -10,25 +10,37 @@ func TestValidateFindsMistakes(t *testing.T) {
 	l := newLaptop(t, build(t))
 	const good = "settings are valid"
 	for line, want := range map[string]string{
-		"FLOTILLA_ADVERTISE=127.0.0.1:5001": "without a port",
-		"FLOTILLA_ADVERTISE=[::1]:5001":     "without a port",
-		"FLOTILLA_ADVERTISE=::1":            good,
-		"FLOTILLA_LISTEN=127.0.0.1:5001":    "--listen and --peer-listen",
-		"FLOTILLA_WEIGHT=-1":                good,
-		"export FLOTILLA_ZONE=a":            "without export",
-		"FLOTILA_JOIN=127.0.0.1:5002":       "did you mean FLOTILLA_JOIN?",
-		"FLOTILLA_DATA=/srv/f # big disk":   "line 1: the comment",
-		`FLOTILLA_DATA="/srv/disk #2"`:      good,
-		"\xff\xfeA\x00=\x001\x00":           "is UTF-16",
-		"\uFEFFFLOTILLA_ZONE=a":             "byte-order mark",
-		"\uFEFF# zone\r\nFLOTILLA_ZONE=a":   good,
-		"FLOTILLA_ZONE=a\n# f\xfcr":         "line 2 is not UTF-8",
-		"NO_PROXY=localhost":                good,
+		"FLOTILLA_ADVERTISE=127.0.0.1:5001":               "without a port",
+		"FLOTILLA_ADVERTISE=[::1]:5001":                   "without a port",
+		"FLOTILLA_ADVERTISE=::1":                          good,
+		"FLOTILLA_LISTEN=127.0.0.1:5001":                  "--listen and --peer-listen",
+		"FLOTILLA_WEIGHT=-1":                              good,
+		"export FLOTILLA_ZONE=a":                          "without export",
+		"FLOTILA_JOIN=127.0.0.1:5002":                     "did you mean FLOTILLA_JOIN?",
+		"FLOTILLA_DATA=/srv/f # big disk":                 "line 1: the comment",
+		`FLOTILLA_DATA="/srv/disk #2"`:                    good,
+		"\xff\xfeA\x00=\x001\x00":                         "is UTF-16",
+		"\uFEFFFLOTILLA_ZONE=a":                           "byte-order mark",
+		"\uFEFF# zone\r\nFLOTILLA_ZONE=a":                 good,
+		"FLOTILLA_ZONE=a\n# f\xfcr":                       "line 2 is not UTF-8",
+		"FLOTILLA_PUBLIC_URL=registry.example":            "--public-url",
+		"FLOTILLA_PUBLIC_URL=https://a.example/registry":  "without a path",
+		"FLOTILLA_PUBLIC_URL=https://a.example/":          good,
+		"FLOTILLA_REPLICAS=0":                             "--replicas 0",
+		"FLOTILLA_HTPASSWD=none":                          "--htpasswd",
+		"FLOTILLA_TLS_CERT=a.env\nFLOTILLA_TLS_KEY=a.env": "holds no certificate",
+		"FLOTILLA_AUDIT_LOG=none/audit.log":               "none does not exist",
+		"FLOTILLA_AUDIT_LOG=flotilla-data/audit.log":      good,
+		"FLOTILLA_DATA=a.env":                             "is not a directory",
+		"FLOTILLA_SECRET_FILE=a.env":                      "is not base64",
+		"FLOTILLA_JOIN=127.0.0.1:5002":                    "copy mesh.secret",
+		"NO_PROXY=localhost":                              good,
 	} {
 		if out, err := l.run("", "config", "validate", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
 			t.Errorf("%s: %v: %s", line, err, out)
 		}
 	}
+	l.says([]string{good}, "", "config", "validate", "--htpasswd", "none", "--skip-files")
 }
 
 // TestAdvertiseWithPort: the node starts, and others can join it.

@@ -32,8 +32,8 @@ run flotilla config validate.
 
 On SIGHUP the node reopens its audit log, for log rotation.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
-			if cfg.Replicas < 1 { // node.Config would take 0 as the default
-				return usageError{fmt.Errorf("--replicas %d: must be from 1 to 15", cfg.Replicas)}
+			if err := checkReplicasFlag(cfg); err != nil {
+				return usageError{err}
 			}
 			cfg.Version = version()
 			if cfg.Log, err = logs.newLogger(os.Stderr); err != nil {
@@ -60,6 +60,14 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 		return err
 	}
 	return c
+}
+
+// checkReplicasFlag refuses --replicas 0, which node.Config would take as the default.
+func checkReplicasFlag(cfg node.Config) error {
+	if cfg.Replicas == 0 {
+		return errors.New("--replicas 0: must be from 1 to 15")
+	}
+	return nil
 }
 
 // explainPermissionError adds the node's user name to a file permission error. The usual cause is
