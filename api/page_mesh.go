@@ -84,6 +84,9 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 		case u.At.IsZero():
 			row.State = "not asked yet"
 		}
+		if u.NeedsLogin && !u.TakenOver && !row.Trouble {
+			row.State, row.Trouble = row.State+"; only for clients that log in", !u.ExpectLogin
+		}
 		if u.PullsLeft != nil {
 			row.PullsLeft = strconv.FormatInt(*u.PullsLeft, 10)
 		}

@@ -272,7 +272,7 @@ func TestTenShops(t *testing.T) {
 			t.Errorf("shop %d got %d bytes", i, n)
 		}
 		shop.pull(0, "apps/till", "v1", till)
-		a := shop.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/office/wages/manifests/v1", nil)
+		a := shop.do(0, http.StatusForbidden, http.MethodGet, "/v2/office/wages/manifests/v1", nil)
 		if !strings.Contains(string(a.body), "not for this account") {
 			t.Errorf("an image that the account may not pull: %s", a.body)
 		}

@@ -18,6 +18,7 @@
 // Configuration and data directory:
 //
 //	config.go                 settings, defaults and validation
+//	config_files.go           checks of the files that the settings name
 //	config_warnings.go        warnings about flags that have no effect
 //	config_secret.go          warnings about the secret file
 //	datadir.go                lock, node ID, private key and mesh ID
@@ -65,6 +66,7 @@
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_links.go          broken links, and the work as a relay
 //	metrics_syncs.go          results of syncs
+//	metrics_upstreams.go      problems in the settings of upstreams
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
 //	format_size.go            formats byte counts

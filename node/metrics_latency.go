@@ -39,7 +39,7 @@ func (t *latencyMetrics) observeResponse(s api.Served) {
 func (t *latencyMetrics) observeCommit(d time.Duration)   { t.commits.Observe(d.Seconds()) }
 func (t *latencyMetrics) observeLogWrite(d time.Duration) { t.logWrites.Observe(d.Seconds()) }
 
-// register adds the histograms and an operationsCollector to the node's registry.
+// register adds the histograms and the collectors of operations and upstreams to the node's registry.
 func (t *latencyMetrics) register(n *Node) {
-	n.metrics.registry.MustRegister(t.responses, t.commits, t.logWrites, operationsCollector{n})
+	n.metrics.registry.MustRegister(t.responses, t.commits, t.logWrites, operationsCollector{n}, upstreamHealthCollector{n})
 }

@@ -36,6 +36,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
+		AnonymousPatterns:  n.anonymousPullPatterns,
 		AdviseOnUpstream:   n.upstreamAccessAdvice,
 		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
 		Linking:            n.catalog.Linking,
@@ -75,6 +76,15 @@ func (n *Node) SyncStatus(ctx context.Context) (SyncsStatus, error) {
 	return status, err
 }
 
+// anonymousPullPatterns returns the patterns of the repositories that clients without a login may pull.
+func (n *Node) anonymousPullPatterns() []string {
+	if n.auth.Open() {
+		return []string{"**"}
+	}
+	policy, _, _ := n.auth.Document() // a policy that cannot be read allows nothing
+	return policy.Anonymous.Pull
+}
+
 // upstreamAccessAdvice returns notes for the operator on who can pull the images mirrored from u.
 func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
 	repo, _ := n.mirror.Resolve(u.Host, "any/any")
@@ -87,7 +97,7 @@ func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
 	if !isPublic {
 		notes = append(notes, fmt.Sprintf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}`, names))
 	}
-	if u.Username != "" || u.Helper != "" {
+	if u.Username != "" || u.Helper != "" || u.ClientCert != "" {
 		who := "who may pull %s here"
 		if isPublic {
 			who = "anybody who reaches this registry"

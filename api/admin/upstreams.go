@@ -15,12 +15,24 @@ type Upstream struct {
 	Host string `json:"host" yaml:"host"`
 	// URL is the registry's address, by default https://HOST. Plain HTTP requires http://.
 	URL string `json:"url,omitempty" yaml:"url,omitempty"`
+	// Prefix is the path below which the registry at URL has the repositories, such as a Harbor
+	// project. With the prefix "hub", library/alpine is hub/library/alpine there.
+	Prefix string `json:"prefix,omitempty" yaml:"prefix,omitempty"`
 
 	// Username and Password are the credentials that all nodes use. Without credentials,
 	// requests are anonymous. Responses never include the password.
 	Username string `json:"username,omitempty" yaml:"username,omitempty"`
 	Password string `json:"password,omitempty" yaml:"password,omitempty"`
 	Helper   string `json:"helper,omitempty" yaml:"helper,omitempty"` // get credentials from docker-credential-HELPER on each node instead
+
+	// ClientCert and ClientKey are the PEM certificate chain and private key for a registry that
+	// requires mutual TLS. Responses never include the key.
+	ClientCert string `json:"clientCert,omitempty" yaml:"clientCert,omitempty"`
+	ClientKey  string `json:"clientKey,omitempty" yaml:"clientKey,omitempty"`
+
+	// ExpectLogin states that the mesh's clients log in to pull these images. It turns off the
+	// warning that anonymous clients cannot pull them, and has no effect on access.
+	ExpectLogin bool `json:"expectLogin,omitempty" yaml:"expectLogin,omitempty"`
 
 	// Allow and Deny are repository patterns without the host, with the syntax of the access
 	// policy. A repository is mirrored if it matches Allow and not Deny. An empty Allow matches all.
@@ -38,7 +50,7 @@ type Upstream struct {
 }
 
 // Describe returns all settings of the upstream in one line. The line shows only whether a
-// password is given, and omits defaults.
+// password or key is given, and omits defaults.
 func (u Upstream) Describe() string {
 	parts := []string{"upstream: " + u.Host}
 	add := func(name string, value any, isSet bool) {
@@ -47,9 +59,13 @@ func (u Upstream) Describe() string {
 		}
 	}
 	add("url", u.URL, u.URL != "")
+	add("prefix", u.Prefix, u.Prefix != "")
 	add("username", u.Username, u.Username != "")
 	add("with", "a new password", u.Password != "")
 	add("helper", u.Helper, u.Helper != "")
+	add("clientCert", digest.FromString(strings.TrimSpace(u.ClientCert)).Encoded()[:12], u.ClientCert != "")
+	add("with", "a new client key", u.ClientKey != "")
+	add("expectLogin", u.ExpectLogin, u.ExpectLogin)
 	add("allow", "["+strings.Join(u.Allow, ", ")+"]", len(u.Allow) > 0)
 	add("deny", "["+strings.Join(u.Deny, ", ")+"]", len(u.Deny) > 0)
 	add("checkAfter", u.CheckAfter, u.CheckAfter != 0 && u.CheckAfter != time.Minute)
@@ -76,12 +92,14 @@ type UpstreamStatus struct {
 	Removed     bool      `json:"removed,omitempty"`     // mirroring has stopped, and stored images are still served
 	BytesToday  int64     `json:"bytesToday"`            // blob bytes downloaded since midnight UTC by the members that responded
 
-	// PasswordUnreadable reports that the stored password was encrypted with a secret that the
-	// mesh no longer has, as after a restore into a new mesh. Add the upstream again with it.
+	// PasswordUnreadable reports that the stored password or client key was encrypted with a secret
+	// that the mesh no longer has, as after a restore into a new mesh. Add the upstream again with it.
 	PasswordUnreadable bool `json:"passwordUnreadable,omitempty"`
 	// Adopting reports that the registry was taken over, and that its cached layers do not yet have
 	// as many copies as pushed ones.
 	Adopting bool `json:"adopting,omitempty"`
+	// NeedsLogin reports that the access policy lets anonymous clients pull none of its images.
+	NeedsLogin bool `json:"needsLogin,omitempty"`
 }
 
 // UpstreamChange is the response to adding, changing or removing an upstream.

@@ -16,13 +16,16 @@ const certificateBlock = "CERTIFICATE"
 // ReadCertificates reads a file and returns its certificates as PEM; see Certificates.
 func ReadCertificates(file string) ([]byte, error) { return readAndExtract(file, Certificates) }
 
+// ReadPrivateKey reads a file and returns its first private key as PEM; see PrivateKey.
+func ReadPrivateKey(file string) ([]byte, error) { return readAndExtract(file, PrivateKey) }
+
 // ReadKeyPair is like tls.LoadX509KeyPair, but accepts all formats that Certificates accepts.
 func ReadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	chain, err := ReadCertificates(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	key, err := readAndExtract(keyFile, extractPrivateKey)
+	key, err := ReadPrivateKey(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
@@ -68,9 +71,9 @@ func Certificates(b []byte) ([]byte, error) {
 	return nil, errors.New("holds no certificate in PEM or DER; convert a .pfx or .p7b file with openssl")
 }
 
-// extractPrivateKey returns the first private key in a file's content as plain PEM. It accepts the
+// PrivateKey returns the first private key in a file's content as plain PEM. It accepts the
 // same formats as Certificates.
-func extractPrivateKey(b []byte) ([]byte, error) {
+func PrivateKey(b []byte) ([]byte, error) {
 	_, pkcs8 := x509.ParsePKCS8PrivateKey(b)
 	_, pkcs1 := x509.ParsePKCS1PrivateKey(b)
 	if _, sec1 := x509.ParseECPrivateKey(b); pkcs8 == nil || pkcs1 == nil || sec1 == nil {

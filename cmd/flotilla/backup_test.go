@@ -159,6 +159,7 @@ func TestRestoreWarnsOfUpstreamPasswords(t *testing.T) {
 	}
 	to.no("upstream list", "no (password unreadable)")
 	to.no("upstream list", warning)
+	to.ok("status", "the password for private.example cannot be read")
 	to.streams(add)
 	if stdout, stderr := to.streams("upstream list"); strings.Contains(stdout+stderr, "password") {
 		t.Errorf("after the password was entered: %s%s", stdout, stderr)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -39,14 +40,15 @@ const maxUpstreamPasswordSize = 16 << 10
 func upstreamAddCommand() *cobra.Command {
 	var r remote
 	var u admin.Upstream
-	var authorities string
+	var authorities, certFile, keyFile string
 	var stdin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add HOST",
 		Short: "Start mirroring a registry, or replace its settings",
 		Long: `Start mirroring a registry, or replace its settings. HOST is the registry's host as
 it appears in image references. Omitted flags return to their defaults, except that an
-omitted password is kept if --username and --url are unchanged.
+omitted password is kept if --username and --url are unchanged, and an omitted
+--client-key if it fits --client-cert and --url is unchanged.
 
 To keep an upstream offline, pass --offline each time. Once it is online, its tags
 replace those that were pushed to the mesh, and a sync with --prune removes tags that
@@ -58,6 +60,7 @@ push only to repositories that already existed, and to names that --allow and --
 exclude.`,
 		Example: `  flotilla upstream add docker.io
   flotilla upstream add docker.io --username ann --password-stdin < password
+  flotilla upstream add docker.io --url https://harbor.example --prefix hub
   flotilla upstream add ghcr.io --allow 'acme/**' --allow 'cilium/*'
   flotilla upstream add 1234.dkr.ecr.eu-west-1.amazonaws.com --helper ecr-login
   flotilla upstream add '*' --url https://registry.example --username shop --password-stdin < password`,
@@ -70,6 +73,12 @@ exclude.`,
 					return usageError{fmt.Errorf("--upstream-ca: %w", err)}
 				}
 				u.CA = string(pem)
+			}
+			if err := readClientCertificate(&u, certFile, keyFile); err != nil {
+				return usageError{err}
+			}
+			if err := r.checkNodeKnowsFields(c.Context(), u); err != nil {
+				return err
 			}
 			if stdin {
 				if u.Password, err = readUpstreamPassword(c.InOrStdin()); err != nil {
@@ -87,6 +96,10 @@ exclude.`,
 	addJSONFlag(c, &asJSON)
 	f := c.Flags()
 	f.StringVar(&u.URL, "url", "", "URL of the registry (default: https://HOST); http:// is required for plain HTTP")
+	f.StringVar(&u.Prefix, "prefix", "", "path below which the registry at --url has the repositories, such as a Harbor project")
+	f.StringVar(&certFile, "client-cert", "", "PEM file of a client certificate, for a registry that requires mutual TLS")
+	f.StringVar(&keyFile, "client-key", "", "PEM file of the client certificate's private key, which is stored like the password")
+	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
 	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
 	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
@@ -97,6 +110,49 @@ exclude.`,
 	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
 	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
 	return c
+}
+
+// readClientCertificate sets the client certificate and key of u from the files that are named. The
+// key may also be in the certificate's file.
+func readClientCertificate(u *admin.Upstream, certFile, keyFile string) error {
+	if certFile == "" {
+		if keyFile != "" {
+			return errors.New("--client-key needs --client-cert")
+		}
+		return nil
+	}
+	chain, err := textfile.ReadCertificates(certFile)
+	if err != nil {
+		return fmt.Errorf("--client-cert: %w", err)
+	}
+	key, err := textfile.ReadPrivateKey(cmp.Or(keyFile, certFile))
+	if err != nil && keyFile != "" {
+		return fmt.Errorf("--client-key: %w", err)
+	}
+	u.ClientCert, u.ClientKey = string(chain), string(key)
+	return nil
+}
+
+// levelUpstreamFields is the feature level that added the prefix, the client certificate and
+// --expect-login.
+const levelUpstreamFields = 7
+
+// checkNodeKnowsFields refuses settings that the node is too old for, because it would store the
+// upstream without them and report success. A node of this version checks the other members itself.
+func (r *remote) checkNodeKnowsFields(ctx context.Context, u admin.Upstream) error {
+	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin {
+		return nil
+	}
+	status, err := r.client().Status(ctx)
+	if err != nil {
+		return err
+	}
+	for _, m := range status.Members {
+		if m.ID == status.Node.ID && m.Level < levelUpstreamFields {
+			return errors.New("--prefix, --client-cert and --expect-login can be used only once all members run this release")
+		}
+	}
+	return nil
 }
 
 // readUpstreamPassword reads a password, which may be a key file with several lines.
@@ -164,6 +220,7 @@ refuses the credentials, or has a stored password that cannot be read.`,
 				return err
 			}
 			printNotes(c, "warning: ", describeUnreadablePasswords(list))
+			printNotes(c, "warning: ", describeUnexpectedLogins(list))
 			return checkUpstreamsReachable(list)
 		},
 	}
@@ -189,9 +246,26 @@ func checkUpstreamsReachable(list admin.UpstreamList) error {
 // describeUnreadablePasswords returns advice for each upstream whose password cannot be decrypted.
 func describeUnreadablePasswords(list admin.UpstreamList) (lines []string) {
 	for _, u := range list.Upstreams {
-		if u.PasswordUnreadable && !u.Removed {
-			lines = append(lines, fmt.Sprintf("the password for %s was encrypted with another secret, and must be entered again: "+
-				"repeat flotilla upstream add for it, with its original flags and --password-stdin", u.Host))
+		if !u.PasswordUnreadable || u.Removed {
+			continue
+		}
+		secret, flags := "password", "--password-stdin"
+		if u.ClientCert != "" && u.Username != "" {
+			secret, flags = "password or client key", "--password-stdin and --client-key"
+		} else if u.ClientCert != "" {
+			secret, flags = "client key", "--client-key"
+		}
+		lines = append(lines, fmt.Sprintf("the %s for %s was encrypted with another secret, and must be entered again: "+
+			"repeat flotilla upstream add for it, with its original flags and %s", secret, u.Host, flags))
+	}
+	return lines
+}
+
+// describeUnexpectedLogins returns a line for each upstream that anonymous clients cannot use.
+func describeUnexpectedLogins(list admin.UpstreamList) (lines []string) {
+	for _, u := range list.Upstreams {
+		if u.NeedsLogin && !u.ExpectLogin && !u.TakenOver {
+			lines = append(lines, fmt.Sprintf("clients without a login cannot pull images of %s; flotilla status says what to do", u.Host))
 		}
 	}
 	return lines
@@ -220,6 +294,9 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		}
 		if !u.At.IsZero() && !u.PasswordUnreadable { // Answer is then not the upstream's
 			answer = fmt.Sprintf("%s, %s ago", cmp.Or(u.Answer, "none"), time.Since(u.At).Round(time.Second))
+		}
+		if u.At.IsZero() && !u.PasswordUnreadable && u.Answer != "" { // the reason why there is no answer
+			answer = u.Answer
 		}
 		if u.PullsLeft != nil {
 			left = fmt.Sprint(*u.PullsLeft)

@@ -32,7 +32,7 @@ func (r *Registry) redirectChallenge(resp *http.Response) (challenge, bool) {
 func (r *Registry) renewRedirectToken(ctx context.Context, repository string, u *url.URL, c challenge) error {
 	name, _ := c.firstRepository()
 	if oci.CheckName(name) != nil {
-		name = repository
+		name = r.remoteName(repository)
 	}
 	token, err := r.fetchToken(ctx, c, tokenScope(name, false), credentials{})
 	if err != nil { // not ErrDenied, which would count as a refusal of the account

@@ -158,7 +158,7 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	if err != nil {
 		return Token{}, r.credentialsError(err)
 	}
-	scope := tokenScope(repository, r.authCache.get(repository).needsMetadata)
+	scope := tokenScope(r.remoteName(repository), r.authCache.get(repository).needsMetadata)
 	token, err := r.fetchToken(ctx, c, scope, creds)
 	switch {
 	case IsRefusedLogin(err):
@@ -268,9 +268,9 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 		if err != nil {
 			return nil, err
 		}
-		resp, err := r.transport.send(req, responseHeaderTimeout)
+		resp, err := r.transport.sendToTokenServer(req)
 		if err != nil {
-			return nil, oci.ErrUnavailable.Because("the token server of %s cannot be reached", r.cfg.Host).Wrap(errors.Join(errNoResponse, err))
+			return nil, oci.ErrUnavailable.Because("the token server of %s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 		}
 		next, err := resp.Location()
 		if resp.StatusCode/100 != 3 || err != nil || redirects == maxRedirects {

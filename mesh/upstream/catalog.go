@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"iter"
 	"net/http"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -29,13 +30,17 @@ func tokenScope(repository string, withMetadata bool) string {
 
 // Repositories lists the registry's repositories, without duplicates or invalid names. An error is
 // always the last element. Many registries have no catalog (ErrNotFound), or show it only to some
-// accounts (ErrDenied).
+// accounts (ErrDenied). With Config.Prefix it lists only the repositories below that, without it.
 func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		u := *r.base
 		u.Path += "/v2/_catalog"
 		q := request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound}
-		r.yieldNames(ctx, q, maxRepositories, yield, func(body []byte, add entryDecoder[string]) error {
+		yieldBelowPrefix := func(name string, err error) bool {
+			name, isBelow := strings.CutPrefix(name, r.remoteName(""))
+			return err == nil && !isBelow || yield(name, err)
+		}
+		r.yieldNames(ctx, q, maxRepositories, yieldBelowPrefix, func(body []byte, add entryDecoder[string]) error {
 			return json.Unmarshal(body, &struct{ Repositories *entryDecoder[string] }{&add})
 		}, oci.CheckName)
 	}

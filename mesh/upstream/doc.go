@@ -15,6 +15,7 @@
 //	ratelimit_retry.go   back-off and retries after a 429
 //	mesh_detect.go       whether the registry is another mesh, which can send deltas
 //	transport.go         connections, and the guard against redirects to local addresses
+//	transport_client.go  the client certificate, and which hosts see it
 //	errors.go            mapping responses to the errors of api/oci
 //	singleflight.go      sharing one result among identical concurrent requests
 //

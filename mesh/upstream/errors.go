@@ -100,6 +100,12 @@ func IsRefusedLogin(err error) bool {
 	return errors.Is(err, errPasswordRefused) || errors.Is(err, errAccountRequired) || errors.As(err, &a) && a.isLoginRefused
 }
 
+// IsRepositoryDenied reports whether the registry or its token server denied a repository although it
+// did not refuse the credentials. Many registries answer so for a repository that does not exist.
+func IsRepositoryDenied(err error) bool {
+	return errors.Is(err, oci.ErrDenied) && statusCode(err) != 0 && !IsRefusedLogin(err)
+}
+
 // statusCode returns the HTTP status of the response behind err, or 0.
 func statusCode(err error) int {
 	if a := (*statusError)(nil); errors.As(err, &a) {
@@ -159,6 +165,10 @@ func connectionHint(err error) string {
 	switch {
 	case errors.As(err, &certificate):
 		return ": its certificate is not trusted here"
+	case errors.Is(err, errCertificateMissing):
+		return ": " + errCertificateMissing.Error()
+	case errors.Is(err, errCertificateRefused):
+		return ": " + errCertificateRefused.Error()
 	case errors.As(err, &name) && name.IsNotFound:
 		return ": its name is not known here"
 	}

@@ -25,6 +25,12 @@ type Config struct {
 	URL string
 	// CA holds PEM certificates that are trusted in addition to the system's roots.
 	CA []byte
+	// ClientCert and ClientKey are a PEM certificate chain and its private key. They are presented to
+	// the registry and its token server, and not to hosts that it redirects to.
+	ClientCert, ClientKey []byte
+	// Prefix is the path below which the registry at URL has Host's repositories, without a slash at
+	// either end. Callers use repository names without it.
+	Prefix string
 	// Version is this program's version, for the User-Agent header.
 	Version string
 	// Mesh is this mesh's ID. If set, it is appended to the oci.PassedHeader of each request, so
@@ -104,8 +110,15 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	if err != nil {
 		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
 	}
+	if err := net.setClientCertificate(cfg.ClientCert, cfg.ClientKey); err != nil {
+		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
+	}
 	if cfg.Host == "" {
 		cfg.Host = base.Host // error messages and credential helpers need a host name
+	}
+	account := newCredentialSource(cfg, hub)
+	if cfg.Prefix != "" {
+		account.server = base.Host // the account belongs to the cache, not to the registry that it caches
 	}
 	return &Registry{
 		cfg: cfg, base: base, isDockerHub: hub, transport: net,
@@ -113,7 +126,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		smallBlobSlots:  make(chan struct{}, maxSmallBlobs),
 		mediumBlobSlots: make(chan struct{}, maxMediumBlobs),
 		largeBlobSlots:  make(chan struct{}, maxLargeBlobs),
-		credentials:     newCredentialSource(cfg, hub),
+		credentials:     account,
 	}, nil
 }
 

@@ -53,6 +53,14 @@ func (r *Registry) normalizeRepository(repository string) (string, error) {
 	return repository, oci.CheckName(repository)
 }
 
+// remoteName returns the registry's own name for a normalized repository, for URLs and token scopes.
+func (r *Registry) remoteName(repository string) string {
+	if r.cfg.Prefix == "" || repository == catalogRepository {
+		return repository
+	}
+	return r.cfg.Prefix + "/" + repository
+}
+
 // newRequest returns a GET for /v2/REPOSITORY/KIND/REFERENCE.
 func (r *Registry) newRequest(repository, kind, reference string, notFound *oci.Error) (request, error) {
 	repository, err := r.normalizeRepository(repository)
@@ -60,7 +68,7 @@ func (r *Registry) newRequest(repository, kind, reference string, notFound *oci.
 		return request{}, err
 	}
 	u := *r.base
-	u.Path += "/v2/" + repository + "/" + kind + "/" + reference
+	u.Path += "/v2/" + r.remoteName(repository) + "/" + kind + "/" + reference
 	return request{method: http.MethodGet, url: &u, repository: repository, kind: kind, notFound: notFound}, nil
 }
 

@@ -45,6 +45,8 @@ type guardedTransport struct {
 	guarded *http.Transport // for all other hosts; checks each address before it connects
 	proxied *http.Transport // for any host for which a proxy is configured
 
+	clientCertificate tls.Certificate // empty if there is none
+
 	registryClass atomic.Int32 // the addressClass of the registry's address at the last connection
 }
 
@@ -54,6 +56,7 @@ func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*gua
 	if err != nil {
 		return nil, err
 	}
+	config.GetClientCertificate = selectClientCertificate
 	if ip, err := netip.ParseAddr(registryURL.Hostname()); err == nil {
 		n.registryClass.Store(int32(classifyIP(ip)))
 	}
@@ -136,9 +139,26 @@ var errHeaderTimeout = errors.New("timeout awaiting response headers")
 // After a timeout it closes the idle connections too, because whatever broke one has probably
 // broken all of them.
 func (n *guardedTransport) send(req *http.Request, timeout time.Duration) (*http.Response, error) {
-	ctx, cancel := context.WithCancel(req.Context())
+	return n.sendAs(req, timeout, n.isRegistryURL(req.URL))
+}
+
+// sendToTokenServer is send for a host that gets the client certificate, as it gets the password.
+func (n *guardedTransport) sendToTokenServer(req *http.Request) (*http.Response, error) {
+	return n.sendAs(req, responseHeaderTimeout, true)
+}
+
+// sendAs is send, and presents the client certificate on a new connection if isAuthenticated is set.
+func (n *guardedTransport) sendAs(req *http.Request, timeout time.Duration, isAuthenticated bool) (*http.Response, error) {
+	offer := &certificateOffer{}
+	if isAuthenticated {
+		offer.certificate = n.clientCertificate
+	}
+	ctx, cancel := context.WithCancel(context.WithValue(req.Context(), certificateOfferKey{}, offer))
 	timer := time.AfterFunc(timeout, cancel)
 	resp, err := n.roundTrip(req.WithContext(ctx))
+	if err != nil && ctx.Err() == nil {
+		err = offer.explain(err)
+	}
 	if !timer.Stop() {
 		if err == nil {
 			_ = resp.Body.Close()

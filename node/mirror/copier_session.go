@@ -117,7 +117,10 @@ func (s *copySession) callUpstream(ctx context.Context, request func() error) er
 			return err
 		}
 		defer release()
-		return request()
+		if err = request(); ctx.Err() == nil {
+			s.client.recordBackgroundResult(err)
+		}
+		return err
 	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

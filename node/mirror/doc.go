@@ -33,6 +33,7 @@
 //	tag_platforms.go      which platforms of an index are complete
 //	sync_schedule.go      which node runs a sync, when, and its status
 //	sync_run.go           one run of a sync: repositories, tags and pruning
+//	refusal.go            an upstream's denial of a repository that the mesh has never had
 //	retry.go              retries with exponential back-off
 //	singleflight.go       sharing one lookup among concurrent callers; background goroutines
 //	ttlcache.go           a bounded cache with expiry

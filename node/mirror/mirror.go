@@ -74,6 +74,8 @@ type Config struct {
 	CheckUpstreamLevel func() error
 	MeshLevel          func() uint32
 	AdviseOnUpstream   func(admin.Upstream) []string
+	// AnonymousPatterns is optional; see upstreams.Config.
+	AnonymousPatterns func() []string
 	// Immutable reports whether a tag never moves. A cached immutable tag is not checked at the
 	// upstream.
 	Immutable func(repo, tag string) bool

@@ -211,6 +211,7 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 		return lookupResult{}, err
 	}
 	f, err := o.lookup(ctx, q)
+	err = m.passOnDenial(ctx, q, err)
 	if f.Warning != "" && o.slowOrBackoffError() != nil || errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil {
 		f.Silent = o.staleResultTTL()
 	}

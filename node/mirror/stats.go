@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
@@ -170,6 +171,19 @@ func (o *upstreamClient) statusReport() (r upstreamReport) {
 	return r
 }
 
+// recordBackgroundResult records the result of a request of a sync for the status. Unlike
+// recordResult it leaves the back-off alone, because a sync has retries of its own.
+func (o *upstreamClient) recordBackgroundResult(err error) {
+	if errors.Is(err, oci.ErrManifestUnknown) { // syncs look for signatures, most of which do not exist
+		err = nil
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if now := time.Now(); now.After(o.backoffUntil) { // during a back-off, lastErr is its cause
+		o.lastErr, o.lastResultAt = err, now
+	}
+}
+
 // collectStatuses asks all live members for their reports, and merges them into one status for each
 // upstream.
 func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
@@ -212,6 +226,14 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 			if r.PullsLeft != nil && (s.PullsLeft == nil || *r.PullsLeft < *s.PullsLeft) {
 				s.PullsLeft = r.PullsLeft
 			}
+		}
+		isCoordinator := func(n ring.Node) bool { return n.ID == s.Coordinator }
+		switch i := slices.IndexFunc(nodes, isCoordinator); {
+		case !u.IsOnline():
+		case s.Coordinator == "":
+			s.Reachable, s.Answer = false, "no node that is up may contact it: check its zones, and --outside of the nodes"
+		case s.At.IsZero() && i >= 0 && nodeReports[i] == nil:
+			s.Reachable, s.Answer = false, "unknown, because the node that asks it does not respond"
 		}
 		list = append(list, s)
 	}

@@ -42,7 +42,12 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
-	cfg := upstream.Config{Host: u.Host, URL: u.URL, CA: []byte(u.CA), Version: m.Version}
+	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version}
+	key, err := m.upstreams.ClientKey(u)
+	if err != nil {
+		return nil, err
+	}
+	cfg.ClientCert, cfg.ClientKey = []byte(u.ClientCert), []byte(key)
 	if u.URL != "" { // an upstream with a URL may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}

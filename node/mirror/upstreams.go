@@ -18,7 +18,8 @@ func (m *Mirror) openSettings() {
 	m.settings = api.SettingsOf(m.Catalog)
 	m.upstreams = upstreams.New(upstreams.Config{
 		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
-		CheckLevel: m.CheckUpstreamLevel, MeshLevel: m.MeshLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
+		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
+		MeshLevel: m.MeshLevel, AnonymousPatterns: m.AnonymousPatterns,
 	})
 }
 
@@ -109,8 +110,9 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 	statuses := m.collectStatuses(ctx, set.All())
 	for i := range statuses {
 		s := &statuses[i]
-		_, err := m.upstreams.Password(set.ByFolder(upstreams.FolderOf(s.Host)))
-		if known, ok := errors.AsType[*oci.Error](err); ok {
+		u := set.ByFolder(upstreams.FolderOf(s.Host))
+		s.NeedsLogin = m.upstreams.Health(u).NeedsLogin
+		if known, ok := errors.AsType[*oci.Error](m.upstreams.CheckSecrets(u)); ok {
 			s.PasswordUnreadable, s.Reachable, s.Answer = true, false, known.Message
 		}
 	}
@@ -119,6 +121,21 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 
 // Warnings returns a line for each upstream that needs the operator's attention.
 func (m *Mirror) Warnings() []string { return m.upstreams.Warnings() }
+
+// UpstreamHealth is what the settings alone show about an upstream.
+type UpstreamHealth = upstreams.Health
+
+// UpstreamHealth returns the health of each upstream that was not removed, by host. It reads only
+// local state.
+func (m *Mirror) UpstreamHealth() map[string]UpstreamHealth {
+	all := map[string]UpstreamHealth{}
+	for _, u := range m.upstreams.Current().All() {
+		if !u.Removed {
+			all[u.Spec().Host] = m.upstreams.Health(u)
+		}
+	}
+	return all
+}
 
 // ResealPasswords encrypts the upstreams' passwords with the secret that this node uses first.
 func (m *Mirror) ResealPasswords(ctx context.Context) error { return m.upstreams.ResealPasswords(ctx) }

@@ -8,6 +8,8 @@
 //	lists.go    lists of tags, repositories and referrers
 //	fault.go    fault injection and request counts
 //
+//	certificate.go  client certificates, and servers that ask for them
+//
 // The behaviour follows the systems' public documentation and the workarounds in their clients.
 // The fakes are read-only and use plain HTTP. If a system has its token server or storage on a
 // second host, the fake serves that on another port under the name localhost, because clients

@@ -6,6 +6,10 @@
 //	validate.go  the checks of an upstream's settings
 //	wildcard.go  the upstream "*", which serves every name that nothing else claims
 //	password.go  passwords, which are stored encrypted with the mesh's secret
+//	prefix.go    the path below which a registry has the repositories
+//	health.go    what the settings alone show to be wrong, for the status and the metrics
+//
+//	certificate.go  client certificates, whose keys are stored like passwords
 //
 // A mirrored repository is named FOLDER/NAME, where the folder is the upstream's host with "_"
 // for a port's colon. Repositories of the wildcard upstream keep their names.

@@ -3,7 +3,6 @@ package upstreams
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -30,17 +29,6 @@ func describeUnreadable(u *Upstream) string {
 	return fmt.Sprintf("the password for %s cannot be read: add the upstream again with its password", u.Host)
 }
 
-// Warnings returns a line for each upstream whose password cannot be decrypted.
-func (s *Store) Warnings() (lines []string) {
-	for _, u := range s.Current().byFolder {
-		if _, err := s.Password(u); err != nil && u.IsOnline() {
-			lines = append(lines, describeUnreadable(u))
-		}
-	}
-	slices.Sort(lines)
-	return lines
-}
-
 // sealPassword returns the encrypted password to store with spec. If spec has none, the old
 // password is kept, unless the user or the URL changes: it must not be sent to another server.
 func (s *Store) sealPassword(p *settings.Plan, spec admin.Upstream, old *Upstream) ([]byte, error) {
@@ -60,8 +48,8 @@ func (s *Store) sealPassword(p *settings.Plan, spec admin.Upstream, old *Upstrea
 	return old.Sealed, nil
 }
 
-// ResealPasswords encrypts each password that depends on this node's second secret with its first
-// one, so that the second can be retired.
+// ResealPasswords encrypts each password and client key that depends on this node's second secret
+// with its first one, so that the second can be retired.
 //
 // A node calls it once after each start, which is when its secrets can have changed. Calling it
 // periodically would let nodes with opposite orders of the secrets undo each other's work.
@@ -72,12 +60,19 @@ func (s *Store) ResealPasswords(ctx context.Context) error {
 			return err
 		}
 		for _, row := range rows {
-			password, isCurrentKey, err := s.cfg.Unseal(sealContext(row.ID), row.Value.Sealed)
-			if err != nil || isCurrentKey { // no password, or one that Warnings reports
-				continue
+			isChanged := false
+			for use, sealed := range map[string]*[]byte{sealContext(row.ID): &row.Value.Sealed, keySealContext(row.ID): &row.Value.SealedKey} {
+				text, isCurrentKey, err := s.cfg.Unseal(use, *sealed)
+				if err != nil || isCurrentKey { // there is none, or Warnings reports it
+					continue
+				}
+				if *sealed, err = s.cfg.Seal(use, text); err != nil {
+					return err
+				}
+				isChanged = true
 			}
-			if row.Value.Sealed, err = s.cfg.Seal(sealContext(row.ID), password); err != nil {
-				return err
+			if !isChanged {
+				continue
 			}
 			if err := s.table.Put(p, row.ID, row.Value); err != nil {
 				return err

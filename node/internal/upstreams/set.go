@@ -21,12 +21,14 @@ var dockerHubAliases = []string{"index.docker.io", "registry-1.docker.io", "regi
 // defaultCheckAfter is how long a resolved tag is cached unless the upstream sets CheckAfter.
 const defaultCheckAfter = time.Minute
 
-// record is the stored form of an upstream. Its Password is always empty.
+// record is the stored form of an upstream. Its Password and ClientKey are always empty.
 type record struct {
 	admin.Upstream
 	Sealed  []byte `json:"sealed,omitempty"`  // the encrypted password
 	Removed bool   `json:"removed,omitempty"` // mirroring has stopped, and stored images are still served
 	exceptions
+
+	SealedKey []byte `json:"sealedKey,omitempty"` // the encrypted key of the client certificate
 }
 
 // Upstream is a mirrored registry. Its Host is always a real host, also for the wildcard upstream.

@@ -18,7 +18,8 @@ type Catalog interface {
 	Repositories(ctx context.Context, p metadata.Page, include func(repo string) bool) (metadata.List[string], error)
 }
 
-// Config holds the dependencies of a Store. CheckLevel, MeshLevel and Advise are optional.
+// Config holds the dependencies of a Store. CheckLevel, MeshLevel, AnonymousPatterns and Advise are
+// optional.
 type Config struct {
 	Settings settings.Store
 	Catalog  Catalog
@@ -29,6 +30,8 @@ type Config struct {
 	CheckLevel func() error
 	// MeshLevel returns the highest feature level that all members support.
 	MeshLevel func() uint32
+	// AnonymousPatterns returns the patterns of the repositories that anonymous clients may pull.
+	AnonymousPatterns func() []string
 	// Advise returns warnings about an upstream that was just added or changed. It runs after the
 	// commit, so it sees an access policy from the same document.
 	Advise func(admin.Upstream) []string
@@ -91,7 +94,7 @@ func (s *Store) List(p *settings.Plan) (specs []admin.Upstream, err error) {
 			continue
 		}
 		spec := u.Spec()
-		spec.CA = strings.TrimSpace(spec.CA)
+		spec.CA, spec.ClientCert = strings.TrimSpace(spec.CA), strings.TrimSpace(spec.ClientCert)
 		if spec.CheckAfter == defaultCheckAfter {
 			spec.CheckAfter = 0
 		}
@@ -116,6 +119,11 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 			return err
 		}
 	}
+	if spec.Prefix != "" || spec.ClientCert != "" || spec.ExpectLogin {
+		if err := s.CheckNewFields("a prefix, a client certificate or expectLogin"); err != nil {
+			return err
+		}
+	}
 	set, err := s.LoadFrom(p)
 	if err != nil {
 		return err
@@ -133,7 +141,11 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, add it again with --offline", spec.Host)
 	}
 	next := record{Upstream: spec}
-	next.Password = ""
+	next.Password, next.ClientKey = "", ""
+	if next.SealedKey, err = s.sealClientKey(p, spec, old); err != nil {
+		return err
+	}
+	warnOfURLPath(p, spec)
 	if next.Sealed, err = s.sealPassword(p, spec, old); err != nil {
 		return err
 	}

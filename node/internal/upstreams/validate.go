@@ -30,7 +30,13 @@ func Normalize(u admin.Upstream) (admin.Upstream, error) {
 		u.Host = dockerHub
 	}
 	u.CheckAfter = cmp.Or(u.CheckAfter, defaultCheckAfter)
-	if err := validate(u); err != nil || u.CA == "" {
+	if err := validate(u); err != nil {
+		return u, err
+	}
+	if err := normalizePrefix(&u); err != nil {
+		return u, err
+	}
+	if err := normalizeClientCertificate(&u); err != nil || u.CA == "" {
 		return u, err
 	}
 	ca, err := textfile.Certificates([]byte(u.CA)) // drops a private key, which policy get would print
@@ -56,6 +62,8 @@ func validate(u admin.Upstream) error {
 		return invalid("the URL must begin with https:// or http://, and contain no password")
 	}
 	switch {
+	case strings.ContainsAny(u.URL, "?#"):
+		return invalid("the URL must have no query and no fragment")
 	case u.Helper != "" && !helperPattern.MatchString(u.Helper):
 		return invalid("%.80q is not the name of a credential helper, such as ecr-login", u.Helper)
 	case u.Helper != "" && (u.Username != "" || u.Password != ""):
