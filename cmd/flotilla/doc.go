@@ -42,6 +42,7 @@
 //	upstreams.go          upstream
 //	syncs.go              sync
 //	mirror_config.go      mirror config; package runtimeconfig writes the files
+//	mirror_nodes.go       the nodes that mirror config names, and their URLs
 //
 //	backup.go             backup: to a file, standard output or a directory
 //	restore.go            restore of a whole backup

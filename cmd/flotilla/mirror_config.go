@@ -1,13 +1,10 @@
 package main
 
 import (
-	"cmp"
-	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -17,14 +14,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
-
-// maxMirrorNodes limits the nodes in a client's configuration, because during an outage the client
-// waits for each one in turn.
-const maxMirrorNodes = 3
 
 func mirrorCommand() *cobra.Command {
 	c := &cobra.Command{Use: "mirror", Short: "Configure container runtimes to use the mesh as a mirror", Args: noArguments}
@@ -40,6 +32,10 @@ type mirrorConfig struct {
 	only, write, remove bool
 	asJSON              bool
 	root                string
+
+	takenOver                []string
+	username                 string
+	passwordStdin, referrers bool
 }
 
 func mirrorConfigCommand() *cobra.Command {
@@ -53,14 +49,20 @@ node can serve an image, the client falls back to the registry itself, unless yo
 --only.
 
 --write installs the configuration on this machine, and replaces what an earlier
---write installed. Other settings in the files are preserved. If they conflict with the
-new configuration, nothing is changed. --remove uninstalls it.
+--write installed. Other settings are preserved, and a warning names each one that is
+copied or no longer applies. If they conflict with the new configuration, nothing is
+changed. --remove uninstalls it.
+
+With --username the client logs in to the mesh. Files with the password get the mode
+0600. For a registry that the mesh has taken over, containerd and Docker also push to
+the mesh.
 
 Use podman also for buildah, skopeo and CRI-O. Docker reads these files only with the
 containerd image store, the default for new installations of Docker 29. For Talos 1.12
 and later, apply the output as a patch.`,
 		Example: `  flotilla mirror config containerd --registry docker.io,ghcr.io
   flotilla mirror config podman --node https://a.example:5000 --node https://b.example:5000 --write
+  flotilla mirror config k3s --username edge --password-stdin --write < secret
   flotilla mirror config podman --remove
   flotilla mirror config talos --server https://a.example:5000 > patch.yaml`,
 		Args: oneArgument("client"),
@@ -72,6 +74,10 @@ and later, apply the output as a patch.`,
 	f.StringSliceVar(&m.registries, "registry", nil, `registry hosts to mirror, or "*" for all (default: the upstreams of the mesh)`)
 	f.StringSliceVar(&m.nodes, "node", nil, "URLs at which the client reaches the nodes (default: --server, and other nodes on the same port)")
 	f.BoolVar(&m.only, "only", false, "never fall back to the registries themselves")
+	f.StringVar(&m.username, "username", "", "account with which the client logs in to the mesh (default: none)")
+	f.BoolVar(&m.passwordStdin, "password-stdin", false, "read that account's password from standard input")
+	f.BoolVar(&m.referrers, "referrers", false, "let containerd 2.2 and later ask the mesh for signatures and other referrers; earlier versions reject the file")
+	f.StringSliceVar(&m.takenOver, "taken-over", nil, "registry hosts that the mesh has taken over (default: ask the mesh)")
 	f.BoolVar(&m.write, "write", false, "install the configuration in the client's files")
 	f.BoolVar(&m.remove, "remove", false, "remove what --write installed")
 	f.StringVar(&m.root, "root", "/", "root directory of the client's file system, such as a mounted machine image")
@@ -99,12 +105,20 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
+	setup, findings := runtime.Inspect(m.root, setup)
 	fragments, err := runtime.Render(setup)
 	if err != nil {
 		return usageError{err}
 	}
 	if runtime.Warning != "" {
 		fmt.Fprintln(c.ErrOrStderr(), "warning:", runtime.Warning)
+	}
+	if m.write && len(findings.Conflicts) > 0 {
+		return fmt.Errorf("%s; nothing was changed", strings.Join(slices.Compact(findings.Conflicts), "\n"))
+	}
+	printNotes(c, "warning: ", slices.Compact(append(findings.Conflicts, findings.Warnings...)))
+	if !m.referrers && (name == "containerd" || name == "docker") {
+		fmt.Fprintln(c.ErrOrStderr(), "note: containerd 2.2 and later ask the mesh for signatures only if you add --referrers")
 	}
 	if m.write {
 		return m.install(c, runtime, fragments)
@@ -150,11 +164,12 @@ var registryHost = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1
 // buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for what they
 // omit.
 func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
-	s.Only, s.Registries = m.only, m.registries
-	if len(s.Registries) == 0 {
-		if s.Registries, err = m.fetchUpstreamHosts(c.Context()); err != nil {
-			return s, err
-		}
+	s.Only, s.Referrers = m.only, m.referrers
+	if err := m.addLogin(c, &s); err != nil {
+		return s, err
+	}
+	if err := m.addRegistries(c, &s); err != nil {
+		return s, err
 	}
 	for _, host := range s.Registries {
 		if !registryHost.MatchString(host) {
@@ -171,104 +186,73 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 			return s, usageError{fmt.Errorf("--ca: %w", err)}
 		}
 	}
-	for _, text := range m.nodes {
-		u, err := parseNodeURL(text)
-		if err != nil {
-			return s, usageError{fmt.Errorf("--node: %w", err)}
-		}
-		s.Nodes = append(s.Nodes, u)
-	}
-	if len(s.Nodes) > 0 {
-		return s, nil
-	}
-	server, err := parseNodeURL(m.server)
-	if err != nil {
-		return s, usageError{fmt.Errorf("--server: %w", err)}
-	}
-	status, err := m.client().Status(c.Context())
-	if err != nil {
+	if s.Nodes, err = m.findNodes(c, !runtime.HasFiles()); err != nil {
 		return s, err
 	}
-	if s.Nodes = selectMirrorNodes(server, status, !runtime.HasFiles()); len(s.Nodes) > 1 {
-		fmt.Fprintf(c.ErrOrStderr(), "note: assuming that the other nodes also serve clients on port %s; use --node if they do not\n", server.Port())
+	for _, node := range s.Nodes {
+		if s.Username != "" && m.checkPasswordTransport(node) != nil {
+			return s, usageError{fmt.Errorf("the client would send its password to %s over plain HTTP, where anyone on the network could read it; use https, or add --plaintext", node.Host)}
+		}
 	}
 	return s, nil
 }
 
-// fetchUpstreamHosts returns the hosts of the registries that the mesh mirrors.
-func (m *mirrorConfig) fetchUpstreamHosts(ctx context.Context) (hosts []string, err error) {
-	list, err := m.client().Upstreams(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list the upstreams, because --registry was not given: %w", err)
+// addLogin sets the account with which the client logs in, if the flags name one.
+func (m *mirrorConfig) addLogin(c *cobra.Command, s *runtimeconfig.Setup) (err error) {
+	if (m.username != "") != m.passwordStdin {
+		return usageError{errors.New("--username and --password-stdin must be used together")}
+	}
+	if !m.passwordStdin {
+		return nil
+	}
+	s.Username = m.username
+	if s.Password, err = readPassword(c, true); err == nil && s.Password == "" {
+		return usageError{errors.New("--password-stdin: the password is empty")}
+	}
+	return err
+}
+
+// addRegistries sets the registries to mirror, and those of them that the mesh has taken over. With
+// --registry and --node it asks the mesh only if --server names one.
+func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) error {
+	s.Registries, s.TakenOver = slices.Concat(m.registries, m.takenOver), slices.Clone(m.takenOver)
+	if slices.Contains(m.takenOver, "*") {
+		return usageError{errors.New(`--taken-over needs the hosts of registries, not "*"`)}
+	}
+	if len(m.registries) > 0 && len(m.nodes) > 0 && !c.Flags().Changed("server") {
+		return nil
+	}
+	list, err := m.client().Upstreams(c.Context())
+	switch {
+	case err != nil && len(m.registries) == 0:
+		return fmt.Errorf("list the upstreams, because --registry was not given: %w", err)
+	case err != nil && len(m.takenOver) == 0:
+		fmt.Fprintln(c.ErrOrStderr(), "note: the upstreams cannot be listed; if the mesh has taken over a registry, name it with --taken-over")
 	}
 	for _, u := range list.Upstreams {
-		if !u.Removed {
-			hosts = append(hosts, u.Host)
+		host := u.Host
+		if address, err := url.Parse(u.URL); host == "*" && u.TakenOver && err == nil {
+			host = strings.ToLower(address.Host)
+			s.Unprefixed = host
+		}
+		isSelected := len(m.registries) == 0 || slices.Contains(s.Registries, host) || slices.Contains(m.registries, "*")
+		if u.Removed || !isSelected {
+			continue
+		}
+		if len(m.registries) == 0 || u.TakenOver {
+			s.Registries = append(s.Registries, host)
+		}
+		if u.TakenOver && !slices.Contains(s.TakenOver, host) {
+			s.TakenOver = append(s.TakenOver, host)
+		}
+		if u.NeedsLogin && s.Username == "" {
+			fmt.Fprintf(c.ErrOrStderr(), "warning: the mesh serves images of %s only to clients that log in: add --username, or allow anonymous pulls in the access policy\n", host)
 		}
 	}
-	if len(hosts) == 0 {
-		return nil, errors.New("the mesh mirrors no registry yet; add one with flotilla upstream add docker.io")
+	if len(s.Registries) == 0 {
+		return errors.New("the mesh mirrors no registry yet; add one with flotilla upstream add docker.io")
 	}
-	return hosts, nil
-}
-
-// parseNodeURL parses the URL of a node's public port, and adds the default scheme and port. It
-// refuses a path, which runtimes cannot use.
-func parseNodeURL(text string) (*url.URL, error) {
-	if !strings.Contains(text, "://") {
-		text = "http://" + text
-	}
-	u, err := url.Parse(text)
-	if err != nil {
-		return nil, err
-	}
-	if u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
-		return nil, fmt.Errorf("%q is not the URL of a node, such as https://a.example:5000", u.Redacted())
-	}
-	if u.Port() == "" {
-		u.Host += map[string]string{"http": ":80", "https": ":443"}[u.Scheme]
-	}
-	return &url.URL{Scheme: u.Scheme, Host: u.Host}, nil
-}
-
-// selectMirrorNodes returns server and up to two other nodes, preferring its zone. It takes the
-// nodes whose names follow the server's, so that clients of different nodes choose different ones.
-// If forOtherMachine is set, a loopback address of the server is replaced by its member address.
-func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []*url.URL {
-	near := []*url.URL{server}
-	memberURL := func(m admin.MemberStatus) (*url.URL, bool) {
-		host, _, err := net.SplitHostPort(m.Address)
-		return &url.URL{Scheme: server.Scheme, Host: net.JoinHostPort(host, server.Port())}, err == nil
-	}
-	members := slices.Clone(s.Members)
-	rank := func(m admin.MemberStatus) int {
-		rank := 0
-		if m.Zone != s.Node.Zone {
-			rank = 2
-		}
-		if m.Name < s.Node.Name {
-			rank++
-		}
-		return rank
-	}
-	slices.SortFunc(members, func(a, b admin.MemberStatus) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name, b.Name))
-	})
-	for _, m := range members {
-		u, ok := memberURL(m)
-		ip := net.ParseIP(server.Hostname())
-		switch {
-		case !ok:
-		case m.ID == s.Node.ID:
-			if forOtherMachine && (server.Hostname() == "localhost" || ip != nil && ip.IsLoopback()) {
-				near[0] = u
-			}
-		case m.State == "up" && m.Standing == "in" && len(near) < maxMirrorNodes &&
-			!slices.ContainsFunc(near, func(n *url.URL) bool { return n.Host == u.Host }):
-			near = append(near, u)
-		}
-	}
-	return near
+	return nil
 }
 
 // readPlainCAFile returns the certificates of a PEM file, and fails if runtimes could not parse the

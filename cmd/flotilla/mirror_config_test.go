@@ -1,9 +1,17 @@
 package main
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -61,5 +69,91 @@ func TestNearNodes(t *testing.T) {
 	}
 	if got := selectMirrorNodes(nodeURLs(t, "http://127.0.0.1:5000")[0], s, true); fmt.Sprint(got) != "[http://b.example:5000 http://e.example:5000 http://f.example:5000]" {
 		t.Errorf("for clients elsewhere: %v", got)
+	}
+}
+
+// TestNodeURLsGetNoDefaultPort: clients find a login only under the host as it was typed.
+func TestNodeURLsGetNoDefaultPort(t *testing.T) {
+	got := fmt.Sprint(nodeURLs(t, "a.example", "https://a.example/", "https://a.example:443", "https://[fd00::1]", "http://localhost", "https://mesh"))
+	if want := "[http://a.example https://a.example https://a.example:443 https://[fd00::1] http://localhost https://mesh:443]"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	s := admin.Status{Members: []admin.MemberStatus{{ID: "2", State: "up", Standing: "in", Address: "b.example:5001"}}}
+	if got := fmt.Sprint(selectMirrorNodes(nodeURLs(t, "https://a.example")[0], s, false)); got != "[https://a.example https://b.example]" {
+		t.Errorf("other nodes: %s", got)
+	}
+}
+
+// TestNodesMatchTheirCertificates uses a server whose certificate covers 127.0.0.1, and not localhost.
+func TestNodesMatchTheirCertificates(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler())
+	defer server.Close()
+	_, port, _ := net.SplitHostPort(server.Listener.Addr().String())
+	covered, other := "https://127.0.0.1:"+port, "https://localhost:"+port
+	for _, row := range []struct {
+		nodes                 []string
+		member, want, warning string
+	}{
+		{[]string{covered, other}, "b", covered, "is left out"},
+		{[]string{other}, "b", other, "clients will refuse it"},
+		{[]string{other}, "127.0.0.1", covered, ""},
+	} {
+		s := admin.Status{Members: []admin.MemberStatus{{ID: "2", Name: row.member, Address: "localhost:5001"}}}
+		got, warnings := matchCertificates(t.Context(), nodeURLs(t, row.nodes...), s)
+		if fmt.Sprint(got) != "["+row.want+"]" || !strings.Contains(fmt.Sprint(warnings), row.warning) || (len(warnings) == 0) != (row.warning == "") {
+			t.Errorf("%+v: %v, %q", row, got, warnings)
+		}
+	}
+}
+
+func TestMirrorConfigCommand(t *testing.T) {
+	mesh := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(admin.UpstreamList{Upstreams: []admin.UpstreamStatus{
+			{Upstream: admin.Upstream{Host: "docker.io"}, NeedsLogin: true},
+			{Upstream: admin.Upstream{Host: "old.example", TakenOver: true}},
+			{Upstream: admin.Upstream{Host: "*", URL: "https://first.example", TakenOver: true}},
+		}})
+	}))
+	defer mesh.Close()
+	root := t.TempDir()
+	t.Setenv("XDG_CONFIG_HOME", root)
+	k3s := filepath.Join(root, "etc/rancher/k3s/registries.yaml")
+	const existing = "configs:\n  docker.io:\n    auth: {username: ann}\n"
+	if err := errors.Join(os.MkdirAll(filepath.Dir(k3s), 0o755), os.WriteFile(k3s, []byte(existing), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	const pushes = `[host."https://a.example/v2/old.example"]`
+	for _, row := range []struct {
+		args        string
+		fails       bool
+		says, lacks string
+	}{
+		{"containerd", false, pushes, "_default"},
+		{"containerd", false, "first.example/hosts.toml\nserver = \"https://a.example\"\n", "v2/first.example"},
+		{"containerd", false, "docker.io only to clients that log in", "Authorization"},
+		{"containerd --registry old.example", false, pushes, "docker.io"},
+		{"containerd --registry *", false, pushes, "docker.io/hosts.toml"},
+		{"containerd --registry docker.io", false, "--referrers", "old.example"},
+		{"containerd --registry docker.io --taken-over gone.example", false, "/v2/gone.example", "old.example"},
+		{"containerd --username edge --password-stdin", false, "Basic ZWRnZTpzZWNyZXQ=", "only to clients"},
+		{"containerd --username edge --password-stdin --node http://b.example", true, "--plaintext", "Basic"},
+		{"containerd --username edge", true, "must be used together", "Basic"},
+		{"podman", false, "point the name at the mesh in DNS", `location = "old.example"`},
+		{"k3s --only", false, "warning: --only would not hold", "nothing was changed"},
+		{"k3s --only --write", true, "nothing was changed", "wrote"},
+	} {
+		c := mirrorConfigCommand()
+		var out bytes.Buffer
+		c.SilenceUsage = true
+		c.SetOut(&out)
+		c.SetErr(&out)
+		c.SetIn(strings.NewReader("secret\n"))
+		c.SetArgs(append(strings.Fields(row.args), "--server", mesh.URL, "--node", "https://a.example", "--root", root))
+		if err := c.ExecuteContext(t.Context()); (err != nil) != row.fails || !strings.Contains(out.String(), row.says) || strings.Contains(out.String(), row.lacks) {
+			t.Errorf("%+v: %v\n%s", row, err, &out)
+		}
+	}
+	if text, _ := os.ReadFile(k3s); string(text) != existing {
+		t.Errorf("after a conflict, the file is %q", text)
 	}
 }

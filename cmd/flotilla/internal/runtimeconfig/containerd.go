@@ -41,6 +41,10 @@ func findContainerdHostsDir(config []byte) (folder, warning string) {
 			folder = folders[0]
 		}
 	}
-	return folder, fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may bypass the mesh until you set\n  [plugins.%q.registry]\n    config_path = %q",
+	warning = fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may bypass the mesh until you set\n  [plugins.%q.registry]\n    config_path = %q",
 		why, section, folder)
+	if mirrors, _ := lookupTree(all, "plugins", section, "registry", "mirrors").(map[string]any); len(mirrors) > 0 {
+		warning += "\ncontainerd refuses that beside registry.mirrors, so first move those to hosts.toml files"
+	}
+	return folder, warning
 }

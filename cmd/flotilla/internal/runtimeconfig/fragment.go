@@ -33,11 +33,17 @@ func parserFor(file string) func([]byte, any) error {
 	return nil
 }
 
+// isJSON reports whether a file is podman's auth.json, the only one that cannot hold markers.
+func isJSON(file string) bool { return filepath.Ext(file) == ".json" }
+
 // addFragment inserts a fragment into the text of a file. It fails if the insertion would change or
 // conflict with an existing setting. Its errors are phrases that follow the file's name.
 func addFragment(old []byte, f Fragment) ([]byte, error) {
 	if !utf8.Valid(old) || bytes.ContainsRune(old, 0) || bytes.HasPrefix(old, []byte("\uFEFF")) {
 		return nil, errors.New("is not in UTF-8, or has a byte-order mark")
+	}
+	if isJSON(f.file) {
+		return addLogins(old, f)
 	}
 	read := parserFor(f.file)
 	if read == nil {

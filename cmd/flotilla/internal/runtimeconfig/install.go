@@ -20,7 +20,9 @@ const maxFileSize = 1 << 20
 type Change struct {
 	Path    string `json:"file"`
 	Removed bool   `json:"removed"`
-	content []byte
+
+	content  []byte
+	isSecret bool // the content has a password
 }
 
 // Install replaces the fragments in the runtime's files below root; without fragments it
@@ -65,7 +67,12 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 			return nil, err
 		}
 		content, had, err := removeFragments(old)
+		if isJSON(file) {
+			content, had = removeLogins(old)
+		}
+		isSecret := false
 		for _, f := range wanted[file] {
+			isSecret = isSecret || f.isSecret
 			if err == nil {
 				content, err = addFragment(content, f)
 			}
@@ -76,11 +83,16 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 		if err != nil {
 			return nil, fmt.Errorf("%s %w; nothing was changed", file, err)
 		}
-		if !bytes.Equal(old, content) {
-			changes = append(changes, Change{Path: file, content: content, Removed: had && len(content) == 0})
+		if !bytes.Equal(old, content) || isSecret && isReadableByOthers(file) {
+			changes = append(changes, Change{Path: file, content: content, isSecret: isSecret, Removed: had && len(content) == 0})
 		}
 	}
 	return changes, nil
+}
+
+func isReadableByOthers(file string) bool {
+	info, err := os.Stat(file)
+	return err == nil && info.Mode().Perm()&0o077 != 0
 }
 
 // resolveHostFile returns the path to use for a file in a directory named HOST:PORT. If a directory
@@ -104,12 +116,20 @@ func checkNoHiddenCertificates(file string) error {
 	if filepath.Base(file) != "hosts.toml" {
 		return nil
 	}
-	for _, kind := range []string{"*.crt", "*.cert"} {
-		if found, _ := filepath.Glob(filepath.Join(filepath.Dir(file), kind)); len(found) > 0 {
-			return fmt.Errorf("would disable %s, which is read only if there is no hosts.toml: create a hosts.toml that refers to it first", found[0])
-		}
+	if found := findCertificateFile(filepath.Dir(file)); found != "" {
+		return fmt.Errorf("would disable %s, which is read only if there is no hosts.toml: create a hosts.toml that refers to it first", found)
 	}
 	return nil
+}
+
+// findCertificateFile returns a certificate that containerd would read from a folder, or "".
+func findCertificateFile(folder string) string {
+	for _, kind := range []string{"*.crt", "*.cert"} {
+		if found, _ := filepath.Glob(filepath.Join(folder, kind)); len(found) > 0 {
+			return found[0]
+		}
+	}
+	return ""
 }
 
 // readFileIfExists reads a file of up to maxFileSize bytes. It returns nil for a missing file.
@@ -135,7 +155,8 @@ func (c Change) apply() error {
 		if err := os.Remove(c.Path); err != nil {
 			return err
 		}
-		if folder := filepath.Dir(c.Path); filepath.Base(filepath.Dir(folder)) == "certs.d" {
+		// Even an empty folder hides containerd's default one.
+		if folder := filepath.Dir(c.Path); filepath.Base(c.Path) == "hosts.toml" || filepath.Base(filepath.Dir(folder)) == "certs.d" {
 			_ = os.Remove(folder) // fails unless the directory is empty
 		}
 		return nil
@@ -147,7 +168,14 @@ func (c Change) apply() error {
 	if info, err := os.Stat(path); err == nil {
 		mode = info.Mode().Perm()
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+	folderMode := fs.FileMode(0o755)
+	if c.isSecret {
+		mode &= 0o600
+	}
+	if isJSON(path) { // it is in a home directory
+		folderMode = 0o700
+	}
+	if err := os.MkdirAll(filepath.Dir(path), folderMode); err != nil {
 		return err
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), ".flotilla-*")

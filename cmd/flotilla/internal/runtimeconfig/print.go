@@ -10,6 +10,8 @@ import (
 type File struct {
 	File string `json:"file,omitempty"` // absolute path; "" for a Talos patch
 	Text string `json:"text"`
+	// IsSecret is set if the text has a password, so that the file should have the mode 0600.
+	IsSecret bool `json:"secret,omitempty"`
 }
 
 // Files joins consecutive fragments of the same file.
@@ -26,7 +28,10 @@ func Files(fragments []Fragment) (files []File) {
 		if n := len(files); n > 0 && files[n-1].File == path {
 			files[n-1].Text += text
 		} else {
-			files = append(files, File{path, text})
+			files = append(files, File{File: path, Text: text})
+		}
+		if f.isSecret {
+			files[len(files)-1].IsSecret = true
 		}
 	}
 	return files
@@ -40,6 +45,9 @@ func Print(out io.Writer, files []File) error {
 		}
 		if f.File != "" {
 			fmt.Fprintf(out, "# %s\n", f.File)
+		}
+		if f.IsSecret {
+			fmt.Fprintln(out, "# This text has a password: save it with the mode 0600.")
 		}
 		if _, err := io.WriteString(out, f.Text); err != nil {
 			return err

@@ -1,12 +1,14 @@
 package runtimeconfig
 
 import (
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -17,6 +19,39 @@ type Setup struct {
 	Only       bool       // the runtime never falls back to the registries themselves
 	CAFile     string     // absolute path of the CA certificates for the nodes; "" for the system's
 	CAPEM      string     // contents of CAFile, for runtimes that need a copy
+
+	// Username and Password are the runtime's account at the mesh; "" for none.
+	Username, Password string
+	// Referrers lets containerd ask the nodes for referrers. Versions before 2.2 reject such a file.
+	Referrers bool
+	// TakenOver lists those Registries that the mesh has replaced. The runtime never falls back to
+	// them, and pushes their images to the mesh if it can.
+	TakenOver []string
+	// Unprefixed is the registry in TakenOver whose repositories have the same names in the mesh, or "".
+	Unprefixed string
+
+	inherited map[string]inheritedSettings // by registry; set by Runtime.Inspect
+}
+
+func (s Setup) isTakenOver(registry string) bool { return slices.Contains(s.TakenOver, registry) }
+
+// hasFallback reports whether the runtime asks the registry itself if no node can serve an image.
+func (s Setup) hasFallback(registry string) bool { return !s.Only && !s.isTakenOver(registry) }
+
+// meshPath returns the path of a registry's repositories in the mesh, with a leading slash, or "".
+func (s Setup) meshPath(registry string) string {
+	if registry == s.Unprefixed {
+		return ""
+	}
+	return "/" + strings.ReplaceAll(registry, ":", "_")
+}
+
+// hasCA reports whether the runtime needs Setup.CAFile for a node.
+func (s Setup) hasCA(node *url.URL) bool { return s.CAFile != "" && node.Scheme == "https" }
+
+// basicCredentials returns the account in the encoding of HTTP Basic authentication.
+func (s Setup) basicCredentials() string {
+	return base64.StdEncoding.EncodeToString([]byte(s.Username + ":" + s.Password))
 }
 
 // Fragment is the text that flotilla adds to one configuration file.
@@ -24,6 +59,7 @@ type Fragment struct {
 	file      string // path relative to the root directory; "" if the runtime has no files
 	parentKey string // top-level YAML key that the text belongs under; "" for the top level
 	text      string
+	isSecret  bool // the text has a password, so only the owner may read the file
 }
 
 // Runtime is a program that pulls images through the mesh.
@@ -35,8 +71,10 @@ type Runtime struct {
 	// Warning describes a setting on this machine that may make the runtime ignore the files.
 	Warning string
 
-	name  string
-	files []string // glob patterns of all files that may contain fragments
+	name    string
+	files   []string          // glob patterns of all files that may contain fragments
+	inspect func(*inspection) // reads the settings that the fragments affect; nil if there are none
+	canPush bool              // the fragments also direct the pushes for a registry that was taken over
 }
 
 // ErrUnknownRuntime is returned by Lookup for a name that is not supported.
@@ -72,16 +110,20 @@ func supportedRuntimes(hostsDir string) []Runtime {
 			name:   "containerd",
 			files:  []string{path.Join(hostsDir, "*/hosts.toml")},
 			Render: func(s Setup) ([]Fragment, error) { return renderHostsFiles(hostsDir, s), nil },
+
+			inspect: func(in *inspection) { in.inspectHostsDir(hostsDir) }, canPush: true,
 		},
 		{
 			name:   "docker",
-			files:  []string{"etc/docker/certs.d/*/hosts.toml"},
-			Render: func(s Setup) ([]Fragment, error) { return renderHostsFiles("etc/docker/certs.d", s), nil },
+			files:  []string{dockerHostsDir + "/*/hosts.toml"},
+			Render: func(s Setup) ([]Fragment, error) { return renderHostsFiles(dockerHostsDir, s), nil },
+
+			inspect: (*inspection).inspectDocker, canPush: true,
 		},
 		{
 			name:   "podman",
-			files:  []string{"etc/containers/registries.conf.d/flotilla.conf", "etc/containers/certs.d/*/ca.crt"},
-			Render: renderPodman,
+			files:  []string{podmanDropIn, "etc/containers/certs.d/*/ca.crt", podmanAuthFile},
+			Render: renderPodman, inspect: (*inspection).inspectPodman,
 		},
 		{
 			name: "buildkit", files: []string{"etc/buildkit/buildkitd.toml"}, Render: renderBuildKit,
@@ -89,8 +131,8 @@ func supportedRuntimes(hostsDir string) []Runtime {
 		},
 		{
 			name:   "k3s",
-			files:  []string{"etc/rancher/k3s/registries.yaml", "etc/rancher/k3s/config.yaml.d/flotilla.yaml"},
-			Render: renderK3s, RestartHint: "restart k3s",
+			files:  []string{k3sRegistries, k3sDropIn},
+			Render: renderK3s, RestartHint: "restart k3s", inspect: (*inspection).inspectK3s,
 		},
 		{name: "talos", Render: renderTalosPatch},
 	}
@@ -108,71 +150,12 @@ func quoteString(s string) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// renderHostsFiles returns one hosts.toml per registry. containerd tries the hosts in file order,
-// and then the server, which is the registry itself unless the file names another.
-func renderHostsFiles(folder string, s Setup) (all []Fragment) {
-	for _, registry := range s.Registries {
-		var b strings.Builder
-		settings := func(indent string) {
-			fmt.Fprintf(&b, "%scapabilities = [\"pull\", \"resolve\"]\n%sdial_timeout = \"1s\"\n", indent, indent)
-			if s.CAFile != "" {
-				fmt.Fprintf(&b, "%sca = %s\n", indent, quoteString(s.CAFile))
-			}
-		}
-		if s.Only {
-			fmt.Fprintf(&b, "server = %s\n", quoteString(s.Nodes[len(s.Nodes)-1].String()))
-			settings("")
-		}
-		for _, node := range s.Nodes {
-			fmt.Fprintf(&b, "[host.%s]\n", quoteString(node.String()))
-			settings("  ")
-		}
-		if registry == "*" {
-			registry = "_default"
-		}
-		all = append(all, Fragment{file: path.Join(folder, registry, "hosts.toml"), text: b.String()})
-	}
-	return all
-}
-
-// renderPodman returns a file for registries.conf.d, and the CA certificates for each node's
-// directory. podman, buildah, skopeo and CRI-O try the mirrors first and then the location. With
-// Setup.Only, the location is a node too.
-func renderPodman(s Setup) ([]Fragment, error) {
-	var b strings.Builder
-	for _, registry := range s.Registries {
-		if registry == "*" {
-			return nil, errNoWildcard
-		}
-		location := func(node *url.URL) string {
-			text := "location = " + quoteString(node.Host+"/"+strings.ReplaceAll(registry, ":", "_")) + "\n"
-			if node.Scheme == "http" {
-				text += "insecure = true\n"
-			}
-			return text
-		}
-		own, mirrors := "location = "+quoteString(registry)+"\n", s.Nodes
-		if s.Only {
-			last := len(s.Nodes) - 1
-			own, mirrors = location(s.Nodes[last]), s.Nodes[:last]
-		}
-		fmt.Fprintf(&b, "[[registry]]\nprefix = %s\n%s", quoteString(registry), own)
-		for _, node := range mirrors {
-			fmt.Fprintf(&b, "[[registry.mirror]]\n%s", location(node))
-		}
-	}
-	all := []Fragment{{file: "etc/containers/registries.conf.d/flotilla.conf", text: b.String()}}
-	for _, node := range s.Nodes {
-		if s.CAFile != "" && node.Scheme == "https" {
-			all = append(all, Fragment{file: path.Join("etc/containers/certs.d", node.Host, "ca.crt"), text: s.CAPEM})
-		}
-	}
-	return all, nil
-}
-
 func renderBuildKit(s Setup) ([]Fragment, error) {
 	if s.Only {
 		return nil, errors.New("--only: BuildKit always falls back to the registry itself")
+	}
+	if s.Username != "" {
+		return nil, fmt.Errorf("--username: BuildKit takes logins from the client that starts a build, so run docker login %s there", s.Nodes[0].Host)
 	}
 	var b strings.Builder
 	var hosts []string
@@ -196,32 +179,6 @@ func renderBuildKit(s Setup) ([]Fragment, error) {
 	return []Fragment{{file: "etc/buildkit/buildkitd.toml", text: b.String()}}, nil
 }
 
-// renderK3s returns registries.yaml, from which K3s generates hosts.toml files. Setup.Only needs a
-// second file, because it is a flag of K3s.
-func renderK3s(s Setup) ([]Fragment, error) {
-	const file = "etc/rancher/k3s/registries.yaml"
-	var mirrors, configs strings.Builder
-	for _, registry := range s.Registries {
-		fmt.Fprintf(&mirrors, "%s:\n  endpoint:\n", quoteString(registry))
-		for _, node := range s.Nodes {
-			fmt.Fprintf(&mirrors, "    - %s\n", quoteString(node.String()))
-		}
-	}
-	all := []Fragment{{file: file, parentKey: "mirrors", text: mirrors.String()}}
-	for _, node := range s.Nodes {
-		if s.CAFile != "" && node.Scheme == "https" {
-			fmt.Fprintf(&configs, "%s:\n  tls:\n    ca_file: %s\n", quoteString(node.Host), quoteString(s.CAFile))
-		}
-	}
-	if configs.Len() > 0 {
-		all = append(all, Fragment{file: file, parentKey: "configs", text: configs.String()})
-	}
-	if s.Only {
-		all = append(all, Fragment{file: "etc/rancher/k3s/config.yaml.d/flotilla.yaml", text: "disable-default-registry-endpoint: true\n"})
-	}
-	return all, nil
-}
-
 // renderTalosPatch returns a patch for the machine configuration, because Talos has no files to
 // edit.
 func renderTalosPatch(s Setup) ([]Fragment, error) {
@@ -232,15 +189,19 @@ func renderTalosPatch(s Setup) ([]Fragment, error) {
 		for _, node := range s.Nodes {
 			fmt.Fprintf(&b, "  - url: %s\n", quoteString(node.String()))
 		}
-		if s.Only {
+		if !s.hasFallback(registry) {
 			b.WriteString("skipFallback: true\n")
 		}
 		documents = append(documents, b.String())
 	}
 	for _, node := range s.Nodes {
-		if s.CAFile != "" && node.Scheme == "https" {
+		if s.Username != "" {
+			documents = append(documents, fmt.Sprintf("apiVersion: v1alpha1\nkind: RegistryAuthConfig\nname: %s\nusername: %s\npassword: %s\n",
+				quoteString(node.Host), quoteString(s.Username), quoteString(s.Password)))
+		}
+		if s.hasCA(node) {
 			documents = append(documents, fmt.Sprintf("apiVersion: v1alpha1\nkind: RegistryTLSConfig\nname: %s\nca: %s\n", quoteString(node.Host), quoteString(s.CAPEM)))
 		}
 	}
-	return []Fragment{{text: strings.Join(documents, "---\n")}}, nil
+	return []Fragment{{text: strings.Join(documents, "---\n"), isSecret: s.Username != ""}}, nil
 }

@@ -1,0 +1,147 @@
+package runtimeconfig
+
+import (
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2"
+)
+
+// defaultHostFolder holds the settings of all registries that have no folder of their own.
+const defaultHostFolder = "_default"
+
+// hostsFile returns the path of a registry's hosts.toml in a directory.
+func hostsFile(dir, registry string) string {
+	if registry == "*" {
+		registry = defaultHostFolder
+	}
+	return path.Join(dir, registry, "hosts.toml")
+}
+
+// renderHostsFiles returns one hosts.toml per registry. containerd tries the hosts in file order,
+// and then the server, which is the registry itself unless the file names another.
+func renderHostsFiles(dir string, s Setup) (all []Fragment) {
+	for _, registry := range s.Registries {
+		var b strings.Builder
+		old := s.inherited[registry]
+		if !s.hasFallback(registry) {
+			address, settings := s.hostEntry(registry, s.Nodes[len(s.Nodes)-1])
+			fmt.Fprintf(&b, "server = %s\n%s", address, settings)
+		} else if old.IsInsecure { // with http:// and a TLS setting, containerd tries HTTPS first
+			fmt.Fprintf(&b, "server = %s\nskip_verify = true\n", quoteString("http://"+registry))
+		}
+		for _, node := range s.Nodes {
+			address, settings := s.hostEntry(registry, node)
+			fmt.Fprintf(&b, "[host.%s]\n%s", address, indentLines(settings, 2))
+		}
+		for _, mirror := range old.Mirrors {
+			fmt.Fprintf(&b, "[host.%s]\n  capabilities = [\"pull\", \"resolve\"]\n", quoteString(mirror.Location))
+			if mirror.IsInsecure {
+				b.WriteString("  skip_verify = true\n")
+			}
+		}
+		all = append(all, Fragment{file: hostsFile(dir, registry), text: b.String(), isSecret: s.Username != ""})
+	}
+	return all
+}
+
+// hostEntry returns the quoted address of a node in a registry's hosts.toml, and its settings.
+func (s Setup) hostEntry(registry string, node *url.URL) (address, settings string) {
+	address = node.String()
+	switch {
+	case s.isTakenOver(registry):
+		// Without a list a host has every capability that this containerd knows, including push.
+		// The path names the registry, because containerd 1 does not name it in a push.
+		if folder := s.meshPath(registry); folder != "" {
+			address, settings = address+"/v2"+folder, "override_path = true\n"
+		}
+	case s.Referrers:
+		settings = `capabilities = ["pull", "resolve", "referrers"]` + "\n"
+	default:
+		settings = `capabilities = ["pull", "resolve"]` + "\n"
+	}
+	settings += `dial_timeout = "1s"` + "\n"
+	if s.hasCA(node) {
+		settings += "ca = " + quoteString(s.CAFile) + "\n"
+	}
+	if s.Username != "" { // an inline table, so that keys after the fragment do not become headers
+		settings += "header = { Authorization = " + quoteString("Basic "+s.basicCredentials()) + " }\n"
+	}
+	return quoteString(address), settings
+}
+
+// hostFolder is what others have put into a registry's folder.
+type hostFolder struct {
+	file            string         // path of its hosts.toml
+	settings        map[string]any // the content of that file
+	hasCertificates bool
+}
+
+func (f hostFolder) isUsed() bool { return len(f.settings) > 0 || f.hasCertificates }
+
+func (f hostFolder) hasMirrors() bool { return f.settings["host"] != nil }
+
+// hasServerSettings reports whether the folder changes how the registry itself is reached.
+func (f hostFolder) hasServerSettings() bool {
+	isServerKey := func(key string) bool { return key != "host" }
+	return slices.ContainsFunc(slices.Collect(maps.Keys(f.settings)), isServerKey) || len(f.settings) == 0 && f.hasCertificates
+}
+
+func (in *inspection) readHostFolder(dir, registry string) (f hostFolder) {
+	f.file = resolveHostFile(in.path(hostsFile(dir, registry)))
+	in.readSettings(f.file, toml.Unmarshal, &f.settings)
+	f.hasCertificates = findCertificateFile(filepath.Dir(f.file)) != ""
+	return f
+}
+
+// inspectHostsDir reports the effects of new files in a directory of hosts.toml files. containerd
+// reads one folder for a registry: its own if that exists, and otherwise the default one.
+func (in *inspection) inspectHostsDir(dir string) {
+	defaults := in.readHostFolder(dir, "*")
+	var withoutPushes []string
+	for _, registry := range in.Registries {
+		own := defaults
+		if registry != "*" {
+			own = in.readHostFolder(dir, registry)
+		}
+		switch {
+		case own.hasMirrors() && !in.hasFallback(registry):
+			in.warnf("%s names other hosts, which are still asked for images of %s that the mesh cannot serve", own.file, registry)
+		case own.isUsed() || !defaults.isUsed():
+		case defaults.hasServerSettings() && in.hasFallback(registry):
+			in.conflictf("%s says how registries are reached, and would no longer apply to %s: copy its files to %s first, or use --only",
+				filepath.Dir(defaults.file), registry, filepath.Dir(own.file))
+		default:
+			in.warnf("%s no longer applies to %s; to keep its hosts after the mesh, copy them to %s", defaults.file, registry, own.file)
+		}
+		if in.Only && !in.isTakenOver(registry) {
+			withoutPushes = append(withoutPushes, registry)
+		}
+	}
+	if len(withoutPushes) > 0 {
+		in.warnf("with --only, this client can no longer push to %s", strings.Join(withoutPushes, ", "))
+	}
+	if slices.Contains(in.Registries, "*") {
+		in.warnOfOtherHostFolders(dir)
+	}
+}
+
+// warnOfOtherHostFolders names the registries to which the default folder does not apply.
+func (in *inspection) warnOfOtherHostFolders(dir string) {
+	isOurs := map[string]bool{}
+	for _, registry := range in.Registries {
+		isOurs[filepath.Base(filepath.Dir(resolveHostFile(in.path(hostsFile(dir, registry)))))] = true
+	}
+	entries, _ := os.ReadDir(in.path(dir)) // the directory may not exist yet
+	for _, entry := range entries {
+		if name := entry.Name(); entry.IsDir() && !isOurs[name] && in.readHostFolder(dir, name).isUsed() {
+			in.warnf(`%s has settings of its own, so "*" does not apply there: to use the mesh, add that registry to --registry`, in.path(path.Join(dir, name)))
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package runtimeconfig
+
+import (
+	"fmt"
+	"maps"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const (
+	k3sRegistries = "etc/rancher/k3s/registries.yaml"
+	k3sConfig     = "etc/rancher/k3s/config.yaml"
+	k3sDropIn     = "etc/rancher/k3s/config.yaml.d/flotilla.yaml"
+)
+
+// renderK3s returns registries.yaml, from which K3s generates hosts.toml files. Setup.Only needs a
+// second file, because it is a flag of K3s.
+func renderK3s(s Setup) ([]Fragment, error) {
+	var mirrors, configs strings.Builder
+	for _, registry := range s.Registries {
+		fmt.Fprintf(&mirrors, "%s:\n  endpoint:\n", quoteString(registry))
+		for _, node := range s.Nodes {
+			fmt.Fprintf(&mirrors, "    - %s\n", quoteString(node.String()))
+		}
+	}
+	all := []Fragment{{file: k3sRegistries, parentKey: "mirrors", text: mirrors.String()}}
+	for _, node := range s.Nodes {
+		if s.hasCA(node) || s.Username != "" {
+			fmt.Fprintf(&configs, "%s:\n", quoteString(node.Host))
+		}
+		if s.Username != "" {
+			fmt.Fprintf(&configs, "  auth:\n    username: %s\n    password: %s\n", quoteString(s.Username), quoteString(s.Password))
+		}
+		if s.hasCA(node) {
+			fmt.Fprintf(&configs, "  tls:\n    ca_file: %s\n", quoteString(s.CAFile))
+		}
+	}
+	if configs.Len() > 0 {
+		all = append(all, Fragment{file: k3sRegistries, parentKey: "configs", text: configs.String(), isSecret: s.Username != ""})
+	}
+	if s.Only {
+		all = append(all, Fragment{file: k3sDropIn, text: "disable-default-registry-endpoint: true\n"})
+	}
+	return all, nil
+}
+
+// inspectK3s reports how the other entries of registries.yaml interact with the mesh's. K3s gives
+// every host in that file a folder of its own, to which "*" does not apply, and always keeps the
+// registry itself as an endpoint of a host under configs.
+func (in *inspection) inspectK3s() {
+	var old struct{ Mirrors, Configs map[string]any }
+	file := in.path(k3sRegistries)
+	in.readSettings(file, yaml.Unmarshal, &old)
+	mirrors, hasAll := slices.Sorted(maps.Keys(old.Mirrors)), slices.Contains(in.Registries, "*")
+	for _, host := range slices.Sorted(maps.Keys(old.Configs)) {
+		isNode := slices.ContainsFunc(in.Nodes, func(node *url.URL) bool { return node.Host == host })
+		switch isListed := slices.Contains(in.Registries, host); {
+		case isListed && in.Only:
+			in.conflictf("--only would not hold for %s, because K3s falls back to every registry under configs in %s: remove that entry", host, file)
+		case !isListed && hasAll && !isNode && !slices.Contains(mirrors, host):
+			in.warnf(`%s is under configs in %s, so "*" does not apply to it: to use the mesh, add it to --registry`, host, file)
+		}
+	}
+	switch others := strings.Join(mirrors, ", "); {
+	case others == "":
+	case hasAll:
+		in.warnf(`%s has other mirrors for %s, to which "*" does not apply`, file, others)
+	case slices.Contains(mirrors, "*"):
+		in.warnf(`the mirrors for "*" in %s no longer apply to %s`, file, strings.Join(in.Registries, ", "))
+	}
+	if in.Only && len(mirrors) > 0 {
+		in.warnf("--only also ends the fallback for the other mirrors in %s: %s", file, strings.Join(mirrors, ", "))
+	}
+	in.inspectK3sFlags()
+}
+
+// inspectK3sFlags reports the flags of K3s that defeat the fragments, or that these override.
+func (in *inspection) inspectK3sFlags() {
+	dropIns, _ := filepath.Glob(in.path(k3sConfig + ".d/*.y*ml"))
+	for _, file := range append([]string{in.path(k3sConfig)}, dropIns...) {
+		var flags map[string]any
+		in.readSettings(file, yaml.Unmarshal, &flags)
+		if other, ok := flags["private-registry"].(string); ok && other != "/"+k3sRegistries {
+			in.conflictf("%s makes K3s read %s instead of /%s: print the configuration without --write, and add it there", file, other, k3sRegistries)
+		}
+		if isOn, ok := flags["disable-default-registry-endpoint"].(bool); ok && !isOn && in.Only {
+			in.conflictf("%s sets disable-default-registry-endpoint to false, and --only to true: remove one of them", file)
+		}
+	}
+}
