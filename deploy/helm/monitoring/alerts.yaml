@@ -116,13 +116,62 @@ groups:
         annotations:
           summary: '{{ $value }} pinned blobs have been missing at their zone for two hours.'
           description: '"flotilla pin status" shows which pins are incomplete, why, and how long the rest takes.'
+      - alert: FlotillaPinsUnfulfilled
+        expr: max by (job) (flotilla_pins_incomplete) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} pins have matched no image, or lacked images of their upstream, for two hours.'
+          description: '"flotilla pin status" shows which pins are incomplete, and why.'
       - alert: FlotillaSyncBehind
-        expr: time() - max by (job, sync) (flotilla_sync_last_success_timestamp_seconds) > 86400
+        # The second term finds a sync that has never succeeded. The third is for nodes of an earlier
+        # release, which do not export flotilla_sync_behind.
+        expr: |
+          max by (job, sync) (flotilla_sync_behind) == 1
+            or (time() - max by (job, sync) (flotilla_sync_added_timestamp_seconds) > 86400
+              unless max by (job, sync) (flotilla_sync_last_success_timestamp_seconds))
+            or ((max by (job, sync) (flotilla_sync_failed_tags) > 0 or time() - max by (job, sync) (flotilla_sync_last_success_timestamp_seconds) > 86400)
+              unless max by (job, sync) (flotilla_sync_behind))
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The sync of {{ $labels.sync }} was last complete {{ $value | humanizeDuration }} ago.
+          summary: The sync of {{ $labels.sync }} fails, is overdue, or has never been complete.
           description: '"flotilla sync status" shows which tags could not be copied, and why.'
+      - alert: FlotillaUpstreamLoginRefused
+        expr: max by (job, upstream) (flotilla_upstream_login_refused) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.upstream }} refuses the password of the mesh. New private images fail, and cached ones will.'
+          description: '"flotilla upstream list" shows the answer of the registry.'
+      - alert: FlotillaUpstreamAccessEnding
+        expr: max by (job, upstream) (flotilla_upstream_refused_repositories) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.upstream }} refuses {{ $value }} private repositories. After a day of that, the mesh refuses its copies too.'
+          description: '"flotilla status" shows since when.'
+      - alert: FlotillaUpstreamSecretUnreadable
+        expr: max by (job, upstream) (flotilla_upstream_secret_unreadable) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The mesh cannot decrypt its password or client key for {{ $labels.upstream }}, so it fetches nothing from there.
+          description: '"flotilla upstream list" says what to enter again.'
+      - alert: FlotillaUpstreamNeedsLogin
+        expr: max by (job, upstream) (flotilla_upstream_anonymous_denied) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Clients without a login cannot pull images of {{ $labels.upstream }}, so they bypass the mesh or fail.
+          description: '"flotilla status" shows the pattern that the access policy lacks.'
+      - alert: FlotillaUpstreamCertificateExpires
+        expr: min by (job, upstream) (flotilla_upstream_client_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The client certificate for {{ $labels.upstream }} expires in {{ $value | humanizeDuration }}.
+          description: '"flotilla status" shows the date.'
       - alert: FlotillaDiskDamage
         expr: increase(flotilla_blobs_bad_total[1d]) + increase(flotilla_blobs_unreadable_total[1d]) > 0
         labels: {severity: warning}

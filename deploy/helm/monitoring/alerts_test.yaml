@@ -160,7 +160,8 @@ tests:
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
-        exp_samples: []
+        exp_samples:
+          - {labels: '{alertname="FlotillaNodeCutOff"}', value: 1}
   - name: a node never finishes its count
     interval: 1m
     input_series:
@@ -182,6 +183,116 @@ tests:
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
+  - name: a sync fails from its first run on
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_sync_behind{job="m", instance="a", sync="hub/app"}', values: '1x90'}
+      - {series: 'flotilla_sync_failed_tags{job="m", instance="a", sync="hub/app"}', values: '3x90'}
+      - {series: 'flotilla_sync_added_timestamp_seconds{job="m", instance="a", sync="hub/app"}', values: '0x90'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
+  - name: the first run of a sync has not ended after a day
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_sync_behind{job="m", instance="a", sync="hub/app"}', values: '0x90'}
+      - {series: 'flotilla_sync_failed_tags{job="m", instance="a", sync="hub/app"}', values: '0x90'}
+      - {series: 'flotilla_sync_added_timestamp_seconds{job="m", instance="a", sync="hub/app"}', values: '-90000x90'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
+  - name: a sync has never succeeded, on nodes of an earlier release
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_sync_failed_tags{job="m", instance="a", sync="hub/app"}', values: '3x90'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
+  - name: a weekly sync is on time, and a new one is still copying
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_sync_behind{job="m", instance="a", sync="hub/app"}', values: '0x90'}
+      - {series: 'flotilla_sync_added_timestamp_seconds{job="m", instance="a", sync="hub/app"}', values: '-900000x90'}
+      - {series: 'flotilla_sync_last_success_timestamp_seconds{job="m", instance="a", sync="hub/app"}', values: '-400000x90'}
+      - {series: 'flotilla_sync_behind{job="m", instance="a", sync="hub/new"}', values: '0x90'}
+      - {series: 'flotilla_sync_added_timestamp_seconds{job="m", instance="a", sync="hub/new"}', values: '0x90'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples: []
+  - name: a pin matches no image, as all nodes know
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_pins_incomplete{job="m", instance="a"}', values: '1x240'}
+      - {series: 'flotilla_pins_incomplete{job="m", instance="b"}', values: '1x240'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - {labels: '{alertname="FlotillaPinsUnfulfilled"}', value: 1}
+  - name: the password of an upstream has expired, which only its coordinator sees
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_upstream_login_refused{job="m", instance="a", upstream="docker.io"}', values: '1x240'}
+      - {series: 'flotilla_upstream_login_refused{job="m", instance="b", upstream="docker.io"}', values: '0x240'}
+      - {series: 'flotilla_upstream_refused_repositories{job="m", instance="a", upstream="docker.io"}', values: '2x240'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="FlotillaUpstreamLoginRefused"}', value: 1}
+          - {labels: '{alertname="FlotillaUpstreamAccessEnding"}', value: 1}
+  - name: the settings of an upstream do not work
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_upstream_secret_unreadable{job="m", instance="a", upstream="docker.io"}', values: '1x240'}
+      - {series: 'flotilla_upstream_anonymous_denied{job="m", instance="a", upstream="docker.io"}', values: '1x240'}
+      - {series: 'flotilla_upstream_anonymous_denied{job="m", instance="b", upstream="docker.io"}', values: '1x240'}
+      - {series: 'flotilla_upstream_client_certificate_expiry_timestamp_seconds{job="m", instance="a", upstream="docker.io"}', values: '600000x240'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="FlotillaUpstreamSecretUnreadable"}', value: 1}
+          - {labels: '{alertname="FlotillaUpstreamNeedsLogin"}', value: 1}
+          - {labels: '{alertname="FlotillaUpstreamCertificateExpires"}', value: 1}
+  - name: an upstream is healthy after a short refusal
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_upstream_login_refused{job="m", instance="a", upstream="docker.io"}', values: '0x110 1x5 0x125'}
+      - {series: 'flotilla_upstream_refused_repositories{job="m", instance="a", upstream="docker.io"}', values: '0x240'}
+      - {series: 'flotilla_upstream_secret_unreadable{job="m", instance="a", upstream="docker.io"}', values: '0x240'}
+      - {series: 'flotilla_upstream_anonymous_denied{job="m", instance="a", upstream="docker.io"}', values: '0x240'}
+      - {series: 'flotilla_upstream_client_certificate_expiry_timestamp_seconds{job="m", instance="a", upstream="docker.io"}', values: '7776000x240'}
+      - {series: 'flotilla_pins_incomplete{job="m", instance="a"}', values: '0x240'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 115m
+        exp_samples: []
+  - name: clients ask for a repository that the upstream denies
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
+      - {series: 'flotilla_http_requests_total{job="m", instance="a", route="manifest", status="200"}', values: '0+5x60'}
+      - {series: 'flotilla_http_requests_total{job="m", instance="a", route="manifest", status="403"}', values: '0+5x60'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
   - name: one request in twenty fails
     interval: 1m
     input_series:
