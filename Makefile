@@ -107,6 +107,7 @@ bench: ## measure every workload beside the reference registry, or beside the co
 	@$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh)
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
+	@go test -run '^$$' -bench BenchmarkSmallImageBesideLargeDownloads -benchtime 10x ./node
 	@deploy/test/mirrorbench.sh
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)

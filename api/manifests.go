@@ -36,6 +36,12 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 		if warning != "" {
 			addWarningHeader(w, warning)
 		}
+		if unstored, ok := s.Mirror.(unstoredManifests); ok {
+			if mediaType, body, ok := unstored.UnstoredManifest(repo, d); ok {
+				w.Header().Set("Content-Type", mediaType)
+				return serveBytes(w, r, d, body)
+			}
+		}
 		ref = oci.Reference{Digest: d}
 	}
 	m, err := s.Catalog.Manifest(r.Context(), repo, ref)

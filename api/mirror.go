@@ -48,6 +48,12 @@ type Mirror interface {
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
 }
 
+// unstoredManifests is an optional interface of Mirror. It supplies a manifest that Mirror.Manifest has
+// resolved but could not store, as when the mesh has no quorum.
+type unstoredManifests interface {
+	UnstoredManifest(repo string, d digest.Digest) (mediaType string, body []byte, ok bool)
+}
+
 // noMirror is the Mirror of a registry without upstreams.
 type noMirror struct{ Mirror }
 

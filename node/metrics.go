@@ -227,6 +227,17 @@ func (p *componentCollector) collectUpstreams(ch chan<- prometheus.Metric) {
 			emit("bytes_total", "Bytes of manifests and blobs that this node fetched from the upstream, for all nodes.", n, c.Host, cause)
 		}
 	}
+	gauge := func(name, help string, v int, host string) {
+		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_upstream_"+name, help, []string{"upstream"}, nil), prometheus.GaugeValue, float64(v), host)
+	}
+	for _, s := range p.n.mirror.AccountStates() {
+		isLoginRefused := 0
+		if s.IsLoginRefused {
+			isLoginRefused = 1
+		}
+		gauge("login_refused", "1 if the upstream refuses the mesh's password to this node, as when it has expired.", isLoginRefused, s.Host)
+		gauge("refused_repositories", "Private repositories that the upstream refuses the mesh's account. After a day, their copies are refused too.", s.RefusedRepositories, s.Host)
+	}
 }
 
 // collectReplication exports the results of this node's reconcile passes and scrubs. Each blob of

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -48,6 +49,7 @@ func TestMirrorHabits(t *testing.T) {
 			s := c.outside(0, registrytest.Plain)
 			small, hold := s.Image("small", "amd64", []int{10 << 10}, "v"), make(chan struct{})
 			var downloads sync.WaitGroup
+			var ended atomic.Int32
 			defer downloads.Wait()
 			defer close(hold)
 			const running = 4 // the limit for blobs of this size
@@ -58,7 +60,10 @@ func TestMirrorHabits(t *testing.T) {
 				m.SchemaVersion = 2
 				body, _ := json.Marshal(m)
 				image := s.Manifest("large", oci.TypeImage, body)
-				downloads.Go(func() { _ = c.pullManifest(0, asNamed(s.Host, "large"), image.Digest) })
+				downloads.Go(func() {
+					_ = c.pullManifest(0, asNamed(s.Host, "large"), image.Digest)
+					ended.Add(1)
+				})
 			}
 			awaitRequests(s, "GET manifests", 10)
 			c.await("stalled downloads", func() error {
@@ -67,9 +72,12 @@ func TestMirrorHabits(t *testing.T) {
 				}
 				return nil
 			})
-			began := time.Now()
+			// The order shows that the small image waits for none of them, however busy the machine is.
+			// BenchmarkSmallImageBesideLargeDownloads checks the time.
 			mustPull(s, "small", "v", small)
-			t.Log("the small image took", time.Since(began))
+			if n := ended.Load(); n > 0 {
+				t.Errorf("the small image arrived only after %d large downloads had ended", n)
+			}
 		},
 		"a slow check of one tag": func() {
 			s := c.outside(0, registrytest.Plain, checkAlways, func(u *Upstream) { u.Host = "slow--one.example" })

@@ -273,13 +273,17 @@ func (m *mirrorModel) settleAndCheck() {
 }
 
 // checkTagsCurrent requests each tag that the mesh has at an older image, which starts its move,
-// and each pinned tag that was deleted.
+// and each pinned tag that was deleted. A tag that is only cached moves once its image is pulled.
 func (m *mirrorModel) checkTagsCurrent(context.Context) (failed error) {
 	for _, tag := range m.tags {
 		err := m.tagged(tag.repo, tag.name, tag.current.digest)
 		isMissing := errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 		if err != nil && (!isMissing || tag.wasDeleted && m.isPinned(tag, true)) {
-			_, _ = m.try(0, http.MethodHead, asNamed(m.upstream.Host, tag.maker.name)("/manifests/"+tag.name), nil)
+			path := asNamed(m.upstream.Host, tag.maker.name)
+			_, _ = m.try(0, http.MethodHead, path("/manifests/"+tag.name), nil)
+			if !m.isPinned(tag, true) && !m.isSyncedTag(tag) {
+				_ = m.pullManifest(0, path, tag.current.platforms[0]) // repeated until the tag has moved
+			}
 			failed = err
 		}
 	}

@@ -30,6 +30,7 @@ func (n *Node) healthChecks() []healthCheck {
 		}},
 		{"no other member answers", "other members answer again", n.isolationProblem},
 		{"the metadata cannot be written", "the problem of the metadata has ended", n.metadataDiskProblem},
+		{"an upstream refuses the mesh's account", "the upstreams accept the mesh's accounts again", func() string { return n.mirror.AccountProblem() }},
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -40,7 +42,11 @@ func (n *Node) openMirror() *mirror.Mirror {
 		AdviseOnUpstream:   n.upstreamAccessAdvice,
 		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
 		Linking:            n.catalog.Linking,
-		ProvenanceDir:      n.dataDir.path("provenance"),
+		Locate: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool) {
+			found, err := n.blobs.Where(ctx, ds)
+			return found.Holders, err == nil && len(found.Silent) == 0
+		},
+		ProvenanceDir: n.dataDir.path("provenance"),
 	})
 }
 

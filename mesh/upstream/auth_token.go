@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -58,6 +59,7 @@ type repoAuth struct {
 	// that lists and pulls do not replace each other's token.
 	needsMetadata bool
 	redirect      redirectToken
+	isPublic      bool // this client, as a Config.Anonymous, has read the repository
 }
 
 // authCache stores a repoAuth for each repository. The key is never the scope in the challenge,
@@ -107,7 +109,10 @@ func (r *Registry) Token(ctx context.Context, repository, refused string) (Token
 	token, err := r.renewToken(ctx, repository, refused)
 	if err == nil && refused != "" && token.Value == refused {
 		// This call shared a renewal with a caller that did not know about the refusal.
-		return r.renewToken(ctx, repository, refused)
+		token, err = r.renewToken(ctx, repository, refused)
+	}
+	if err != nil {
+		r.recordLogin(err)
 	}
 	return token, err
 }
@@ -181,7 +186,7 @@ func (r *Registry) credentialsError(err error) error {
 	if errors.Is(err, errAccountRequired) || errors.Is(err, errPasswordRefused) {
 		return oci.ErrDenied.Because("%s requires another account", r.cfg.Host).Wrap(err)
 	}
-	return oci.ErrUnavailable.Because("the credential helper for %s fails", r.cfg.Host).Wrap(err)
+	return oci.ErrUnavailable.Because("the credential helper for %s fails", r.cfg.Host).Wrap(fmt.Errorf("%w: %w", errHelperFailed, err))
 }
 
 // probeChallenge makes the registry send its challenge, with a request that does not count as a
@@ -287,8 +292,8 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 // tokenServerError converts a token server's response that is not 200 into an error.
 func (r *Registry) tokenServerError(resp *http.Response) error {
 	_, _, hasPassword := resp.Request.BasicAuth()
-	a := &statusError{status: resp.StatusCode, isTokenServer: true, retryAt: parseRetryAfter(resp.Header, time.Now())}
-	a.isLoginRefused = a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
+	a := &statusError{status: resp.StatusCode, isTokenServer: true, isRefusal: isRefusalResponse(resp), retryAt: parseRetryAfter(resp.Header, time.Now())}
+	a.isLoginRefused = a.isRefusal && a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
 	switch {
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return oci.ErrTooManyRequests.Because("the token server of %s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)

@@ -10,6 +10,7 @@
 //	auth_token.go        obtaining and caching a token for each repository
 //	auth_challenge.go    parsing WWW-Authenticate
 //	auth_redirect.go     anonymous tokens for a registry to which requests are redirected
+//	auth_anonymous.go    what counts as a refusal, and repeating a request without the account
 //	auth_credentials.go  passwords and Docker credential helpers
 //	ratelimit.go         remaining pulls and Retry-After
 //	ratelimit_retry.go   back-off and retries after a 429

@@ -22,6 +22,7 @@ type statusError struct {
 	message        string
 	isLoginRefused bool // the token server refused the password
 	isTokenServer  bool
+	isRefusal      bool // see IsRefusal
 	isOtherHost    bool // the response came from a host to which the registry had referred
 	isWebPage      bool // see errWebPage
 	isMeshVerdict  bool // an upstream mesh cannot serve this name, which says nothing about its others
@@ -103,7 +104,7 @@ func IsRefusedLogin(err error) bool {
 // IsRepositoryDenied reports whether the registry or its token server denied a repository although it
 // did not refuse the credentials. Many registries answer so for a repository that does not exist.
 func IsRepositoryDenied(err error) bool {
-	return errors.Is(err, oci.ErrDenied) && statusCode(err) != 0 && !IsRefusedLogin(err)
+	return IsRefusal(err) && !IsRefusedLogin(err)
 }
 
 // statusCode returns the HTTP status of the response behind err, or 0.
@@ -125,6 +126,7 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
 	remaining, _, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))
 	a.isOtherHost, a.isMeshVerdict, a.isPullLimit = !isRegistry, isRegistry && isMeshVerdict(resp), hasLimit && remaining == 0 && a.retryAt.IsZero()
+	a.isRefusal = isRegistry && isRefusalResponse(resp)
 	a.isWebPage = a.status/100 == 4 && a.status != http.StatusRequestTimeout && r.isFromWebHost(resp)
 	switch {
 	case a.status == http.StatusNotFound:

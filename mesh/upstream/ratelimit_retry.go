@@ -25,8 +25,8 @@ func WithRateLimitRetries(ctx context.Context, window time.Duration) context.Con
 	return context.WithValue(ctx, retryWindowKey{}, window)
 }
 
-// do is doWithAuth, with the back-off and the retries after a 429.
-func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
+// doWithRateLimitRetries is doWithAuth, with the back-off and the retries after a 429.
+func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http.Response, error) {
 	window, _ := ctx.Value(retryWindowKey{}).(time.Duration)
 	deadline, class := time.Now().Add(window), q.method+" "+q.kind
 	for {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -47,6 +48,9 @@ type Config struct {
 
 	// Tokens supplies the tokens. If it is nil, the client logs in by itself.
 	Tokens Tokens
+	// Anonymous is optional. It is a client of the same registry without an account, which repeats the
+	// requests for which IsAccountFailure holds. The caller closes it.
+	Anonymous *Registry
 }
 
 // Registry is a client of one registry. It is safe for concurrent use and stores nothing on disk. It
@@ -66,6 +70,8 @@ type Registry struct {
 	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots chan struct{}
 
 	refusesBlobHead atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
+
+	loginRefusedAt atomic.Pointer[time.Time] // see LoginRefusedAt
 
 	credentials *credentialSource
 	authCache   authCache

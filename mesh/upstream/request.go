@@ -136,7 +136,7 @@ func (r *Registry) needsNewToken(resp *http.Response, token Token) bool {
 	case http.StatusUnauthorized:
 		return true
 	case http.StatusForbidden, http.StatusBadRequest:
-		return strings.HasPrefix(token.Value, "Basic ") && (r.cfg.Helper != "" || r.cfg.Tokens != nil)
+		return !isHTML(resp) && strings.HasPrefix(token.Value, "Basic ") && (r.cfg.Helper != "" || r.cfg.Tokens != nil)
 	}
 	return false
 }
@@ -145,7 +145,7 @@ func (r *Registry) needsNewToken(resp *http.Response, token Token) bool {
 // ECR answers 403 both for that and for a repository that the account may not read. Only an expired
 // password is also refused at /v2/.
 func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token Token) bool {
-	if !errors.Is(failure, oci.ErrDenied) || !strings.HasPrefix(token.Value, "Basic ") {
+	if !IsRefusal(failure) || !strings.HasPrefix(token.Value, "Basic ") {
 		return false
 	}
 	u := *r.base
@@ -155,7 +155,7 @@ func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token T
 		return false
 	}
 	drainAndClose(resp)
-	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
+	return isRefusalResponse(resp)
 }
 
 // sendWithRedirects sends one request and follows its redirects. The credentials follow only

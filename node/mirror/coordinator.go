@@ -20,7 +20,7 @@ import (
 )
 
 // lookupRequest is a request to an upstream's coordinator. By default it resolves a tag, or fetches
-// a manifest by digest. Blob, List, Token and Moves select other lookups.
+// a manifest by digest. Blob, List, Token, Moves and Pulled select other lookups.
 type lookupRequest struct {
 	Repo      string `json:"repo"`      // repository name in this mesh
 	Name      string `json:"name"`      // repository name at the upstream
@@ -32,7 +32,7 @@ type lookupRequest struct {
 	// request is an access check.
 	Have      digest.Digest `json:"have,omitempty"`
 	Confirmed time.Time     `json:"confirmed,omitzero"`
-	Denied    time.Time     `json:"denied,omitzero"` // when the upstream began to refuse the account, as far as the sender knows
+	Denied    time.Time     `json:"denied,omitzero"` // now, less the time for which the upstream has refused the account
 
 	List string `json:"list,omitempty"` // listTags, or listReferrers for the referrers of Reference
 	// Listed is set if the mesh has its own list to fall back on, so that the coordinator need not
@@ -48,6 +48,14 @@ type lookupRequest struct {
 	// Nodes below feature level 7 do not know it.
 	Moves bool `json:"moves,omitempty"`
 
+	// Pulled reports what a client has done with the image Reference; see completion.go.
+	Pulled pullEvent `json:"pulled,omitempty"`
+
+	// AcceptsManifest is set if the sender can serve lookupResult.Manifest. IsCutOff asks for it even if
+	// it is stored, because the sender's replica cannot catch up.
+	AcceptsManifest bool `json:"acceptsManifest,omitempty"`
+	IsCutOff        bool `json:"cutOff,omitempty"`
+
 	Cause  string   `json:"cause,omitempty"`  // CauseKeep or CauseSync; empty if a client is waiting
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
 }
@@ -62,7 +70,12 @@ type lookupResult struct {
 	Warning   string        `json:"warning,omitempty"`
 	Confirmed time.Time     `json:"confirmed,omitzero"`
 	Good      time.Duration `json:"good,omitempty"` // how long the sender may cache the result
-	Denied    time.Time     `json:"denied,omitzero"`
+
+	// RefusedFor is how long the upstream has refused the account. Denied is now less that time.
+	RefusedFor time.Duration `json:"refusedFor,omitempty"`
+	Denied     time.Time     `json:"denied,omitzero"`
+
+	Manifest *rawManifest `json:"manifest,omitempty"` // set if the sender's replica cannot get it
 
 	// Silent is set if the upstream does not respond to this coordinator. It is how long the sender
 	// should prefer other nodes.
@@ -94,17 +107,29 @@ type upstreamClient struct {
 	u        *upstreamConfig
 	registry *upstream.Registry // logs in with the account; used by the coordinator
 	storage  *upstream.Registry // downloads blobs with tokens from the coordinator
+	// anonymous repeats the requests of both when the account fails; nil if there is no account.
+	anonymous *upstream.Registry
 
 	// lookups lets concurrent identical lookups share one request.
 	lookups       flightGroup[lookupResult]
 	confirmedTags ttlCache[reference, confirmation]
 	lists         ttlCache[reference, cachedList]
 	// failures caches 404s, and failures that affect a single key.
-	failures      ttlCache[reference, error]
-	deniedSince   ttlCache[string, time.Time] // when the upstream began to refuse the account, by repository
-	accessResults ttlCache[string, error]     // result of the last access check, by repository
-	untagged      untaggedCount
-	moves         tagMoveState
+	failures ttlCache[reference, error]
+	untagged untaggedCount
+	moves    tagMoveState
+
+	refusalsMu   sync.Mutex                   // held from reading a refusal until it is replaced
+	refusals     ttlCache[string, refusal]    // by repository; private ones only
+	accessChecks ttlCache[string, struct{}]   // repositories whose access was checked recently
+	visibilities ttlCache[string, visibility] // by repository
+
+	completions     taskSet                         // background downloads for pulled images and lagging tags
+	completedImages ttlCache[reference, struct{}]   // reports of pulls that were handled recently
+	failingImages   ttlCache[reference, struct{}]   // manifests of which a part could not be downloaded
+	laggingTags     ttlCache[reference, []string]   // cached tags, by the manifest that they will move to
+	plannedMoves    ttlCache[pendingMove, struct{}] // moves that were recently found to be too early
+	deferredStores  taskSet                         // manifests and tags that wait for a quorum
 
 	mu           sync.Mutex // guards the fields below
 	backoff      time.Duration
@@ -140,14 +165,31 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 	switch {
 	case err != nil:
 		return lookupResult{}, err
+	case ref.Digest != "" && q.Pulled != "":
+		o.handlePull(ctx, q, ref.Digest)
+		return lookupResult{Digest: ref.Digest}, nil
 	case ref.Digest != "" && q.Have != "":
 		return o.lookupAccess(ctx, q)
 	case q.Blob:
 		return o.lookupBlob(ctx, q, ref.Digest)
-	case ref.Digest != "":
-		return o.lookupManifest(ctx, q, ref.Digest)
 	}
-	return o.lookupTag(ctx, q)
+	var f lookupResult
+	if ref.Digest != "" {
+		f, err = o.lookupManifest(ctx, q, ref.Digest)
+	} else {
+		f, err = o.lookupTag(ctx, q)
+	}
+	if err != nil {
+		return f, err
+	}
+	if f.Warning == "" {
+		var wait time.Duration
+		if f.Fetched && q.Have == "" { // the first pull may be the only one that the account is allowed
+			wait = staleTimeout
+		}
+		o.learnVisibility(ctx, q.Repo, q.Name, f.Digest, wait)
+	}
+	return o.attachManifest(ctx, q, f)
 }
 
 // lookupTag resolves a tag at the upstream. If the mesh has a copy, it waits at most staleTimeout.
@@ -155,26 +197,26 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := o.confirmedTags.get(key)
-	if left := last.ttl - time.Since(last.at); left > 0 && o.m.hasManifest(q.Repo, last.digest) {
+	if left := last.ttl - time.Since(last.at); left > 0 && o.m.canServeManifest(q.Repo, last.digest) {
 		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
 	f, err := o.withStaleTimeout(ctx, q, func(ctx context.Context) (lookupResult, error) {
 		return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	})
 	if err == nil {
-		o.deniedSince.remove(q.Repo)
 		return f, nil
 	}
 	if q.Have == "" {
 		return lookupResult{}, clientError(o.u, err)
 	}
-	if o.trackRevocation(q.Repo, err) {
+	if o.isRevoked(q.Repo) {
 		return lookupResult{}, o.revokedError()
 	}
-	if last.digest != q.Have || last.at.Before(q.Confirmed) {
-		last.at = q.Confirmed
+	isAboutToMove := o.isAboutToMove(ctx, pendingMove{key, last.digest}, q.Have)
+	if !isAboutToMove && (last.digest != q.Have || last.at.Before(q.Confirmed)) {
+		last.digest, last.at = q.Have, q.Confirmed
 	}
-	return lookupResult{Digest: q.Have, Warning: staleWarning(o.u, err, last.at), Confirmed: last.at, Good: o.staleResultTTL()}, nil
+	return lookupResult{Digest: last.digest, Warning: staleWarning(o.u, err, last.at), Confirmed: last.at, Good: o.staleResultTTL()}, nil
 }
 
 // withStaleTimeout calls lookup. If the mesh has a copy to fall back on, it waits at most
@@ -202,27 +244,61 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if err := o.cachedFailure(ctx, key); err != nil {
 		return f, err
 	}
-	stored, _ := o.m.storedTagDigest(ctx, key) // an error is harmless: the tag is read again before it moves
+	stored, hasQuorum := o.readTagToMove(ctx, q)
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
-	if o.recordResult(err); err != nil {
+	o.recordResult(err)
+	o.trackRefusal(q.Repo, err)
+	if stored != "" {
+		o.m.trackDeletion(ctx, key, err)
+	}
+	if err != nil {
 		return f, o.cacheFailure(ctx, key, err)
 	}
-	isMoveDeferred := false
+	lag := lagNone
 	if stored != head.Digest {
-		if f.Fetched, isMoveDeferred, err = o.moveOrDeferTag(ctx, q, stored, head.Digest); err != nil {
+		if f.Fetched, lag, err = o.followTag(ctx, q, stored, head.Digest, hasQuorum); err != nil {
 			return f, err
 		}
 	}
+	// A lagging tag is checked again soon: if the upstream fails, clients need the old, complete image.
 	f.Digest, f.Confirmed, f.Good = head.Digest, now, o.u.CheckAfter
-	if isMoveDeferred { // check again soon: if the upstream fails, clients need the old, complete image
+	switch lag {
+	case lagUntilCopied, lagUntilQuorum:
 		f.Good = min(f.Good, o.m.Pause)
+	case lagUntilPulled: // nothing may be downloading the new image
+		f.Good = 0
+	case lagNone:
+	}
+	if lag != lagNone && stored != "" && q.Cause == "" {
+		if err = o.checkDownloadable(ctx, q.Repo, f.Digest); err != nil {
+			f.Good = 0
+		}
 	}
 	o.cacheTagAnswer(key, confirmation{f.Digest, now, f.Good})
-	if isMoveDeferred {
+	switch lag {
+	case lagUntilCopied:
 		o.startPendingMove(ctx, q, f.Digest)
+	case lagUntilQuorum:
+		o.storeLater(ctx, q)
+	case lagUntilPulled:
+		o.startCatchUp(ctx, pendingMove{key, f.Digest}, q.Name)
+	case lagNone:
 	}
-	return f, nil
+	return f, err
+}
+
+// followTag is moveOrDeferTag, but passes the manifest through if the mesh cannot write.
+func (o *upstreamClient) followTag(ctx context.Context, q lookupRequest, from, to digest.Digest, hasQuorum bool) (fetched bool, lag tagLag, err error) {
+	if !hasQuorum {
+		fetched, err = o.loadIntoMemory(ctx, q, to)
+		return fetched, lagUntilQuorum, err
+	}
+	fetched, lag, err = o.moveOrDeferTag(ctx, q, from, to)
+	if cannotWrite(err) && o.m.canServeManifest(q.Repo, to) {
+		return fetched, lagUntilQuorum, nil
+	}
+	return fetched, lag, err
 }
 
 // scopedKey returns the key under which the upstream's response to the request in ctx may be
@@ -268,12 +344,12 @@ func (o *upstreamClient) fetchAndStoreManifest(ctx context.Context, q lookupRequ
 	if err != nil {
 		return fetched, err
 	}
-	return fetched, o.m.storeManifest(ctx, metadata.Put{Repo: q.Repo, Manifest: parsed, Body: body})
+	return fetched, o.storeOrKeep(ctx, q.Repo, parsed, body)
 }
 
 // loadManifest returns a manifest from the mesh, or else downloads it from the upstream.
 func (o *upstreamClient) loadManifest(ctx context.Context, q lookupRequest, d digest.Digest) (parsed oci.Manifest, body []byte, fetched bool, err error) {
-	parsed, body, err = o.m.readManifest(ctx, q.Repo, d)
+	parsed, body, err = o.m.readManifestOrMemory(ctx, q.Repo, d)
 	if fetched = err != nil; fetched {
 		parsed, body, err = o.registry.Manifest(ctx, q.Name, d.String())
 		o.recordResult(err)
@@ -291,25 +367,44 @@ func (o *upstreamClient) lookupManifest(ctx context.Context, q lookupRequest, d 
 	if err == nil && !known.Stale {
 		return lookupResult{Digest: d}, nil
 	}
+	hasQuorum := !isUnavailable(err)
 	isUntagged, err := o.admitManifest(ctx, q.Repo, d)
 	if err != nil {
 		return lookupResult{}, err
 	}
-	key := reference{q.Repo, q.Reference}
-	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
-		if err := o.cachedFailure(ctx, key); err != nil {
-			return f, err
-		}
-		f.Digest = d
-		if f.Fetched, err = o.fetchAndStoreManifest(ctx, q, d); err == nil && isUntagged {
-			o.untagged.add(1)
-		}
-		return f, o.cacheFailure(ctx, key, err)
-	})
+	f, err := o.fetchManifestOnce(ctx, q, d, hasQuorum, isUntagged)
 	if err != nil {
+		if ctx.Err() == nil && !isManifestUnknown(err) {
+			o.setImageFailing(q.Repo, d, true)
+		}
 		return lookupResult{}, clientError(o.u, err)
 	}
 	return f, nil
+}
+
+// fetchManifestOnce is fetchAndStoreManifest, shared by concurrent callers. It passes the manifest
+// through if the mesh cannot write.
+func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest, d digest.Digest, hasQuorum, isUntagged bool) (lookupResult, error) {
+	key := reference{q.Repo, q.Reference}
+	return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+		if err := o.cachedFailure(ctx, key); err != nil && !o.m.canServeManifest(q.Repo, d) {
+			return f, err
+		}
+		f.Digest = d
+		if hasQuorum {
+			f.Fetched, err = o.fetchAndStoreManifest(ctx, q, d)
+		} else {
+			f.Fetched, err = o.loadIntoMemory(ctx, q, d)
+		}
+		if err == nil && isUntagged {
+			o.untagged.add(1)
+		}
+		if _, _, isUnstored := o.m.UnstoredManifest(q.Repo, d); isUnstored {
+			o.storeLater(ctx, q)
+			return f, nil
+		}
+		return f, o.cacheFailure(ctx, key, err)
+	})
 }
 
 // lookupBlob asks the upstream with HEAD whether the repository has a blob, and for its size.
@@ -416,6 +511,10 @@ func (o *upstreamClient) staleResultTTL() time.Duration {
 func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 	why := u.Host + " cannot be reached"
 	switch {
+	case errors.Is(err, errNewImageFails):
+		why = "the tag's new image cannot be downloaded from " + u.Host
+	case errors.Is(err, errMeshFails):
+		why = "this node is disconnected from the mesh"
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):
 		why = u.Host + " no longer has this tag"
 	case errors.Is(err, oci.ErrDenied):

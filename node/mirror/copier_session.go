@@ -184,15 +184,21 @@ func (s *copySession) currentWait() (why string, isWaiting bool) {
 	return s.waitReason, s.waiting > 0
 }
 
-// waitForPullBudget waits while less than a tenth of the registry's pull limit is left, because
-// that part is reserved for clients. It refreshes the count with HEAD requests, which are free.
+// isPullBudgetReserved reports whether less than a tenth of the registry's pull limit is left. That
+// part is reserved for clients.
+func (o *upstreamClient) isPullBudgetReserved() bool {
+	b := o.registry.Budget()
+	return !b.Told.IsZero() && b.Remaining*10 < b.Limit && time.Since(b.Told) < cmp.Or(b.Window, defaultPullWindow)
+}
+
+// waitForPullBudget waits while isPullBudgetReserved holds. It refreshes the count with HEAD requests,
+// which are free.
 func (s *copySession) waitForPullBudget(ctx context.Context, upstreamRepo, reference string) error {
 	for {
-		b := s.client.registry.Budget()
-		isSpent := !b.Told.IsZero() && b.Remaining*10 < b.Limit && time.Since(b.Told) < cmp.Or(b.Window, defaultPullWindow)
-		if !isSpent {
+		if !s.client.isPullBudgetReserved() {
 			return nil
 		}
+		b := s.client.registry.Budget()
 		why := fmt.Sprintf("%s allows %d more pulls of %d: the last tenth is for clients", s.u.Host, b.Remaining, b.Limit)
 		if err := s.waitWithReason(ctx, pullLimitPollPauses*s.m.Pause, why); err != nil {
 			return err

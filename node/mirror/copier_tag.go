@@ -355,6 +355,7 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 		return parsed, nil, err
 	}
 	c.m.statsFor(c.u.Host).countReceived(c.rule.cause(), int64(len(body)), true)
+	c.client.learnVisibility(ctx, c.repo, c.upstreamRepo, d, staleTimeout)
 	return parsed, body, nil
 }
 

@@ -11,12 +11,17 @@
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_replicate.go  a background download with durable copies
+//	completion.go         fetching the layers of a pulled image that the client did not ask for
+//	passthrough.go        serving what the mesh cannot store, without a quorum or with full disks
+//	eviction.go           which cached blobs are evicted last
 //	throttle.go           background downloads yield to clients
 //	provenance*.go        which repositories may use a blob that the mesh has
 //	delta_bases.go        which delta bases an upstream may be offered
 //	peers.go              choosing the coordinator and fetcher, and requests to them
 //	failover.go           trying the next node when one fails
 //	revocation.go         refusing copies after the upstream has refused the account
+//	revocation_private.go which repositories are private at their upstream
+//	marks.go              stored sets of repositories and tags
 //	upstream_clients.go   this node's registry client for each upstream
 //	sync_settings.go      adding and removing syncs
 //	untagged.go           limits on content that is pulled by digest alone
@@ -30,6 +35,7 @@
 //	release.go            removes the provisional links that nothing requires any more
 //	release_graph.go      the manifests of a repository, and which blobs they require
 //	tag_move.go           a synced or pinned tag moves only when its new image is complete
+//	tag_cached.go         a cached tag moves once its new image has been pulled
 //	tag_platforms.go      which platforms of an index are complete
 //	sync_schedule.go      which node runs a sync, when, and its status
 //	sync_run.go           one run of a sync: repositories, tags and pruning

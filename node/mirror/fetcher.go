@@ -26,7 +26,7 @@ type fetchRequest struct {
 	// Resume is set if another node has begun the download, so that members may have a part of the
 	// blob.
 	Resume bool   `json:"resume,omitempty"`
-	Cause  string `json:"cause,omitempty"` // CauseKeep or CauseSync; empty if a client is waiting
+	Cause  string `json:"cause,omitempty"` // CauseKeep, CauseSync or causeCompletion; empty if a client is waiting
 	Loose  bool   `json:"loose,omitempty"` // no manifest in the mesh names the blob
 
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
@@ -78,6 +78,16 @@ func (s *progress) waitReadable(ctx context.Context) error {
 		return s.err
 	default:
 		return nil
+	}
+}
+
+// wait returns the result of the download.
+func (s *progress) wait(ctx context.Context) error {
+	select {
+	case <-s.done:
+		return s.err
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 
@@ -145,6 +155,21 @@ func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest,
 		j.finish(errStopping)
 	}
 	return j
+}
+
+// add registers a job that its caller runs and shares with nobody, until remove is called.
+func (w *jobGroup) add(j *fetchJob) (remove func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.byDigest == nil {
+		w.byDigest = map[digest.Digest][]*fetchJob{}
+	}
+	w.byDigest[j.Digest] = append(w.byDigest[j.Digest], j)
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.removeLocked(j)
+	}
 }
 
 // removeLocked removes a job from the group. The caller holds the lock.
@@ -279,7 +304,7 @@ func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHea
 		failed = finalError{oci.ErrUnavailable.Because("the download of the blob failed: try again")}
 	}
 	for {
-		j := m.localFetches.leastTried(d, tried)
+		j := cmp.Or(m.localFetches.leastTried(d, tried), m.streamedBlobs.leastTried(d, tried))
 		if j == nil {
 			return nil, 0, nil, failed
 		}
@@ -337,7 +362,10 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if err != nil {
 		return nil, 0, nil, err
 	}
-	stats, cause := m.statsFor(u.Host), cmp.Or(j.Cause, CausePull)
+	stats, cause := m.statsFor(u.Host), j.Cause
+	if cause == "" || cause == causeCompletion {
+		cause = CausePull
+	}
 	body, size, header, err := o.storage.Delta(upstream.WithRateLimitRetries(ctx, rateLimitWindow), j.Name, oci.Descriptor{Digest: j.Digest, Size: j.Size}, off, offer, func(skipped int64) {
 		j.restarts.Add(1)
 		stats.countReceived(cause, skipped, false)

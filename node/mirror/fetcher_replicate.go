@@ -32,14 +32,8 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 		defer release()
 		req := j.fetchRequest
 		req.Hold = false
-		f := m.startLocalFetch(ctx, req)
-		select {
-		case <-f.done:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-		if f.err != nil {
-			return f.err
+		if err := m.startLocalFetch(ctx, req).wait(ctx); err != nil {
+			return err
 		}
 	}
 	return m.blobs.Adopt(ctx, j.Digest)

@@ -87,6 +87,9 @@ type Config struct {
 	// Linking lists up to n repositories that link a blob, as metadata.Catalog.Linking does. It is
 	// optional, but without it only blobs that a manifest names are protected from upstreams.
 	Linking func(d digest.Digest, after string, n int) ([]string, error)
+	// Locate asks the members which of them hold each blob. isCertain is false if one did not answer. It
+	// is optional; without it, only this node's copies and linked blobs count as cached.
+	Locate func(ctx context.Context, ds []digest.Digest) (holders map[digest.Digest][]string, isCertain bool)
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
 	ProvenanceDir string
@@ -96,7 +99,7 @@ type Config struct {
 	// Failover is how long a client's lookup may move on to other nodes while the upstream does not
 	// respond. The default is 25 s.
 	Failover time.Duration
-	// Withdrawn is how long cached copies are still served after the upstream has begun to refuse
+	// Withdrawn is how long copies of a private repository are still served while the upstream refuses
 	// the mesh's account. The default is one day.
 	Withdrawn time.Duration
 	// Loose is the most untagged manifests that the mesh stores for one upstream. The default is
@@ -119,6 +122,7 @@ type Mirror struct {
 	requestedFetches  jobGroup // downloads that this node has requested from a fetcher
 	localFetches      jobGroup // downloads that this node runs as the fetcher
 	replications      jobGroup // Hold requests that this node runs
+	streamedBlobs     jobGroup // downloads that this node passes to a client without storing them
 	syncs             syncScheduler
 	backgroundLimiter *rate.Limiter // limits background downloads; nil for no limit
 
@@ -127,6 +131,15 @@ type Mirror struct {
 	noEgressNodes  ttlCache[string, struct{}]     // IDs of nodes that may not contact upstreams
 	unhealthyNodes ttlCache[reference, struct{}]  // pairs of upstream folder and node ID; these nodes are tried last as coordinator
 	accessStates   ttlCache[string, accessState]  // by repository, for upstreams with an account
+
+	privateRepos *markSet // repositories that only the upstream's account may read
+	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
+	markWrites   taskSet
+
+	servedManifests   ttlCache[reference, time.Time] // when this node last served each manifest
+	reportedPulls     ttlCache[reference, struct{}]  // pulls that the coordinator was told of recently
+	pullReports       taskSet
+	unstoredManifests ttlCache[reference, rawManifest] // see passthrough.go
 
 	untaggedBlobs  ttlCache[digest.Digest, struct{}] // downloaded blobs that no manifest names
 	abandonedBlobs ttlCache[digest.Digest, struct{}] // blobs on which every fetcher has given up
@@ -159,6 +172,7 @@ func New(cfg Config) *Mirror {
 	m.Loose, m.untaggedBlobs.maxEntries = cmp.Or(m.Loose, defaultMaxUntagged), maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
+	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
 	m.Catalog, m.links = guardedCatalog{cfg.Catalog, m}, newLinkCatalog(cfg.Catalog)
 	m.provenance.dir = cfg.ProvenanceDir
 	m.lifetime, m.cancel = context.WithCancel(context.Background())
@@ -194,11 +208,15 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	case !u.IsOnline() || m.hasManifest(repo, ref.Digest): // the caller reads the manifest from the catalog
 		err = m.checkNotRevoked(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest})
 	default:
-		f, err = m.askCoordinator(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String()})
+		f, err = m.askForManifest(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String()})
+		if isUnavailable(err) && m.canServeManifest(repo, ref.Digest) {
+			f, err = lookupResult{Digest: ref.Digest}, nil
+		}
 	}
 	if err != nil {
 		return "", "", err
 	}
+	m.servedManifests.put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
 	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
 	return f.Digest, f.Warning, nil
 }
@@ -214,20 +232,27 @@ type cachedTag struct {
 func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := m.tagCache.get(key)
-	if time.Now().Before(last.expires) && m.hasManifest(q.Repo, last.Digest) {
+	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
 	if !u.IsOnline() || err == nil && m.Immutable(q.Repo, q.Reference) {
 		return lookupResult{Digest: stored.Digest}, err
 	}
+	q.IsCutOff = stored.Degraded || isUnavailable(err)
 	if err == nil {
 		q.Have = stored.Digest
 	}
 	if last.Digest == q.Have {
 		q.Confirmed = last.Confirmed
 	}
-	f, err := m.askCoordinator(ctx, u, q)
+	f, err := m.askForManifest(ctx, u, q)
+	if err == nil && f.Warning == "" {
+		m.restoreAccess(q.Repo)
+	}
+	if _, _, isUnstored := m.UnstoredManifest(q.Repo, last.Digest); isUnstored && q.Have == "" {
+		q.Have, q.Confirmed = last.Digest, last.Confirmed // the tag was passed through
+	}
 	if q.Have != "" && errors.Is(err, oci.ErrUnavailable) {
 		f, err = lookupResult{Digest: q.Have, Warning: staleWarning(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}, nil
 	}
@@ -238,7 +263,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		return f, nil // the request's own header may have caused the warning; see scopedKey
 	}
 	cached := f
-	cached.Fetched = false
+	cached.Fetched, cached.Manifest = false, nil
 	m.tagCache.put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
 	return f, nil
 }
@@ -381,11 +406,10 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	if err != nil {
 		return nil, 0, err
 	}
-	wasReadable, fetched := false, false
+	var j *fetchJob
+	req, wasReadable, fetched := fetchRequest{Repo: repo, Name: name, Digest: d}, false, false
 	if u.IsOnline() && !m.Held(d) {
 		if err = oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err == nil {
-			var j *fetchJob
-			req := fetchRequest{Repo: repo, Name: name, Digest: d}
 			req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
 			if req.Loose {
 				m.untaggedBlobs.put(d, struct{}{}, untaggedBlobTTL)
@@ -397,7 +421,13 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			}
 		}
 	}
+	if u.IsOnline() {
+		m.reportPull(ctx, u, req, j)
+	}
 	f, size, openErr := m.blobs.Open(ctx, d)
+	if openErr != nil && m.mustStream(u, j, openErr) {
+		f, size, fetched, openErr = m.streamBlob(ctx, req)
+	}
 	if openErr == nil {
 		// Check again: Blob could not know whether another node had a copy.
 		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, !fetched); err != nil {

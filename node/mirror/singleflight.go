@@ -63,6 +63,35 @@ func (fs *flightGroup[T]) doWithin(ctx context.Context, m *Mirror, key reference
 	}
 }
 
+// maxTasks is the most tasks that one taskSet runs.
+const maxTasks = 1000
+
+// taskSet runs background work that nobody waits for, at most once for each key at a time. The zero
+// value is ready to use.
+type taskSet struct {
+	mu      sync.Mutex
+	running map[reference]bool
+}
+
+// start calls f in the background, unless a task with that key is running or the set is full. The work
+// must therefore be of a kind that a later request starts again.
+func (s *taskSet) start(ctx context.Context, m *Mirror, key reference, f func(context.Context)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running[key] || len(s.running) >= maxTasks {
+		return
+	}
+	if s.running == nil {
+		s.running = map[reference]bool{}
+	}
+	s.running[key] = m.goBackground(ctx, func(ctx context.Context) {
+		f(ctx)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.running, key)
+	})
+}
+
 var errStopping = oci.ErrUnavailable.Because("this node is stopping")
 
 // goBackground calls f in a goroutine whose context has the values of ctx, and ends only with Close.

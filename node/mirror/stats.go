@@ -136,17 +136,20 @@ type upstreamReport struct {
 	At        time.Time `json:"at,omitzero"`
 	PullsLeft *int64    `json:"pullsLeft,omitempty"`
 	Today     int64     `json:"today,omitempty"` // bytes downloaded today (UTC)
+	// IsLoginRefused is set if Answer is about the password. A fetcher's later success does not refute it.
+	IsLoginRefused bool `json:"loginRefused,omitempty"`
 }
 
 // localReports returns this node's report for each upstream, by folder.
 func (m *Mirror) localReports() map[string]upstreamReport {
 	all := map[string]upstreamReport{}
-	m.clients.mu.Lock()
-	defer m.clients.mu.Unlock()
-	for folder, o := range m.clients.byFolder {
-		r := o.statusReport()
-		r.Today = m.statsFor(o.u.Host).receivedToday()
-		all[folder] = r
+	for _, u := range m.upstreams.Current().All() {
+		var r upstreamReport
+		if o := m.clients.current(u); o != nil {
+			r = o.statusReport()
+		}
+		r.Today = m.statsFor(u.Host).receivedToday()
+		all[u.Folder] = r
 	}
 	return all
 }
@@ -159,6 +162,8 @@ func (o *upstreamClient) statusReport() (r upstreamReport) {
 	var known *oci.Error
 	switch {
 	case o.lastResultAt.IsZero():
+	case r.Reachable && o.isLoginRefused():
+		r.Answer, r.Reachable, r.IsLoginRefused = o.u.Host+" refuses the password; public images are fetched without it", false, true
 	case o.lastErr == nil:
 		r.Answer = "ok"
 	case errors.As(o.lastErr, &known):
@@ -217,11 +222,12 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 		if coordinators := m.rankCoordinators(u); len(coordinators) > 0 && u.IsOnline() {
 			s.Coordinator = coordinators[0]
 		}
+		isLoginRefused := false
 		for _, reports := range nodeReports {
 			r := reports[u.Folder]
 			s.BytesToday += r.Today
-			if r.At.After(s.At) {
-				s.At, s.Answer, s.Reachable = r.At, r.Answer, r.Reachable
+			if r.IsLoginRefused || !isLoginRefused && r.At.After(s.At) {
+				s.At, s.Answer, s.Reachable, isLoginRefused = r.At, r.Answer, r.Reachable, r.IsLoginRefused
 			}
 			if r.PullsLeft != nil && (s.PullsLeft == nil || *r.PullsLeft < *s.PullsLeft) {
 				s.PullsLeft = r.PullsLeft

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// A tag in the metadata names the image that clients get when the upstream is down. A synced or
-// pinned tag therefore lags behind the upstream until its new image is complete. Meanwhile only
+// A tag in the metadata names the image that clients get when the upstream is down. A
+// tag therefore lags behind the upstream until its new image is complete. Meanwhile only
 // the coordinator knows the new digest, and serves it for as long as the upstream confirms it.
 
 // errOvertaken means that a tag moved again while its image was being copied.
@@ -72,28 +72,52 @@ func (o *upstreamClient) cacheTagAnswer(tag reference, answer confirmation) dige
 }
 
 // moveOrDeferTag stores the manifest to, which a pulled tag now names at the upstream, and points
-// the mesh's tag at it. If the image must be copied first, it leaves the tag alone and returns lags.
+// the mesh's tag at it. If the image must be complete first, it leaves the tag alone, and lag says why.
 // fetched reports whether the manifest was downloaded.
-func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched, lags bool, err error) {
+func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched bool, lag tagLag, err error) {
 	tag := reference{q.Repo, q.Reference}
 	rule, err := o.m.copyRuleForMove(ctx, tag, from)
 	if err != nil {
-		return false, false, err
+		return false, lagNone, err
 	}
 	parsed, body, fetched, err := o.loadManifest(ctx, q, to)
 	if err != nil {
-		return fetched, false, err
+		return fetched, lagNone, err
+	}
+	storeUntagged := func() error {
+		if o.m.hasManifest(q.Repo, to) {
+			return nil
+		}
+		return o.storeOrKeep(ctx, q.Repo, parsed, body)
+	}
+	if rule == nil && from != "" && q.Cause == "" && o.m.isOnlyCached(tag) {
+		if err := storeUntagged(); err != nil {
+			return fetched, lagNone, err
+		}
+		if o.deferCachedMove(ctx, pendingMove{tag, to}, from) {
+			return fetched, lagUntilPulled, nil
+		}
 	}
 	if rule == nil {
 		if err := o.moveTag(ctx, tag, from, parsed, body, nil); !errors.Is(err, errOvertaken) {
-			return fetched, false, err
+			if cannotWrite(err) {
+				o.m.keepInMemory(q.Repo, parsed, body)
+			}
+			return fetched, lagNone, err
 		}
 	}
-	if !o.m.hasManifest(q.Repo, to) {
-		err = o.m.storeManifest(ctx, metadata.Put{Repo: q.Repo, Manifest: parsed, Body: body})
-	}
-	return fetched, true, err
+	return fetched, lagUntilCopied, storeUntagged()
 }
+
+// tagLag says why a tag in the mesh does not name the same image as at the upstream.
+type tagLag int
+
+const (
+	lagNone        tagLag = iota
+	lagUntilCopied        // the tag is synced or pinned
+	lagUntilPulled        // the tag is only cached; see tag_cached.go
+	lagUntilQuorum        // the mesh cannot write; see passthrough.go
+)
 
 // copyRuleForMove returns what must be copied before a tag leaves the image from: the platforms
 // of its syncs, and for a pin those that are complete now. It returns nil if the tag may move at

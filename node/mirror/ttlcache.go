@@ -38,6 +38,19 @@ func (m *ttlCache[K, V]) get(key K) (value V, ok bool) {
 	return r.value, true
 }
 
+// values returns the values that have not expired, in no order.
+func (m *ttlCache[K, V]) values() (all []V) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	for _, r := range m.entries {
+		if now.Before(r.expires) {
+			all = append(all, r.value)
+		}
+	}
+	return all
+}
+
 // put stores a small value for ttl.
 func (m *ttlCache[K, V]) put(key K, value V, ttl time.Duration) { m.putSized(key, value, 0, ttl) }
 

@@ -51,7 +51,12 @@ func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 	if u.URL != "" { // an upstream with a URL may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}
-	cfg.Tokens = coordinatorTokens{o}
+	if hasAccount(u) {
+		if o.anonymous, err = upstream.New(cfg); err != nil {
+			return nil, err
+		}
+	}
+	cfg.Tokens, cfg.Anonymous = coordinatorTokens{o}, o.anonymous
 	if o.storage, err = upstream.New(cfg); err != nil {
 		return nil, err
 	}
@@ -68,6 +73,19 @@ func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 func (o *upstreamClient) close() {
 	o.registry.Close()
 	o.storage.Close()
+	if o.anonymous != nil {
+		o.anonymous.Close()
+	}
+}
+
+// current returns the client for u's present settings, or nil if this node has not used them.
+func (s *clientPool) current(u *upstreamConfig) *upstreamClient {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if o := s.byFolder[u.Folder]; o != nil && o.u.Revision == u.Revision {
+		return o
+	}
+	return nil
 }
 
 func (s *clientPool) close() {
@@ -102,6 +120,9 @@ func (t coordinatorTokens) Token(ctx context.Context, repository, refused string
 func (o *upstreamClient) grantToken(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if f.Granted, err = o.registry.Token(ctx, q.Name, q.Refused); err != nil {
 		o.recordResult(err)
+	}
+	if upstream.IsAccountFailure(err) && !errors.Is(err, oci.ErrDenied) { // only the kind of error reaches the fetcher, which must go on anonymously
+		err = oci.ErrDenied.Because("%s", summarizeError(err))
 	}
 	f.Budget = o.registry.Budget()
 	return f, err

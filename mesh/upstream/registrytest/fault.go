@@ -23,6 +23,7 @@ type Fault struct {
 
 	Down       bool          // close the connection without a response
 	Status     int           // respond with this status
+	WebPage    bool          // send Status with an HTML page, as a firewall or captive portal does
 	RetryAfter time.Duration // send a Retry-After header, in whole seconds
 	// Hold delays responses until it is closed. A blob response stalls after half of its bytes.
 	Hold <-chan struct{}
@@ -71,7 +72,12 @@ func (f Fault) intercept(w http.ResponseWriter, q *http.Request, sendsBytes bool
 	if f.RetryAfter > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(int(f.RetryAfter/time.Second)))
 	}
-	if f.Status != 0 {
+	if f.WebPage {
+		clear(w.Header())
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		w.WriteHeader(f.Status)
+		_, _ = w.Write([]byte("<html><body>This site is blocked.</body></html>")) // fails only if the client has gone
+	} else if f.Status != 0 {
 		writeError(w, f.Status, "UNAVAILABLE", "a fault")
 	}
 	return f.Status != 0

@@ -1,0 +1,87 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// errHelperFailed is wrapped if the credential helper gave no account.
+var errHelperFailed = errors.New("no account")
+
+// IsAccountFailure reports whether a request that failed with err might succeed without the account:
+// it was denied, or the credential helper failed.
+func IsAccountFailure(err error) bool {
+	return errors.Is(err, oci.ErrDenied) || errors.Is(err, errHelperFailed)
+}
+
+// IsRefusal reports whether the registry itself, or its token server, denied the request. It is false
+// for the 401 or 403 of a firewall or captive portal, which is an outage.
+func IsRefusal(err error) bool {
+	if a, ok := errors.AsType[*statusError](err); ok {
+		return a.isRefusal && errors.Is(err, oci.ErrDenied)
+	}
+	return IsRefusedLogin(err)
+}
+
+// isRefusalResponse reports whether resp is a 401 or 403 in a form that registries send. It looks
+// only at headers, because the response to a HEAD has no body.
+func isRefusalResponse(resp *http.Response) bool {
+	switch resp.StatusCode {
+	case http.StatusUnauthorized:
+		_, hasChallenge := selectChallenge(resp.Header)
+		return hasChallenge || !isHTML(resp)
+	case http.StatusForbidden:
+		return !isHTML(resp) && (strings.Contains(resp.Header.Get("Content-Type"), "json") || resp.Header.Get("Docker-Distribution-Api-Version") != "")
+	}
+	return false
+}
+
+func isHTML(resp *http.Response) bool {
+	return strings.Contains(strings.ToLower(resp.Header.Get("Content-Type")), "html")
+}
+
+// do sends q with the account. If that fails, it repeats q with Config.Anonymous, so that public
+// images outlast a password.
+func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
+	resp, err := r.doWithRateLimitRetries(ctx, q)
+	r.recordLogin(err)
+	anonymous := r.cfg.Anonymous
+	if anonymous == nil || !IsAccountFailure(err) || q.repository == catalogRepository { // an anonymous catalog omits repositories
+		return resp, err
+	}
+	resp, anonymousErr := anonymous.doWithRateLimitRetries(ctx, q)
+	switch {
+	case anonymousErr == nil:
+		anonymous.authCache.update(q.repository, func(g *repoAuth) { g.isPublic = true })
+	case errors.Is(anonymousErr, oci.ErrDenied):
+		return nil, err
+	case !anonymous.authCache.get(q.repository).isPublic: // a 404 may only hide a private repository
+		return nil, err
+	}
+	return resp, anonymousErr
+}
+
+// recordLogin notes what the result of a request with the account says about the password.
+func (r *Registry) recordLogin(err error) {
+	switch {
+	case err == nil, statusCode(err) == http.StatusNotFound:
+		r.loginRefusedAt.Store(nil)
+	case IsRefusedLogin(err) && !errors.Is(err, errAccountRequired):
+		now := time.Now()
+		r.loginRefusedAt.Store(&now)
+	}
+}
+
+// LoginRefusedAt returns when the registry last refused the password, or the zero time if it has
+// accepted the account since. Requests that succeed through Config.Anonymous do not hide the refusal.
+func (r *Registry) LoginRefusedAt() time.Time {
+	if at := r.loginRefusedAt.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
+}

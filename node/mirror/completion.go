@@ -1,0 +1,255 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// A client pulls only the layers that it lacks, so another client could not start the image in an
+// outage. The node that serves a blob therefore reports the image to the coordinator, which has the
+// other blobs fetched in the background. They are cached like the first, and not linked.
+
+// pullEvent is what a client has done with an image; see lookupRequest.Pulled.
+type pullEvent string
+
+const (
+	pulledLayer pullEvent = "layer"
+	// pulledConfig fetches no layer, because tools that only inspect an image read its config too.
+	pulledConfig pullEvent = "config"
+	pullFailed   pullEvent = "failed" // the mesh could not get a blob of the image
+)
+
+// causeCompletion is the cause of a download that completes a pulled image. It yields to clients, and
+// the statistics count it as CausePull.
+const causeCompletion = "completion"
+
+const (
+	// maxCompletionBytes is the most that the mesh fetches for an image without being asked. A client may
+	// want only one file of a large model.
+	maxCompletionBytes = 16 << 30
+	completionAttempts = 10 // with the default delays, they take about 20 minutes
+	// pullReportPauses is how long a reported image is not reported again, as a multiple of
+	// Config.Pause: a minute by default.
+	pullReportPauses  = 12
+	servedManifestTTL = time.Hour // longer than a pull takes
+)
+
+// reportPull tells the coordinator in the background that a client has asked for a blob of an image.
+// download is nil if this node had the blob. The report waits for it, so that the client gets the link first.
+func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchRequest, download *fetchJob) {
+	image := m.guessPulledImage(req.Repo, req.Digest)
+	reportKey := func(event pullEvent) reference { return reference{req.Repo, image.String() + " " + string(event)} }
+	isReported := func(event pullEvent) bool {
+		_, ok := m.reportedPulls.get(reportKey(event))
+		return ok
+	}
+	if image == "" || download == nil && isReported(pulledLayer) {
+		return
+	}
+	m.pullReports.start(ctx, m, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
+		parsed, _, err := m.readManifest(ctx, req.Repo, image)
+		if err != nil || len(parsed.Blobs) == 0 {
+			return
+		}
+		event := pulledLayer
+		if parsed.Blobs[0].Digest == req.Digest {
+			event = pulledConfig
+		}
+		if download != nil {
+			if err := download.wait(ctx); errors.Is(err, oci.ErrDiskFull) {
+				return // the client gets the blob from streamBlob, and no other would fit
+			} else if err != nil {
+				event = pullFailed
+			}
+		}
+		if isReported(event) {
+			return
+		}
+		m.reportedPulls.put(reportKey(event), struct{}{}, pullReportPauses*m.Pause)
+		// A coordinator of an earlier version ignores Pulled, and finds that it has the manifest.
+		if _, err := m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: image.String(), Pulled: event}); err != nil {
+			m.reportedPulls.remove(reportKey(event))
+		}
+	})
+}
+
+// guessPulledImage returns the image for which a client pulls the blob d, or "". Of several that share
+// d, it is the one whose manifest this node served last. If it served none, another blob will tell.
+func (m *Mirror) guessPulledImage(repo string, d digest.Digest) (image digest.Digest) {
+	candidates, _ := m.Catalog.NamedBy(repo, d) // an error leaves no candidate
+	if len(candidates) == 1 {
+		return candidates[0]
+	}
+	var latest time.Time
+	for _, c := range candidates {
+		if at, _ := m.servedManifests.get(reference{repo, c.String()}); at.After(latest) {
+			image, latest = c, at
+		}
+	}
+	return image
+}
+
+// handlePull acts on the report of a pull, at the coordinator. It returns at once.
+func (o *upstreamClient) handlePull(ctx context.Context, q lookupRequest, image digest.Digest) {
+	if q.Pulled == pullFailed {
+		o.setImageFailing(q.Repo, image, true)
+		return
+	}
+	key := reference{q.Repo, q.Reference + " " + string(q.Pulled)}
+	if _, isDone := o.completedImages.get(key); isDone {
+		return
+	}
+	o.completions.start(ctx, o.m, key, func(ctx context.Context) {
+		err := o.retryCompletion(ctx, func() error {
+			err := o.completeImage(ctx, q, image)
+			if err != nil || q.Pulled == pulledLayer {
+				o.setImageFailing(q.Repo, image, err != nil && !errors.Is(err, oci.ErrDiskFull))
+			}
+			return err
+		})
+		if err != nil {
+			o.logIncomplete(ctx, q.Repo, image, err)
+			return
+		}
+		o.completedImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
+		for _, root := range o.m.listRoots(q.Repo, image) {
+			tags, _ := o.laggingTags.get(reference{q.Repo, root.String()})
+			for _, tag := range tags {
+				o.catchUpTag(ctx, pendingMove{reference{q.Repo, tag}, root}, q.Name)
+			}
+		}
+	})
+}
+
+// retryCompletion repeats op while the failure may pass and the upstream's settings stay the same.
+func (o *upstreamClient) retryCompletion(ctx context.Context, op func() error) error {
+	mayPass := func(err error) bool { return isUnavailable(err) || isRateLimited(err) }
+	return retryPolicy{attempts: completionAttempts, firstDelay: o.m.Pause, isRetryable: mayPass}.do(ctx, func() error {
+		if u := o.m.upstreams.Current().ByFolder(o.u.Folder); u == nil || u.Revision != o.u.Revision {
+			return errUpstreamChanged
+		}
+		return op()
+	})
+}
+
+var errUpstreamChanged = errors.New("the settings of the upstream have changed")
+
+func (o *upstreamClient) logIncomplete(ctx context.Context, repo string, image digest.Digest, err error) {
+	if ctx.Err() == nil {
+		o.m.Log.Info("a pulled image stays incomplete in the cache until it is pulled again", "repository", repo, "digest", image, "error", err)
+	}
+}
+
+// completeImage fetches what the mesh lacks of an image that a client is pulling.
+func (o *upstreamClient) completeImage(ctx context.Context, q lookupRequest, d digest.Digest) error {
+	view, err := o.m.inspectCache(ctx, q.Repo, d, oci.WalkFilter{})
+	if err != nil || len(view.images) != 1 {
+		return err
+	}
+	image := view.images[0]
+	if q.Pulled == pulledConfig && len(image.missing) > 0 {
+		return nil
+	}
+	return o.fetchMissingBlobs(ctx, q.Repo, q.Name, image)
+}
+
+// fetchMissingBlobs caches the missing blobs of an image, one after another. It also obtains the proofs
+// for blobs that the mesh has from other repositories, which an outage would prevent.
+func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name string, image cachedImage) error {
+	left := int64(maxCompletionBytes)
+	for _, b := range image.missing {
+		if left -= b.Size; left < 0 {
+			return nil
+		}
+	}
+	for _, b := range image.Blobs {
+		req, state := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion}, newProgress()
+		if slices.ContainsFunc(image.missing, func(missing oci.Descriptor) bool { return missing.Digest == b.Digest }) {
+			release, err := acquireSlot(ctx, o.m.copyLimitsFor(repo).downloads)
+			if err != nil {
+				return err
+			}
+			// Not requestFetch: a client that joined that job would not lift the throttle at the fetcher.
+			_, err = o.m.fetchOnAnyNode(ctx, o.u, req, state)
+			if release(); err != nil {
+				return err
+			}
+		}
+		if state.hasStarted.Load() {
+			continue // the fetcher has recorded the download
+		}
+		if err := o.m.authorizeBlob(ctx, o.u, req, true); err != nil {
+			return err
+		}
+		o.m.recordIfAuthorized(ctx, repo, b.Digest, false)
+	}
+	return nil
+}
+
+// listRoots returns the manifest d and the indexes that lead to it, directly or through one other.
+func (m *Mirror) listRoots(repo string, d digest.Digest) []digest.Digest {
+	parents, _ := m.Catalog.NamedBy(repo, d) // includes d; after an error, the tag's next check catches up
+	roots := slices.Clone(parents)
+	for _, parent := range parents {
+		grandparents, _ := m.Catalog.NamedBy(repo, parent)
+		roots = append(roots, grandparents...)
+	}
+	slices.Sort(roots)
+	return slices.Compact(roots)
+}
+
+// cachedImage is the image of one platform, and what the mesh lacks of it.
+type cachedImage struct {
+	oci.Visit
+	missing []oci.Descriptor // blobs that are neither linked nor known to be on a node that is up
+}
+
+// cacheView is what the mesh has of an index or a single image.
+type cacheView struct {
+	images           []cachedImage   // those whose manifests the mesh has
+	missingManifests []digest.Digest // the other selected entries of the index
+	isUncertain      bool            // a member did not answer, and may have missing blobs
+}
+
+// locateTimeout limits the wait for the members' answers in inspectCache.
+const locateTimeout = 5 * time.Second
+
+// inspectCache returns what the mesh has of the images of root that filter selects. It asks the members
+// only about blobs that this node lacks.
+func (m *Mirror) inspectCache(ctx context.Context, repo string, root digest.Digest, filter oci.WalkFilter) (view cacheView, err error) {
+	var elsewhere []digest.Digest
+	for v, err := range oci.Walk(ctx, root, m.localLoader(repo), filter) {
+		switch {
+		case err != nil:
+			return view, err
+		case v.State == oci.VisitMissing:
+			view.missingManifests = append(view.missingManifests, v.Digest)
+		case v.IsImage():
+			image := cachedImage{Visit: v}
+			for _, b := range v.Blobs {
+				if !m.Held(b.Digest) && !m.isLinked(repo, b, false) {
+					image.missing, elsewhere = append(image.missing, b), append(elsewhere, b.Digest)
+				}
+			}
+			view.images = append(view.images, image)
+		}
+	}
+	if len(elsewhere) == 0 || m.Locate == nil {
+		return view, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	defer cancel()
+	holders, isCertain := m.Locate(ctx, elsewhere)
+	for i := range view.images {
+		image := &view.images[i]
+		image.missing = slices.DeleteFunc(image.missing, func(b oci.Descriptor) bool { return len(holders[b.Digest]) > 0 })
+	}
+	view.isUncertain = !isCertain
+	return view, nil
+}

@@ -1,0 +1,68 @@
+package mirror
+
+import (
+	"context"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// The results of EvictionRanks.
+const (
+	rankUntagged      = iota // an upstream has the blob, and no tag leads to it
+	rankTagged               // the blob belongs to the image that a tag names during an outage
+	rankIrreplaceable        // no upstream supplies the blob any more
+)
+
+// EvictionRanks tells for each cached blob how much its eviction would cost: 0 if no tag leads to it,
+// 1 if one does, and 2 if it cannot be fetched again. It reads only the local replica.
+func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]int, error) {
+	all, err := m.upstreams.Load() // before Homes, which holds a lock that reading the settings needs
+	if err != nil {
+		return nil, err
+	}
+	deleted, err := m.deletedTags.load(m.settings)
+	if err != nil {
+		return nil, err
+	}
+	type uses struct{ isNamed, isOnline, hasLiveTag, hasDeletedTag bool }
+	found := make([]uses, len(ds))
+	err = m.Catalog.Homes(ds, func(i int, repo, tag string) metadata.Look {
+		found[i].isNamed = true
+		switch u := all.Lookup(repo); {
+		case u == nil || !u.IsOnline() || !u.Allows(u.RemoteName(repo)):
+			return metadata.Elsewhere
+		case tag == "":
+			found[i].isOnline = true
+		case deleted[reference{repo, tag}]:
+			found[i].hasDeletedTag = true
+		default:
+			found[i].hasLiveTag = true
+			return metadata.Enough
+		}
+		return metadata.Further
+	})
+	ranks := make([]int, len(ds))
+	for i, f := range found {
+		switch {
+		case f.hasLiveTag:
+			ranks[i] = rankTagged
+		case f.hasDeletedTag || f.isNamed && !f.isOnline:
+			ranks[i] = rankIrreplaceable
+		default:
+			ranks[i] = rankUntagged
+		}
+	}
+	return ranks, err
+}
+
+// trackDeletion records whether the upstream still supplies a tag that the mesh has. err is the result
+// of asking for it. A refusal counts as a deletion, since Docker Hub answers so for a deleted repository.
+func (m *Mirror) trackDeletion(ctx context.Context, tag reference, err error) {
+	isDeleted := isManifestUnknown(err) || upstream.IsRepositoryDenied(err)
+	if err == nil || isDeleted {
+		m.deletedTags.set(ctx, m, tag, isDeleted)
+	}
+}

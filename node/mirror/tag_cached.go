@@ -1,0 +1,216 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// A tag that is only cached lags like a synced one (tag_move.go), but nothing is copied until a client
+// pulls the new image: many clients only ask for the digest. Once one platform of the new image is
+// complete, the coordinator fetches those that were complete in the old one, and moves the tag.
+
+// maxLaggingTags is the most tags of one image that move as soon as it is complete. Further ones move
+// when they are next checked.
+const maxLaggingTags = 100
+
+// errNewImageFails is wrapped if a tag keeps its old image for clients, although the upstream names a
+// new one, because the new one cannot be downloaded.
+var errNewImageFails = errors.New("the new image cannot be downloaded")
+
+// movePlan says what keeps a cached tag from moving to its new image.
+type movePlan struct {
+	// isAwaitingPull is set if the old image is complete for some platform, and the new one for none.
+	isAwaitingPull bool
+	// lacking is the new image for the platforms of the old one, if the mesh lacks a part of that.
+	lacking *cacheView
+}
+
+func (p movePlan) isReady() bool { return !p.isAwaitingPull && p.lacking == nil }
+
+func isComplete(image cachedImage) bool { return len(image.missing) == 0 }
+
+// planMove compares what the mesh has of a tag's old and new image. An old image counts as complete
+// while a member that may have its blobs does not answer.
+func (m *Mirror) planMove(ctx context.Context, repo string, from, to digest.Digest) (movePlan, error) {
+	filter := oci.WalkFilter{SkipAttestations: true}
+	old, err := m.inspectCache(ctx, repo, from, filter)
+	if err != nil {
+		return movePlan{}, err
+	}
+	served := slices.DeleteFunc(old.images, func(image cachedImage) bool { return !isComplete(image) && !old.isUncertain })
+	if len(served) == 0 {
+		return movePlan{}, nil
+	}
+	next, err := m.inspectCache(ctx, repo, to, filter)
+	if err != nil || !slices.ContainsFunc(next.images, isComplete) {
+		return movePlan{isAwaitingPull: true}, err
+	}
+	if next.images[0].Digest == to { // not an index, so there is no other platform
+		return movePlan{}, nil
+	}
+	if filter.Platforms = m.listPlatforms(ctx, served); len(filter.Platforms) == 0 {
+		return movePlan{}, nil
+	}
+	next, err = m.inspectCache(ctx, repo, to, filter)
+	if next.images = slices.DeleteFunc(next.images, isComplete); err != nil || len(next.images)+len(next.missingManifests) == 0 {
+		return movePlan{}, err
+	}
+	return movePlan{lacking: &next}, nil
+}
+
+// listPlatforms returns the platforms that images state, in their index or their config.
+func (m *Mirror) listPlatforms(ctx context.Context, images []cachedImage) (platforms []v1.Platform) {
+	for _, image := range images {
+		p := image.Platform
+		if p == nil {
+			p = m.readConfigPlatform(ctx, image.Blobs[0])
+		}
+		if p != nil {
+			platforms = append(platforms, *p)
+		}
+	}
+	return platforms
+}
+
+// planMoveForClient is planMove while a client waits. Without a result in time, the tag keeps its image.
+func (m *Mirror) planMoveForClient(ctx context.Context, repo string, from, to digest.Digest) movePlan {
+	ctx, cancel := context.WithTimeout(ctx, staleTimeout/4)
+	defer cancel()
+	plan, err := m.planMove(ctx, repo, from, to)
+	if err != nil || ctx.Err() != nil {
+		return movePlan{isAwaitingPull: true}
+	}
+	return plan
+}
+
+// isOnlyCached reports whether neither a sync nor a pin follows a tag. Those must not wait for a pull.
+func (m *Mirror) isOnlyCached(tag reference) bool {
+	syncs, syncErr := m.syncsOfRepo(tag.repo)
+	isPinned, pinErr := m.Pinned(tag.repo, []string{tag.name})
+	return syncErr == nil && pinErr == nil && !isPinned && !slices.ContainsFunc(syncs, func(s *syncPlan) bool { return s.copiesTag(tag.name) })
+}
+
+// deferCachedMove reports whether a cached tag must keep the image from for now. If so, the completion
+// of the new image moves it. The mesh must have the manifest pending.to.
+func (o *upstreamClient) deferCachedMove(ctx context.Context, pending pendingMove, from digest.Digest) bool {
+	o.addLaggingTag(pending) // before the plan, so that no completion in between is missed
+	_, isRecent := o.plannedMoves.get(pending)
+	return isRecent || !o.m.planMoveForClient(ctx, pending.tag.repo, from, pending.to).isReady()
+}
+
+// startCatchUp calls catchUpTag in the background, at most once in Config.Pause. The new image may have
+// been pulled under another tag, or before this node became the coordinator.
+func (o *upstreamClient) startCatchUp(ctx context.Context, pending pendingMove, name string) {
+	if _, isRecent := o.plannedMoves.get(pending); isRecent {
+		return
+	}
+	o.plannedMoves.put(pending, struct{}{}, o.m.Pause)
+	o.completions.start(ctx, o.m, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
+		o.catchUpTag(ctx, pending, name)
+	})
+}
+
+// isAboutToMove reports whether the new image of a lagging cached tag has become complete, so that only
+// the write is missing.
+func (o *upstreamClient) isAboutToMove(ctx context.Context, pending pendingMove, from digest.Digest) bool {
+	tags, _ := o.laggingTags.get(reference{pending.tag.repo, pending.to.String()})
+	return from != pending.to && slices.Contains(tags, pending.tag.name) && o.m.planMoveForClient(ctx, pending.tag.repo, from, pending.to).isReady()
+}
+
+func (o *upstreamClient) addLaggingTag(pending pendingMove) {
+	o.moves.confirmMu.Lock()
+	defer o.moves.confirmMu.Unlock()
+	key := reference{pending.tag.repo, pending.to.String()}
+	if tags, _ := o.laggingTags.get(key); !slices.Contains(tags, pending.tag.name) && len(tags) < maxLaggingTags {
+		o.laggingTags.put(key, append(slices.Clip(tags), pending.tag.name), confirmationTTL)
+	}
+}
+
+// catchUpTag moves a lagging cached tag if a client has pulled its new image, after it has fetched the
+// other platforms.
+func (o *upstreamClient) catchUpTag(ctx context.Context, pending pendingMove, name string) {
+	if err := o.retryCompletion(ctx, func() error { return o.tryCatchUpTag(ctx, pending, name) }); err != nil && !errors.Is(err, errOvertaken) {
+		o.logIncomplete(ctx, pending.tag.repo, pending.to, err)
+	}
+}
+
+func (o *upstreamClient) tryCatchUpTag(ctx context.Context, pending pendingMove, name string) error {
+	repo := pending.tag.repo
+	from, err := o.m.storedTagDigest(ctx, pending.tag)
+	if err != nil || from == "" || from == pending.to || !o.m.isOnlyCached(pending.tag) {
+		return err
+	}
+	tried := map[digest.Digest]bool{}
+	for isFetched := false; !isFetched; {
+		plan, err := o.m.planMove(ctx, repo, from, pending.to)
+		if err != nil || plan.isAwaitingPull || o.isObsolete(pending) {
+			return err
+		}
+		if plan.isReady() {
+			break
+		}
+		if isFetched, err = o.fetchLacking(ctx, lookupRequest{Repo: repo, Name: name}, *plan.lacking, tried); err != nil {
+			return err
+		}
+	}
+	parsed, body, err := o.m.readManifest(ctx, repo, pending.to)
+	if err != nil || o.isObsolete(pending) {
+		return err
+	}
+	return o.moveTag(ctx, pending.tag, from, parsed, body, nil)
+}
+
+// fetchLacking fetches the missing manifests of view or, if there are none, its missing blobs. isDone
+// reports the latter. tried holds the manifests that need not be requested again.
+func (o *upstreamClient) fetchLacking(ctx context.Context, q lookupRequest, view cacheView, tried map[digest.Digest]bool) (isDone bool, err error) {
+	isDone = true
+	for _, d := range view.missingManifests {
+		if tried[d] {
+			continue
+		}
+		if o.isPullBudgetReserved() {
+			return false, oci.ErrTooManyRequests.Because("the remaining pulls at %s are for clients", o.u.Host)
+		}
+		q.Reference, tried[d], isDone = d.String(), true, false
+		if _, err := o.fetchManifestOnce(ctx, q, d, true, false); err != nil && !isManifestUnknown(err) { // an index may name an absent image
+			return false, err
+		}
+	}
+	for i := 0; isDone && err == nil && i < len(view.images); i++ {
+		err = o.fetchMissingBlobs(ctx, q.Repo, q.Name, view.images[i])
+	}
+	return isDone, err
+}
+
+// setImageFailing records whether the mesh fails to download a part of the manifest d. Lagging tags
+// that lead to d give clients their old image for as long.
+func (o *upstreamClient) setImageFailing(repo string, d digest.Digest, isFailing bool) {
+	for _, root := range o.m.listRoots(repo, d) {
+		if key := (reference{repo, root.String()}); isFailing {
+			o.failingImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
+		} else {
+			o.failingImages.remove(key)
+		}
+	}
+}
+
+// checkDownloadable returns an error if a pull of a lagging tag's new image would fail, although the
+// upstream resolves the tag. Docker Hub does so when the pull limit is reached.
+func (o *upstreamClient) checkDownloadable(ctx context.Context, repo string, to digest.Digest) error {
+	_, isFailing := o.failingImages.get(reference{repo, to.String()})
+	if b := o.registry.Budget(); !isFailing && !b.Told.IsZero() && b.Remaining == 0 && time.Since(b.Told) < staleTimeout {
+		diff, err := o.m.Diff(ctx, repo, to)
+		isFailing = err == nil && diff.LacksImages
+	}
+	if isFailing {
+		return oci.ErrUnavailable.Because("the new image cannot be downloaded from %s", o.u.Host).Wrap(errNewImageFails)
+	}
+	return nil
+}
