@@ -11,7 +11,7 @@ import (
 type Pinner interface {
 	// Pins returns all pins, sorted by zone, repository pattern and tag pattern.
 	Pins(ctx context.Context) ([]admin.Pin, error)
-	// AddPin adds a pin. Adding an existing pin changes nothing.
+	// AddPin adds a pin. It replaces one with the same zone and patterns.
 	AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
 	// RemovePin removes a pin. It returns ErrNotFound if the pin does not exist.
 	RemovePin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)

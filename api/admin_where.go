@@ -25,6 +25,13 @@ type Sites interface {
 	AddProgress(ctx context.Context, found *admin.Whereabouts, only string)
 }
 
+// ZoneLocator is implemented by Sites that also ask the upstream of a mirrored image for its parts.
+type ZoneLocator interface {
+	// WhereInZone is like WhereFor, for a client that wants to know whether a zone holds the whole
+	// image. It sets Unconfirmed.
+	WhereInZone(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error)
+}
+
 // ImageID identifies an image within a repository.
 type ImageID struct {
 	Repository string
@@ -47,11 +54,15 @@ func (s *server) getImageLocation(w http.ResponseWriter, r *http.Request) error 
 
 // locateImage returns the nodes that hold an image, with the transfer progress of zone, or of all
 // zones if zone is empty.
-func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error) {
+func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (found admin.Whereabouts, err error) {
 	if s.Sites == nil {
 		return s.Where(ctx, repo, ref)
 	}
-	found, err := s.Sites.WhereFor(ctx, repo, ref, platform)
+	if locator, ok := s.Sites.(ZoneLocator); ok && zone != "" {
+		found, err = locator.WhereInZone(ctx, repo, ref, platform, zone)
+	} else {
+		found, err = s.Sites.WhereFor(ctx, repo, ref, platform)
+	}
 	if err == nil {
 		s.Sites.AddProgress(ctx, &found, zone)
 	}

@@ -183,6 +183,9 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 // addImageParts adds the image's manifests and blobs, and how much of them each zone holds.
 func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 	for _, p := range found.Parts {
+		if p.AttachedTo != "" {
+			continue
+		}
 		view.Size += p.Size
 		if p.Platform != "" && p.Platform != admin.AttestationPlatform && p.State != admin.PartAbsent {
 			view.Platforms = append(view.Platforms, web.Platform{Name: p.Platform, Size: s.sumBlobSizes(found.Repository, p.Digest)})
@@ -198,6 +201,9 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 		part := web.Part{Kind: p.Kind, Platform: p.Platform, Digest: p.Digest.String(), Size: p.Size, Everywhere: p.State == admin.PartInLog}
 		if p.Platform == admin.AttestationPlatform {
 			part.Kind, part.Platform = "attestation", ""
+		}
+		if p.AttachedTo != "" {
+			part.Kind = "attached " + p.Kind
 		}
 		switch p.State {
 		case admin.PartAbsent:

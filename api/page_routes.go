@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -151,7 +152,7 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 	for _, p := range status.Pins {
 		row := web.Pin{
 			Zone: p.Zone, Repositories: p.Repo, Tags: p.Tag, Images: p.Images, Size: p.Bytes,
-			Complete: p.Holds, Missing: p.MissingBytes, Left: p.TimeToGo, Why: p.Why,
+			Complete: p.Holds, Missing: p.MissingBytes, Left: p.TimeToGo, Why: cmp.Or(p.Why, p.Warning),
 		}
 		view.Pins = append(view.Pins, row)
 	}

@@ -90,7 +90,7 @@
 //	                first live node by hash (ring.Head)         blob into the zone
 //	gateway         the same node as the zone head              the head's name in metrics and package ring, when asked to fetch
 //	keeper          first in the order of zone heads that is    keeps a copy of a blob that its zone pins
-//	                not drained or out (ring.Keeper)
+//	                not drained or out (ring.Keepers)           (as many nodes as the pin has copies)
 //	limiter         hash of the two zones, among live nodes     grants the bytes that may come from another zone
 //	home            the node where an upload started            holds the upload's bytes until it is finished
 //

@@ -14,7 +14,8 @@ import (
 
 // A zone can pin blobs, so that it holds them whichever nodes own them. Within that zone, one node,
 // the keeper (ring.Keeper), then acts as an additional owner: it fetches a copy and never evicts it.
-// The zone's other nodes delete their copies, or leave, only after the keeper confirms its own.
+// A pin that asks for several copies has as many keepers. The zone's other nodes delete their copies,
+// or leave, only after the keepers confirm theirs.
 // Nodes in other zones ignore the pin.
 //
 // The pins come from the metadata, which reaches the nodes at different times, so two nodes may
@@ -27,35 +28,46 @@ type Pins interface {
 	Pinned(ds []digest.Digest) ([]bool, error)
 }
 
-// lookupPins reports for each of ds whether this zone pins it. Unlike Pins.Pinned, it always returns
-// one value per digest.
-func (b *Blobs) lookupPins(ds []digest.Digest) ([]bool, error) {
-	var pinned []bool
-	if b.pins != nil {
-		var err error
-		if pinned, err = b.pins.Pinned(ds); err != nil {
-			return nil, fmt.Errorf("read what this zone pins: %w", err)
-		}
-	}
-	if pinned == nil {
-		pinned = make([]bool, len(ds))
-	}
-	return pinned, nil
+// PinCopies is implemented by a Pins whose pins can ask for more than one copy in the zone.
+type PinCopies interface {
+	// PinnedCopies returns for each of ds how many nodes of the zone must hold it, or 0 if it is not
+	// pinned. A nil result means that none is.
+	PinnedCopies(ds []digest.Digest) ([]int, error)
 }
 
-// keptOnlyForPins returns those of ds for which this node is the zone's keeper, but not an owner in
+// lookupPinnedCopies returns for each of ds how many keepers it has in this zone.
+func (b *Blobs) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error) {
+	copies = make([]int, len(ds))
+	switch pins := b.pins.(type) {
+	case PinCopies:
+		var found []int
+		found, err = pins.PinnedCopies(ds)
+		copy(copies, found)
+	case Pins:
+		var pinned []bool
+		pinned, err = pins.Pinned(ds)
+		for i, isPinned := range pinned {
+			if isPinned {
+				copies[i] = 1
+			}
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read what this zone pins: %w", err)
+	}
+	return copies, nil
+}
+
+// keptOnlyForPins returns those of ds for which this node is a keeper of the zone, but not an owner in
 // the ring.
 func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
-	pinned, err := b.lookupPins(ds)
+	copies, err := b.lookupPinnedCopies(ds)
 	if err != nil {
 		return nil, err
 	}
 	kept := map[digest.Digest]bool{}
 	for i, d := range ds {
-		if !pinned[i] {
-			continue
-		}
-		if k, ok := r.Keeper(d, b.zone); ok && k.ID == b.id && !containsNode(r.Owners(d), b.id) {
+		if copies[i] > 0 && containsNode(r.Keepers(d, b.zone, copies[i]), b.id) && !containsNode(r.Owners(d), b.id) {
 			kept[d] = true
 		}
 	}
@@ -74,7 +86,7 @@ func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
 	return err
 }
 
-// Keep downloads, at the repair rate, those of ds for which this node is the zone's keeper and has
+// Keep downloads, at the repair rate, those of ds for which this node is a keeper of the zone and has
 // no copy. It is meant for blobs that were just referenced. It returns the errors of failed
 // downloads, which the next reconcile pass retries. It skips blobs that this node owns in the ring,
 // because their push is already replicating them.

@@ -298,3 +298,38 @@ func TestManyPinnedAreMissing(t *testing.T) {
 		t.Errorf("of 300 blobs, %v were missing during the pass", seen)
 	}
 }
+
+// twoCopies is a Pins that asks for two copies of every blob.
+type twoCopies struct{ mesh.Pins }
+
+// PinnedCopies implements mesh.PinCopies.
+func (twoCopies) PinnedCopies(ds []digest.Digest) ([]int, error) {
+	return slices.Repeat([]int{2}, len(ds)), nil
+}
+
+// TestTwoKeepers: with two copies, two nodes of the zone fetch a blob and never evict it, whether or
+// not one of them owns it. The third gives up its copy.
+func TestTwoKeepers(t *testing.T) {
+	for _, zones := range [][]string{{"a", "a", "-b", "-b", "-b"}, {"a", "b", "-b", "-b"}} {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			if cfg.CacheSize = 1; cfg.Zone == "b" {
+				cfg.Pins = twoCopies{}
+			}
+		}}, zones...)
+		d := c.spread(t, names, 1)[0]
+		inZone := c.Ring().Keepers(d, "b", 3)
+		third := c.peer(inZone[2].ID)
+		third.hold(t, bytesOf(0, 1000))
+		third.age(t, d, time.Hour)
+		for range 2 { // a copy made in the first pass is confirmed in the second
+			for _, p := range c.nodes {
+				p.reconcile(t)
+			}
+		}
+		for i, n := range inZone {
+			if p := c.peer(n.ID); p.holds(d) != (i < 2) || p.blobs.Health().Unkept != 0 {
+				t.Errorf("zones %v: node %d of the zone holds the blob: %t; %+v", zones, i, p.holds(d), p.blobs.Health())
+			}
+		}
+	}
+}

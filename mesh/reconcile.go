@@ -250,14 +250,14 @@ func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState
 	return all, nil
 }
 
-// findOwners sets the owners of each blob in batch, including this zone's keeper if the blob is
+// findOwners sets the owners of each blob in batch, including this zone's keepers if the blob is
 // pinned.
 func (p *reconcilePass) findOwners(batch []blobState) error {
 	ds := make([]digest.Digest, len(batch))
 	for i, v := range batch {
 		ds[i] = v.digest
 	}
-	pinned, err := p.b.lookupPins(ds)
+	pinnedCopies, err := p.b.lookupPinnedCopies(ds)
 	if err != nil {
 		return err
 	}
@@ -267,12 +267,11 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 		v.owners = p.ring.Owners(v.digest)
 		v.ringOwners = len(v.owners)
 		v.isReporter = p.isReporterFor(v)
-		if pinned[i] {
-			if k, ok := p.ring.Keeper(v.digest, p.b.zone); ok && !containsNode(v.owners, k.ID) {
-				v.owners = append(v.owners, k)
-			}
+		if pinnedCopies[i] > 0 {
+			keepers := p.ring.Keepers(v.digest, p.b.zone, pinnedCopies[i])
+			v.owners = append(v.owners, slices.DeleteFunc(keepers, func(k ring.Node) bool { return containsNode(v.owners, k.ID) })...)
 		}
-		v.isOwner = containsNode(v.owners, p.b.id)
+		v.isOwner, v.isOwnedOnlyForPin = containsNode(v.owners, p.b.id), containsNode(v.owners[v.ringOwners:], p.b.id)
 		v.isSpare = v.held && !v.isOwner && p.ring.NeedsCopyOn(v.digest, self)
 	}
 	return nil
@@ -280,7 +279,7 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 
 // isReporterFor reports whether this node counts v in the mesh's health and checks whether it is
 // lost. That is the task of the first live owner or, if there is none, the next live node by rank.
-// v.owners must not yet include the keeper.
+// v.owners must not yet include the keepers.
 func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	if live := liveOwners(v); len(live) > 0 {
 		return live[0].ID == p.b.id
@@ -303,7 +302,7 @@ func (p *reconcilePass) applyDecision(v *blobState) {
 			p.b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
 		}
 	case actionFetch:
-		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin()})
+		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin})
 	case actionSend:
 		to := v.ownersWithoutCopy()
 		if v.refState.isMirrorOnly() {

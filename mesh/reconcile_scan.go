@@ -23,16 +23,14 @@ type blobState struct {
 	lost           bool
 	recentlyPushed bool // a push may be about to reference the blob
 
-	owners              []ring.Node // the ring's owners, then this zone's keeper if the blob is pinned and that is another node
+	owners              []ring.Node // the ring's owners, then this zone's other keepers if the blob is pinned
 	ringOwners          int         // how many of owners come from the ring
 	isOwner             bool        // this node is in owners
+	isOwnedOnlyForPin   bool        // this node must hold the blob only because its zone pins it
 	isSpare             bool        // this node is not an owner, but its copy is the one in a second failure domain or zone
 	isReporter          bool        // this node counts the blob in the mesh's health
 	holders, nonHolders []string    // other members that said that they hold, or lack, the blob
 }
-
-// isOwnedOnlyForPin reports whether this node must hold v only because its zone pins it.
-func (v *blobState) isOwnedOnlyForPin() bool { return v.isOwner && len(v.owners) > v.ringOwners }
 
 // isSurplus reports whether this node has a copy of v that it is not required to keep.
 func (v *blobState) isSurplus() bool {

@@ -107,7 +107,7 @@ func (p *reconcilePass) addToHealth(v *blobState) {
 			h.CacheBytes += v.size
 		}
 	}
-	if v.refState == refWanted && v.isOwnedOnlyForPin() && !v.held {
+	if v.refState == refWanted && v.isOwnedOnlyForPin && !v.held {
 		h.Unkept++
 		p.b.missingPins.add(v.digest)
 	}
@@ -143,7 +143,7 @@ func (p *reconcilePass) needsHandover(v *blobState) bool {
 	if v.refState.isMirrorOnly() {
 		return p.health.Leaves && len(v.holders) == 0
 	}
-	if v.isOwnedOnlyForPin() {
+	if v.isOwnedOnlyForPin {
 		return true
 	}
 	copies, _ := p.countCopies(v, v.owners)

@@ -280,6 +280,13 @@ func (c *Catalog) Parts(repo string, d digest.Digest, fn func(blobs []digest.Dig
 	return whole, wrapRead("parts of an image", err)
 }
 
+// Attachments returns the referrers of the manifest d, and the manifests under its attachment tags,
+// from the local replica. The list may have duplicates, and ends beyond 10,000 manifests.
+func (c *Catalog) Attachments(repo string, d digest.Digest) ([]digest.Digest, error) {
+	attached, err := c.state.Attachments(repo, d)
+	return attached, wrapRead("attachments of a manifest", err)
+}
+
 // Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
 // fn returns false. It reads the local replica, in order of repository and digest.
 func (c *Catalog) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"context"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
@@ -27,6 +29,9 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if at := w.n.archiver.LastTime(); at != 0 {
 		emit(prometheus.GaugeValue, "backup_last_timestamp_seconds", "Unix time of the last complete backup that was taken through this node. The highest value of all nodes is that of the mesh.", float64(at))
+	}
+	if pins, isKnown := w.n.prefetch.IncompletePins(context.Background()); isKnown {
+		emit(prometheus.GaugeValue, "pins_incomplete", "Pins that match no image, lack images of their upstream, or have too few nodes in their zone. Every node knows all of them. Blobs that are on their way to a zone are in flotilla_blobs_unkept.", float64(len(pins)))
 	}
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))

@@ -71,7 +71,7 @@ func TestPinFetchesOnlyItsTags(t *testing.T) {
 	signatureTag := dashed(pinned.Digest) + ".sig"
 	referrer, signature := s.Referrer("app", "application/signature", pinned), s.Image("app", "amd64", []int{30}, signatureTag)
 	c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v1"})
-	c.awaitPinComplete(2)
+	c.awaitPinComplete(5)
 	for _, ref := range []string{"nightly", referrer.Digest.String(), signatureTag} {
 		c.do(0, http.StatusOK, http.MethodGet, path("/manifests/"+ref), nil)
 	}

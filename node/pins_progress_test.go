@@ -89,7 +89,7 @@ func TestPinStatusAfterPush(t *testing.T) {
 	t.Parallel()
 	c := newSites(t, steady, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
 	c.pin(0, Pin{Zone: "b", Repo: "app"})
-	if s := c.pinStatus(1); !s.Holds {
+	if s := c.pinStatus(1); s.Holds || s.Why != "no image matches" {
 		t.Fatalf("without images: %+v", s)
 	}
 	n := c.nodes[1]

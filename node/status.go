@@ -61,7 +61,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	if len(linkWarnings) > 0 && s.Health == "ok" {
 		s.Health, s.IsMeshProblem = linkWarnings[0].problem, true
 	}
-	notes := append(linkWarnings, n.collectWarnings(s, snapshot)...)
+	notes := append(linkWarnings, n.collectWarnings(ctx, s, snapshot)...)
 	for _, one := range notes {
 		s.Notes = append(s.Notes, one.line)
 	}

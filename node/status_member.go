@@ -36,7 +36,7 @@ type selfReport struct {
 const maxProblemsPerMember = 8
 
 func (n *Node) buildSelfReport() selfReport {
-	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.blobs.Failures()}
+	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.prefetch.AddLinkFailures(n.blobs.Failures())}
 	report.Disk.Free, report.Disk.Total, _ = n.disk.Free()
 	if c := n.publicCertificate(); c != nil {
 		report.CertificateExpires = c.NotAfter

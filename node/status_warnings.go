@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -37,7 +38,7 @@ func newWarnings(lines []string, problem string, more web.More) (notes []warning
 }
 
 // collectWarnings returns all warnings of the status, the most severe first.
-func (n *Node) collectWarnings(s Status, snapshot meshSnapshot) []warning {
+func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnapshot) []warning {
 	s.Votes = summarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	return slices.Concat(
 		newWarnings(n.metadataResyncWarnings(), "", web.More{}),
@@ -48,6 +49,7 @@ func (n *Node) collectWarnings(s Status, snapshot meshSnapshot) []warning {
 		memberAndReplicationWarnings(s, snapshot.backlog),
 		newWarnings(survival.GoalWarnings(s), "the mesh would not survive the loss of a zone", seeStatus),
 		newWarnings(survival.PlacementWarnings(s), "", seeStatus),
+		newWarnings(n.prefetch.Warnings(ctx), "a pin needs attention", seePins),
 		newWarnings(n.incompletePinWarnings(s), "", seePins),
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),

@@ -38,7 +38,7 @@ func TestKeptTagMovesWhenWhole(t *testing.T) {
 				c.sync(0, Sync{Repo: repo, Platforms: []string{"linux/riscv64"}})
 				c.synced(0, repo)
 			} else {
-				c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: repo, Tag: "v"})
+				c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: repo, Tag: "v", Platform: "linux/riscv64"})
 				c.await("the pinned image", func() error {
 					if got := c.pinStatus(0); !got.Holds || got.Images != 1 {
 						return fmt.Errorf("%+v", got)

@@ -32,6 +32,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Unseal:    n.trust.Unseal,
 		Immutable: func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
 		Pinned:    n.prefetch.AnyZonePins,
+		PinnedTag: n.prefetch.PinnedTag,
 		Pause:     pause,
 		Rate:      n.cfg.sizes.repairRate,
 		Log:       n.log,

@@ -26,6 +26,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Client:       n.memberClient,
 		IsLeader:     func() bool { return n.catalog.Status().State == "leader" },
 		IsValidZone:  namePattern.MatchString,
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		ReadManifest: n.readManifest,
 		CopyFailures: func(ctx context.Context, ids []string) map[string][]mesh.Failure {
 			failures := map[string][]mesh.Failure{}
@@ -37,7 +38,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Log: n.log,
 	}
 	if n.cfg.Quick {
-		cfg.RetryDelay = 100 * time.Millisecond
+		cfg.RetryDelay, cfg.FollowInterval = 100*time.Millisecond, time.Second
 	}
 	return cfg
 }

@@ -1,7 +1,10 @@
 package admin
 
 import (
+	"strings"
 	"time"
+
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -14,9 +17,37 @@ type Pin struct {
 	// Tag is a tag pattern. It limits the pin to the images that currently have a matching
 	// tag. If Tag is empty, the pin covers all images, including untagged ones.
 	Tag string `json:"tag,omitempty" yaml:"tag,omitempty"`
+	// Platform lists, separated by commas, the platforms that the pin fetches from an upstream, such as
+	// linux/arm64. If it is empty, the pin fetches all. It needs feature level 7.
+	Platform string `json:"platform,omitempty" yaml:"platform,omitempty"`
+	// Copies is how many nodes of the zone hold each blob; 0 means 1. More need feature level 7.
+	Copies int `json:"copies,omitempty" yaml:"copies,omitempty"`
 }
 
-// String formats the pin as ZONE REPO[:TAG].
+// Limits on the fields of a Pin.
+const (
+	maxPinCopies    = 9
+	maxPinPlatforms = 20
+)
+
+// Platforms parses Platform. It returns oci.ErrUnsupported for an invalid list.
+func (p Pin) Platforms() (platforms []v1.Platform, err error) {
+	if p.Platform == "" {
+		return nil, nil
+	}
+	for text := range strings.SplitSeq(p.Platform, ",") {
+		platform, ok := oci.ParsePlatform(text)
+		if !ok {
+			return nil, oci.ErrUnsupported.Because("%.80q is not a platform, such as linux/arm64 or linux/arm/v7", text)
+		}
+		if platforms = append(platforms, platform); len(platforms) > maxPinPlatforms {
+			return nil, oci.ErrUnsupported.Because("a pin has at most %d platforms", maxPinPlatforms)
+		}
+	}
+	return platforms, nil
+}
+
+// String formats the fields that identify the pin as ZONE REPO[:TAG].
 func (p Pin) String() string {
 	if p.Tag == "" {
 		return p.Zone + " " + p.Repo
@@ -24,8 +55,14 @@ func (p Pin) String() string {
 	return p.Zone + " " + p.Repo + ":" + p.Tag
 }
 
-// Check validates the pin's patterns. It returns oci.ErrUnsupported for an invalid one.
+// Check validates the pin's patterns, platforms and copies. It returns oci.ErrUnsupported for an invalid one.
 func (p Pin) Check() error {
+	if p.Copies < 0 || p.Copies > maxPinCopies {
+		return oci.ErrUnsupported.Because("invalid number of copies %d: a pin has 1 to %d", p.Copies, maxPinCopies)
+	}
+	if _, err := p.Platforms(); err != nil {
+		return err
+	}
 	if _, err := oci.ParsePattern(p.Repo); err != nil {
 		return oci.ErrUnsupported.Because("invalid repository pattern %.80q: %v", p.Repo, err)
 	}
@@ -64,8 +101,10 @@ type PinsStatus struct {
 // PinStatus reports how much of a pin's images its zone holds.
 type PinStatus struct {
 	Pin
-	Holds bool   `json:"holds"`         // every blob is on a node of the zone that is not leaving the mesh
+	Holds bool   `json:"holds"`         // the zone can serve all images of the pin, with their attachments, without its link
 	Why   string `json:"why,omitempty"` // why the pin is incomplete, or why its state is unknown
+	// Warning says why a complete pin may lack images that its upstream got since the last successful check.
+	Warning string `json:"warning,omitempty"`
 
 	Images int64 `json:"images"` // manifests that match the pin, not counting their children and referrers
 	Blobs  int64 `json:"blobs"`

@@ -25,6 +25,9 @@ type Whereabouts struct {
 	More   bool        `json:"more,omitempty"`
 	Zones  []ZoneParts `json:"zones"`            // every zone of the mesh, sorted by name
 	Silent []NodeName  `json:"silent,omitempty"` // members that did not respond
+	// Unconfirmed says why the upstream of a mirrored image may have parts that are not listed, such as
+	// signatures or a newer image. It is set only if the request names a zone that holds the listed parts.
+	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
 // ImagePart is one manifest or blob of an image.
@@ -38,6 +41,9 @@ type ImagePart struct {
 	Holders map[string][]string `json:"holders,omitempty"`
 	// Lacking names the owners of the part that reported not holding it.
 	Lacking []string `json:"lacking,omitempty"`
+	// AttachedTo is set for the parts of a signature or another attachment. It is the manifest that
+	// the attachment refers to, or that its tag is named after.
+	AttachedTo digest.Digest `json:"attachedTo,omitempty"`
 }
 
 // IsMissingBlob reports whether p is a config or layer that no zone can serve, because it is lost or

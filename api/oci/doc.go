@@ -1,14 +1,15 @@
 // Package oci defines the types of the OCI distribution specification: names, tags, digests,
 // manifests and errors. It does no I/O, and nearly every other package imports it.
 //
-//	name.go      repository names, tags and references
-//	pattern.go   repository and tag patterns
-//	digest.go    digests
-//	manifest.go  parsing and validating manifests and indexes
-//	walk.go      traversal of an image: its manifests, platforms and blobs
-//	platform.go  platform names and matching
-//	error.go     errors with the specification's codes
-//	request.go   request IDs, loop detection between meshes, and upload sessions
+//	name.go        repository names, tags and references
+//	attachment.go  tags that attach signatures to an image
+//	pattern.go     repository and tag patterns
+//	digest.go      digests
+//	manifest.go    parsing and validating manifests and indexes
+//	walk.go        traversal of an image: its manifests, platforms and blobs
+//	platform.go    platform names and matching
+//	error.go       errors with the specification's codes
+//	request.go     request IDs, loop detection between meshes, and upload sessions
 //
 // Client input is validated once, on arrival, and is trusted afterwards. CheckName, CheckTag,
 // ParseDigest, ParseReference and ParseManifest accept exactly what the specification allows, so

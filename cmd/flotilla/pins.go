@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -26,9 +27,10 @@ pushed, limited by --repair-rate, and never evicts it. If that node is drained, 
 or down for a long time, another node of the zone takes over. After a pin is removed,
 its copies are evicted when space is needed.
 
-A pin covers an image's config and layers, all images of an index, and their referrers,
-such as signatures. Pins are shared by all nodes. You can add a pin for a zone that has
-no nodes yet.`,
+A pin covers an image's config and layers, all images of an index, and their signatures
+and attestations: referrers, and tags such as sha256-HEX.sig. A pin on mirrored names
+fetches the matching tags from the upstream, and checks them every ten minutes. Pins
+are shared by all nodes. You can add a pin for a zone that has no nodes yet.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -79,10 +81,40 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 }
 
 func pinAddCommand() *cobra.Command {
-	c := pinChangeCommand("add", "Keep images in a zone", (*client.Client).AddPin)
-	c.Example = `  flotilla pin add --zone ship --repo 'base/**'
-  flotilla pin add --zone shop-7 --repo pos/terminal --tag 'v2.*'`
+	var copies int
+	var platforms []string
+	c := pinChangeCommand("add", "Keep images in a zone", func(mesh *client.Client, ctx context.Context, p admin.Pin) (admin.PinChange, error) {
+		if copies < 1 {
+			return admin.PinChange{}, usageError{fmt.Errorf("--copies %d: must be 1 or more", copies)}
+		}
+		if p.Platform = strings.Join(platforms, ","); copies > 1 {
+			p.Copies = copies
+		}
+		done, err := mesh.AddPin(ctx, p)
+		if err != nil || p.Copies == 0 && p.Platform == "" {
+			return done, err
+		}
+		return done, checkPinOptionsStored(ctx, mesh, p)
+	})
+	c.Long = `Keep images in a zone. If the zone has a pin with the same patterns, it is replaced,
+and omitted flags return to their defaults.`
+	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone serves the images without one of its nodes")
+	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream, such as linux/arm64; may be repeated (default: all)")
+	c.Example = `  flotilla pin add --zone ship --repo 'base/**' --copies 2
+  flotilla pin add --zone shop-7 --repo pos/terminal --tag 'v2.*'
+  flotilla pin add --zone ship --repo docker.io/library/alpine --tag 3 --platform linux/arm64`
 	return c
+}
+
+// checkPinOptionsStored returns an error if the node has dropped the copies and platforms of a pin, as
+// one of an earlier release does.
+func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin.Pin) error {
+	list, err := mesh.Pins(ctx)
+	hasOptions := func(p admin.Pin) bool { return p.Zone == added.Zone && (p.Copies > 0 || p.Platform != "") }
+	if err == nil && !slices.ContainsFunc(list.Pins, hasOptions) {
+		return errors.New("the pin was added without --copies and --platform, because the node runs an earlier release: upgrade all nodes, and add it again")
+	}
+	return err
 }
 
 func pinRemoveCommand() *cobra.Command {
@@ -91,9 +123,9 @@ func pinRemoveCommand() *cobra.Command {
 
 func printPins(out io.Writer, list admin.PinList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "ZONE\tREPOSITORIES\tTAGS")
+	fmt.Fprintln(w, "ZONE\tREPOSITORIES\tTAGS\tCOPIES\tPLATFORMS")
 	for _, p := range list.Pins {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", p.Zone, p.Repo, cmp.Or(p.Tag, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", p.Zone, p.Repo, cmp.Or(p.Tag, "-"), max(p.Copies, 1), cmp.Or(p.Platform, "all"))
 	}
 	return w.Flush()
 }
@@ -106,7 +138,8 @@ func pinStatusCommand() *cobra.Command {
 		Short: "Show whether the zones hold their pinned images, and what is missing",
 		Long: `Show whether each zone holds its pinned images: their number, blobs and size,
 how much is missing in the zone, and how long it will take to arrive. The command
-fails (exit code 1) if any pin is incomplete.`,
+fails (exit code 1) if any pin is incomplete. A pin is complete if it matches an image,
+and the zone can serve all its images and their signatures with the link cut.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			s, err := r.client().PinStatus(c.Context())
@@ -166,7 +199,9 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 		case p.Why == "blobs are missing": // the table already shows this
 		case p.Why != "":
 			fmt.Fprintf(out, "%s: %s\n", p.Pin, p.Why)
-		case p.Images == 0:
+		case p.Warning != "":
+			fmt.Fprintf(out, "%s: newer images may be missing: %s\n", p.Pin, p.Warning)
+		case p.Images == 0: // a node of an earlier release calls this complete
 			fmt.Fprintf(out, "%s: no image matches\n", p.Pin)
 		}
 	}

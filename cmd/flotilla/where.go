@@ -25,7 +25,7 @@ func whereCommand() *cobra.Command {
 		Long: `Show which nodes and zones (sites or datacenters) hold which layers of an image.
 IMAGE is NAME, NAME:TAG or NAME@DIGEST, with or without the registry's host. The
 default tag is latest. For a multi-platform image, all platforms are included unless
---platform selects one.
+--platform selects one. Signatures and attestations count as parts of the image.
 
 With --zone, the command succeeds only if that zone holds the whole image, and
 otherwise fails with the reason. --wait waits for the image, for example in a pipeline
@@ -88,6 +88,9 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tHELD BY")
 	for _, p := range found.Parts {
+		if p.AttachedTo != "" {
+			fmt.Fprint(w, "attached ")
+		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), shortDigest(p.Digest), formatSize(p.Size), formatHolders(p, found.Zones))
 		if len(p.Lacking) > 0 {
 			fmt.Fprintf(w, "\tmissing at %s", formatShortList(p.Lacking))

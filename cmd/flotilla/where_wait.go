@@ -158,7 +158,7 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 		}
 	}
 	if absent := found.Absent(); len(absent) > 0 {
-		return fmt.Errorf("the mesh lacks the image for %s: choose another with --platform, push it, or get a mirrored one with --platform and --fetch", formatShortList(absent))
+		return fmt.Errorf("the mesh lacks the image for %s: choose another with --platform, push it, or get a mirrored one with --fetch", formatShortList(absent))
 	}
 	z := found.Zones[at]
 	switch {
@@ -171,6 +171,8 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 			why += "; " + z.Why
 		}
 		return incompleteError(why)
+	case found.Unconfirmed != "":
+		return incompleteError(found.Unconfirmed)
 	case found.More:
 		return errors.New("the image has too many parts to check them all")
 	}

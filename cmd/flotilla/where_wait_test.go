@@ -94,6 +94,7 @@ func TestWhereIsComplete(t *testing.T) {
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{{Kind: "manifest", Platform: "unknown/unknown", State: admin.PartAbsent}}}, "", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartAbsent)}}, "push the image again", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartUnknown)}}, "disconnected", true},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Unconfirmed: "the tag has moved"}, "the tag has moved", true},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), More: true}, "too many parts", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 1, Of: 2, Missing: 3 << 20, Received: 1 << 20, Why: "no member of the zone is up"})}, "1 of 2 blobs missing, 2.0 MiB; no member of the zone is up", true},
 	} {

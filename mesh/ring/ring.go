@@ -187,12 +187,22 @@ func (r *Ring) Head(d digest.Digest, zone string) []Node {
 // Keeper returns the node that stores d for zone if d is pinned there: the first node of Head that
 // is neither draining nor out. If that node owns d, the zone needs no extra copy.
 func (r *Ring) Keeper(d digest.Digest, zone string) (Node, bool) {
-	for _, n := range r.Head(d, zone) {
-		if !n.Leaves && !n.Out {
-			return n, true
-		}
+	if keepers := r.Keepers(d, zone, 1); len(keepers) > 0 {
+		return keepers[0], true
 	}
 	return Node{}, false
+}
+
+// Keepers returns the nodes that store d for zone if it is pinned there with that many copies, Keeper
+// first. They are in different failure domains as far as possible, and fewer if the zone is too small.
+func (r *Ring) Keepers(d digest.Digest, zone string, copies int) (keepers []Node) {
+	candidates := slices.DeleteFunc(r.Head(d, zone), func(n Node) bool { return n.Leaves || n.Out })
+	for len(keepers) < copies && len(candidates) > 0 {
+		next := max(0, slices.IndexFunc(candidates, func(n Node) bool { return !slices.ContainsFunc(keepers, n.SharesDomain) }))
+		keepers = append(keepers, candidates[next])
+		candidates = slices.Delete(candidates, next, next+1)
+	}
+	return keepers
 }
 
 // Sources returns all other nodes in the order in which self, a node in zone, asks them for d: the

@@ -405,3 +405,21 @@ func BenchmarkOwners(b *testing.B) {
 		})
 	}
 }
+
+// TestKeepers: further copies of a pinned blob go to other machines, and leave the first where it is.
+func TestKeepers(t *testing.T) {
+	r := New([]Node{
+		{ID: "centre", Zone: "a", Weight: 1},
+		{ID: "left1", Zone: "b", Domain: "left"}, {ID: "left2", Zone: "b", Domain: "left"}, {ID: "right", Zone: "b", Domain: "right", Down: true},
+		{ID: "draining", Zone: "b", Leaves: true}, {ID: "out", Zone: "b", Out: true},
+	}, 3)
+	for i := range 50 {
+		first, _ := r.Keeper(blob(i), "b")
+		if two := r.Keepers(blob(i), "b", 2); len(two) != 2 || two[0] != first || two[0].SharesDomain(two[1]) {
+			t.Fatalf("two keepers: %v", two)
+		}
+		if all := r.Keepers(blob(i), "b", 5); len(all) != 3 {
+			t.Fatalf("more copies than nodes: %v", all)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -251,7 +252,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 // referrersFromTag reads the index that clients store under a tag if a registry has no referrers API
 // (distribution-spec, "Referrers Tag Schema"). It sends HEAD first, because a GET counts as a pull.
 func (r *Registry) referrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
-	head, err := r.Head(ctx, repository, digestTag(d))
+	head, err := r.Head(ctx, repository, oci.ReferrersTag(d))
 	isSubject := head.Digest == d // GitLab reads the tag as that digest
 	if errors.Is(err, oci.ErrManifestUnknown) || err == nil && (head.MediaType != oci.TypeIndex || isSubject) {
 		return nil, nil
@@ -289,12 +290,5 @@ func parseReferrers(body []byte) ([]oci.Descriptor, error) {
 // SignatureTags returns the tags under which cosign stores a manifest's signature, attestation and
 // SBOM, with or without a referrers API. Usually most of them do not exist.
 func SignatureTags(d digest.Digest) []string {
-	return []string{digestTag(d) + ".sig", digestTag(d) + ".att", digestTag(d) + ".sbom"}
-}
-
-// digestTag returns the tag form of a digest, such as "sha256-HEX". A sha512 digest is shortened to
-// fit a tag.
-func digestTag(d digest.Digest) string {
-	hex := d.Encoded()
-	return d.Algorithm().String() + "-" + hex[:min(len(hex), 64)]
+	return slices.DeleteFunc(oci.AttachmentTags(d), func(tag string) bool { return tag == oci.ReferrersTag(d) })
 }

@@ -12,9 +12,10 @@ import (
 )
 
 // This file maps a blob to the images that contain it, and an image to its blobs. Here, an image is
-// a manifest with everything it references, including the children of an index, plus all referrers
-// of these in the same repository, such as signatures. Both searches read only the records of the
-// images concerned, regardless of the size of the database.
+// a manifest with everything it references, including the children of an index, plus the
+// attachments of these in the same repository: their referrers, and the manifests under tags such as
+// sha256-HEX.sig. Both searches read only the records of the images concerned, regardless of the size
+// of the database.
 
 // Look is returned by the callback of Homes to steer the search.
 type Look uint8
@@ -95,7 +96,7 @@ func visitHomeRepos(r pebble.Reader, it *pebble.Iterator, d rawDigest, visit fun
 }
 
 // visitImageTags calls visit with the tags of the manifests in repo that reference d and,
-// transitively, of their parent indexes and subjects.
+// transitively, of their parent indexes and of the images that they are attached to.
 func visitImageTags(r pebble.Reader, repo string, d rawDigest, visit func(repo, tag string) Look) (Look, error) {
 	seen := map[rawDigest]bool{}
 	var queue []rawDigest
@@ -122,6 +123,9 @@ func visitImageTags(r pebble.Reader, repo string, d rawDigest, visit func(repo, 
 		queue = queue[1:]
 		next := Further
 		err := scanPrefix(r, repoKey(repo, kindManifestTag, string(m)), func(tag, _ []byte) (bool, error) {
+			if subject, ok := parseDigest(oci.AttachedTo(string(tag)).String()); ok {
+				add(subject)
+			}
 			next = visit(repo, string(tag))
 			return next == Further, nil
 		})
@@ -188,7 +192,7 @@ func (s *State) EachPart(repo string, d digest.Digest, fn func(blobs []digest.Di
 }
 
 // manifestParts returns the blobs of manifest m, including its own body if that is stored as a blob,
-// and its children and referrers.
+// and its children and attachments.
 func (s *State) manifestParts(repo string, m rawDigest) (blobs []digest.Digest, manifests []rawDigest, err error) {
 	db, err := s.acquireDB()
 	if err != nil {
@@ -218,11 +222,44 @@ func (s *State) manifestParts(repo string, m rawDigest) (blobs []digest.Digest, 
 			manifests = append(manifests, ref)
 		}
 	}
-	err = scanPrefix(db, repoKey(repo, kindReferrer, string(m)), func(d, _ []byte) (bool, error) {
-		manifests = append(manifests, rawDigest(d))
-		return len(manifests) <= maxImageManifests, nil
+	attached, err := listAttachments(db, repo, m)
+	return blobs, append(manifests, attached...), err
+}
+
+// Attachments returns the manifests that are directly attached to the manifest d. The list may have
+// duplicates, and ends beyond maxImageManifests.
+func (s *State) Attachments(repo string, d digest.Digest) (attached []digest.Digest, err error) {
+	m, ok := parseDigest(string(d))
+	if !ok {
+		return nil, oci.ErrDigestInvalid
+	}
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, err
+	}
+	defer s.mu.RUnlock()
+	raw, err := listAttachments(db, repo, m)
+	for _, d := range raw {
+		attached = append(attached, formatDigest([]byte(d)))
+	}
+	return attached, err
+}
+
+func listAttachments(r pebble.Reader, repo string, m rawDigest) (attached []rawDigest, err error) {
+	for _, tag := range oci.AttachmentTags(formatDigest([]byte(m))) {
+		_, err := get(r, repoKey(repo, kindTag, tag), func(d []byte) error {
+			attached = append(attached, rawDigest(d))
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	err = scanPrefix(r, repoKey(repo, kindReferrer, string(m)), func(d, _ []byte) (bool, error) {
+		attached = append(attached, rawDigest(d))
+		return len(attached) <= maxImageManifests, nil
 	})
-	return blobs, manifests, err
+	return attached, err
 }
 
 // Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until

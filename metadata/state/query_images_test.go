@@ -284,3 +284,40 @@ func TestOnNamed(t *testing.T) {
 		t.Errorf("told %d times of a snapshot", told)
 	}
 }
+
+// TestAttachmentTagsBelongToTheirImage: what cosign stores under sha256-HEX.sig is part of the image
+// in both searches, also if it is attached to a child or to another attachment, and while it has the tag.
+func TestAttachmentTagsBelongToTheirImage(t *testing.T) {
+	r := library(t)
+	tagOf := func(subject, suffix string) []string {
+		return []string{oci.ReferrersTag(digest.FromString(subject)) + suffix}
+	}
+	for _, m := range []struct{ name, subject, suffix string }{
+		{"replaced", "index", ".sig"}, {"of index", "index", ".sig"}, {"of child", "amd", ".att"},
+		{"sbom", "index", ".sbom"}, {"of sbom", "sbom", ".sig"}, {"of nothing", "unknown", ".sig"}, {"no attachment", "index", ".txt"},
+	} {
+		r.must(command(0, pushed("a", m.name+" layer")), command(0, imageOf("a", m.name, tagOf(m.subject, m.suffix), m.name+" layer")))
+	}
+	var parts []digest.Digest
+	_, err := r.EachPart("a", digest.FromString("index"), func(blobs []digest.Digest) error {
+		parts = append(parts, blobs...)
+		return nil
+	})
+	must(t, err)
+	for name, want := range map[string]bool{
+		"of index": true, "of child": true, "sbom": true, "of sbom": true, "replaced": false, "of nothing": false, "no attachment": false,
+	} {
+		layer, isInImage := digest.FromString(name+" layer"), false
+		must(t, r.Homes([]digest.Digest{layer}, func(_ int, _, tag string) Look {
+			isInImage = isInImage || tag == "v1"
+			return Further
+		}))
+		if isInImage != want || slices.Contains(parts, layer) != want {
+			t.Errorf("%s: Homes says %t, EachPart %t", name, isInImage, slices.Contains(parts, layer))
+		}
+	}
+	attached, err := r.Attachments("a", digest.FromString("amd"))
+	if want := []digest.Digest{digest.FromString("of child"), digest.FromString("signature")}; err != nil || !slices.Equal(attached, want) {
+		t.Errorf("attachments %v, %v", attached, err)
+	}
+}

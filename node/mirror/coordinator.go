@@ -81,6 +81,8 @@ type lookupResult struct {
 	// should prefer other nodes.
 	Silent  time.Duration   `json:"silent,omitempty"`
 	Failure json.RawMessage `json:"failure,omitempty"` // the encoded error, if the result crosses the network
+	// IsDenied is set if the lookup failed because the upstream refuses the mesh. Clients get ErrUnavailable.
+	IsDenied bool `json:"isDenied,omitempty"`
 
 	Tags      []string        `json:"tags,omitempty"`
 	Referrers []v1.Descriptor `json:"referrers,omitempty"`

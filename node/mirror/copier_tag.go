@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,30 +13,18 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// attachmentTag matches the tags that attach something to the image with that digest: cosign's
-// signatures, attestations and SBOMs, and the fallback tag of the referrers API.
-var attachmentTag = regexp.MustCompile(`^(sha256|sha512)-([0-9a-f]{64})(\.(sig|att|sbom))?$`)
+func isAttachmentTag(tag string) bool { return oci.AttachedTo(tag) != "" }
 
-func isAttachmentTag(tag string) bool { return attachmentTag.MatchString(tag) }
-
-// AttachedTo returns the image that a tag such as sha256-HEX.sig belongs to, or "" for any other tag.
-func AttachedTo(tag string) digest.Digest {
-	match := attachmentTag.FindStringSubmatch(tag)
-	if match == nil {
-		return ""
-	}
-	return digest.Digest(match[1] + ":" + match[2])
-}
+// AttachedTo is oci.AttachedTo.
+func AttachedTo(tag string) digest.Digest { return oci.AttachedTo(tag) }
 
 // copyRule says what is copied with a tag.
 type copyRule struct {
 	platforms []v1.Platform // empty: all
-	// isSync is false if only a pin requires the tag. Attachments are then not copied, and the
-	// bytes count as CauseKeep.
+	// isSync is false if only a pin requires the tag. The bytes then count as CauseKeep.
 	isSync bool
 	// syncPlatforms are those of the platforms that syncs select; empty means all.
 	syncPlatforms []v1.Platform
@@ -64,6 +50,8 @@ type tagCopier struct {
 	rule         copyRule
 	upstreamRepo string   // repository name at the upstream
 	upstreamTags []string // sorted; set by listTags
+	// hasNoTagList means that listTags failed, so each of cosign's tags is tried.
+	hasNoTagList bool
 	// onBlobCopied is called with the size of each blob that was linked.
 	onBlobCopied func(size int64)
 
@@ -214,7 +202,7 @@ func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (d digest
 	return d, sent, err
 }
 
-// copyWithAttachments copies the image d and, for a sync, its attachments. Tags that name the
+// copyWithAttachments copies the image d and its attachments. Tags that name the
 // same image share one copy.
 func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) error {
 	_, err, _ := c.inFlight.Do(d.String(), func() (any, error) {
@@ -225,7 +213,7 @@ func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) er
 		if err == nil && c.rule.isSync {
 			err = c.copyOptionalLayers(ctx, manifests)
 		}
-		if err == nil && c.rule.isSync {
+		if err == nil {
 			err = c.copyAttachments(ctx, manifests)
 		}
 		if err == nil {
@@ -288,9 +276,9 @@ func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Diges
 
 // copyAttachmentTags copies those attachment tags of subject that the upstream lists.
 func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) error {
-	tags := upstream.SignatureTags(subject)
-	for _, tag := range append(tags, strings.TrimSuffix(tags[0], ".sig")) {
-		if !c.upstreamHasTag(tag) || c.rule.selectsTag(tag) {
+	for _, tag := range oci.AttachmentTags(subject) {
+		mayExist := c.upstreamHasTag(tag) || c.hasNoTagList && tag != oci.ReferrersTag(subject)
+		if !mayExist || c.rule.selectsTag(tag) {
 			continue
 		}
 		if _, err := c.copyTag(ctx, tag); err != nil && !isSkippableAttachment(err) {

@@ -32,6 +32,7 @@
 //	copier_session.go     limits, retries and the pull budget of background copies
 //	pinned.go             manifests and blobs of pinned images
 //	links.go              making provisional and permanent links
+//	pinned_lookup.go      what pins ask an upstream in order to follow it
 //	release.go            removes the provisional links that nothing requires any more
 //	release_graph.go      the manifests of a repository, and which blobs they require
 //	tag_move.go           a synced or pinned tag moves only when its new image is complete

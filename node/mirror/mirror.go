@@ -81,6 +81,9 @@ type Config struct {
 	Immutable func(repo, tag string) bool
 	// Pinned reports whether any zone pins an image with these tags.
 	Pinned func(repo string, tags []string) (bool, error)
+	// PinnedTag returns what the pins require of a tag. It is optional; without it, a pinned tag that moves
+	// keeps the platforms that it has.
+	PinnedTag func(repo, tag string) (PinnedTag, error)
 	// Public reports whether anonymous clients may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool

@@ -197,6 +197,9 @@ const (
 
 // lookupLocally handles q on this node as the coordinator.
 func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResult, error) {
+	if q.List == listRepositories {
+		return m.lookupRepositories(ctx, q)
+	}
 	u, name, err := m.upstreamForPeer(ctx, q.Repo)
 	if err != nil {
 		return lookupResult{}, err
@@ -210,7 +213,11 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 	if err != nil {
 		return lookupResult{}, err
 	}
+	if err := o.checkPullBudget(ctx, q); err != nil {
+		return lookupResult{}, err
+	}
 	f, err := o.lookup(ctx, q)
+	f.IsDenied = errors.Is(err, oci.ErrDenied)
 	err = m.passOnDenial(ctx, q, err)
 	if f.Warning != "" && o.slowOrBackoffError() != nil || errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil {
 		f.Silent = o.staleResultTTL()

@@ -96,7 +96,7 @@ func (m *Mirror) Missing(ctx context.Context, repo string, d digest.Digest) []oc
 
 // Keep links the blobs of a mirrored image, so that their owners store copies as for a pushed
 // image and none is evicted. Every member of the pinning zone calls it, and copies only the blobs
-// whose keeper it is (ring.Keeper). It does nothing for a repository without an upstream, or for
+// whose first live keeper it is. It does nothing for a repository without an upstream, or for
 // a manifest that has been deleted.
 func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	if _, ok := m.Resolve("", repo); !ok {
@@ -108,7 +108,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	}
 	c := m.newLocalCopier(repo)
 	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
-		if keeper, ok := m.Ring().Keeper(b.Digest, m.Zone); !ok || keeper.ID != m.ID {
+		if !m.isFirstLiveKeeper(b.Digest) {
 			return nil
 		}
 		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
@@ -121,6 +121,18 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 		return err
 	}
 	return nil
+}
+
+// isFirstLiveKeeper reports whether this node links the pinned blob d for its zone. While the keeper is
+// down, the next node stands in, so that new images reach a site with a dead machine.
+func (m *Mirror) isFirstLiveKeeper(d digest.Digest) bool {
+	const candidates = 3
+	for _, n := range m.Ring().Keepers(d, m.Zone, candidates) {
+		if n.ID == m.ID || !n.Down {
+			return n.ID == m.ID
+		}
+	}
+	return false
 }
 
 // placeAsKeeper gets a blob onto this node and gives its owners their copies. If the upstream is

@@ -93,8 +93,8 @@ func (m *Mirror) planMoveForClient(ctx context.Context, repo string, from, to di
 // isOnlyCached reports whether neither a sync nor a pin follows a tag. Those must not wait for a pull.
 func (m *Mirror) isOnlyCached(tag reference) bool {
 	syncs, syncErr := m.syncsOfRepo(tag.repo)
-	isPinned, pinErr := m.Pinned(tag.repo, []string{tag.name})
-	return syncErr == nil && pinErr == nil && !isPinned && !slices.ContainsFunc(syncs, func(s *syncPlan) bool { return s.copiesTag(tag.name) })
+	pinned, pinErr := m.pinnedTag(tag)
+	return syncErr == nil && pinErr == nil && !pinned.IsPinned && !slices.ContainsFunc(syncs, func(s *syncPlan) bool { return s.copiesTag(tag.name) })
 }
 
 // deferCachedMove reports whether a cached tag must keep the image from for now. If so, the completion

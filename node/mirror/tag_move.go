@@ -90,7 +90,7 @@ func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, fr
 		}
 		return o.storeOrKeep(ctx, q.Repo, parsed, body)
 	}
-	if rule == nil && from != "" && q.Cause == "" && o.m.isOnlyCached(tag) {
+	if rule == nil && from != "" && o.m.isOnlyCached(tag) {
 		if err := storeUntagged(); err != nil {
 			return fetched, lagNone, err
 		}
@@ -120,7 +120,7 @@ const (
 )
 
 // copyRuleForMove returns what must be copied before a tag leaves the image from: the platforms
-// of its syncs, and for a pin those that are complete now. It returns nil if the tag may move at
+// of its syncs and pins, and for a pin those that are complete now. It returns nil if the tag may move at
 // once, because it is only cached or has no complete image to lose.
 func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest.Digest) (*copyRule, error) {
 	if from == "" {
@@ -137,8 +137,8 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 			rule.platforms = append(rule.platforms, s.platforms...)
 		}
 	}
-	isPinned, err := m.Pinned(tag.repo, []string{tag.name})
-	if err != nil || !rule.isSync && !isPinned {
+	pinned, err := m.pinnedTag(tag)
+	if err != nil || !rule.isSync && !pinned.IsPinned {
 		return nil, err
 	}
 	complete, _, err := m.splitByCompleteness(ctx, tag.repo, from)
@@ -147,9 +147,12 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	}
 	rule.syncPlatforms = slices.Clone(rule.platforms)
 	for _, image := range complete {
-		if isPinned && image.Platform != nil {
+		if pinned.IsPinned && image.Platform != nil {
 			rule.platforms = append(rule.platforms, *image.Platform)
 		}
+	}
+	if rule.platforms = append(rule.platforms, pinned.Platforms...); pinned.NeedsAllPlatforms {
+		rule.platforms = nil
 	}
 	if allPlatforms {
 		rule.platforms, rule.syncPlatforms = nil, nil
@@ -223,8 +226,9 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 		return err
 	}
 	c := newTagCopier(session, upstreamRepo, *rule)
-	if rule.isSync { // attachment tags are found in the list
-		if _, err := c.listTags(ctx); err != nil {
+	if !isAttachmentTag(pending.tag.name) { // attachment tags are found in the list
+		_, err := c.listTags(ctx)
+		if c.hasNoTagList = err != nil; err != nil && rule.isSync {
 			return err
 		}
 	}

@@ -2,23 +2,29 @@
 // an image each zone has. A pin is a stored rule that a zone always holds the matching images. A
 // fetch request (flotilla where --fetch) is not stored, and leaves only cached copies.
 //
-//	prefetch.go         the Service, and what it needs from its node
-//	pins.go             storing, validating and normalizing pins
-//	pin_match.go        which pins cover a blob or an image
-//	pin_status.go       whether the images of each pin are complete
-//	pin_estimate.go     why they are not, and the time left
-//	queue.go            the work queue, with back-off
-//	worker.go           fetches pinned images, and releases unpinned ones
-//	fetch_zone.go       one-time requests to fetch an image into a zone
-//	locate.go           which members hold the parts of an image
-//	locate_progress.go  how much of the missing parts has arrived
-//	locate_cache.go     rate-limited locations for the web pages
+//	prefetch.go            the Service, and what it needs from its node
+//	pins.go                storing, validating and normalizing pins
+//	pin_match.go           which pins cover a blob or an image
+//	pin_status.go          whether the images of each pin are complete
+//	pin_estimate.go        why they are not, and the time left
+//	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
+//	follow.go              when the leader checks a pin at its upstream
+//	follow_check.go        one such check: repositories, tags, and the limits on requests
+//	follow_outcome.go      its stored result, and what that means for the pin's status
+//	upstream_manifests.go  fetches the manifests of a mirrored image and of its attachments
+//	queue.go               the work queue, with back-off
+//	worker.go              fetches pinned images, and releases unpinned ones
+//	fetch_zone.go          one-time requests to fetch an image into a zone
+//	locate.go              which members hold the parts of an image
+//	locate_upstream.go     whether the upstream has further parts
+//	locate_progress.go     how much of the missing parts has arrived
+//	locate_cache.go        rate-limited locations for the web pages
 //
 // # How a pin takes effect
 //
 // The blobs that a pin covers are not stored anywhere; they are looked up in the metadata. Package
-// mesh asks Service.Pinned about each blob during its reconciliation, and the blob's keeper in the
-// zone (ring.Keeper) fetches a missing one. That pass sees only linked blobs and runs minutes
+// mesh asks Service.PinnedCopies about each blob during its reconciliation, and the blob's keepers in
+// the zone (ring.Keepers) fetch a missing one. That pass sees only linked blobs and runs minutes
 // apart, so the worker also handles each image as soon as its manifest is stored, and links the
 // blobs of mirrored images.
 //
@@ -28,4 +34,11 @@
 //
 // The worker's links are provisional. After each change that may leave one without a use, the Raft
 // leader's worker removes those that nothing requires, with Mirror.ReleaseUnrequired.
+//
+// # How a pin follows an upstream
+//
+// The Raft leader asks the upstream for the pin's tags, and stores their manifests with those of their
+// attachments, as a client's pull would. The keepers then fetch the blobs as above. The leader also
+// stores a fingerprint of the tags that it has checked. A pin is complete only while the mesh's tags
+// have that fingerprint, so a tag that arrives in another way counts once its signatures are known.
 package prefetch

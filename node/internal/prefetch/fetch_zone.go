@@ -3,6 +3,7 @@ package prefetch
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"slices"
@@ -35,17 +36,14 @@ type fetchRequest struct {
 // FetchAt implements api.Sites. Each missing blob is fetched by the live node that coordinates
 // the zone's downloads of it.
 func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error {
-	if err := s.cfg.Mirror.Want(ctx, repo, ref, platform); err != nil {
-		return err
-	}
-	location, err := s.WhereFor(ctx, repo, ref, platform)
-	if err != nil {
-		return err
-	}
 	if err := s.checkZoneExists(zone); err != nil {
 		return err
 	}
-	ring, missing, blobsByNode := s.cfg.Members.Ring(), location.MissingAt(zone), map[string][]digest.Digest{}
+	missing, err := s.listMissingBlobs(ctx, repo, ref, platform, zone)
+	if err != nil {
+		return err
+	}
+	ring, blobsByNode := s.cfg.Members.Ring(), map[string][]digest.Digest{}
 	for _, d := range missing {
 		for _, node := range ring.Head(d, zone) {
 			if !node.Down && !node.Leaves {
@@ -58,7 +56,7 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 		return oci.ErrUnavailable.Because(reasonZoneDown)
 	}
 	for id, blobs := range blobsByNode {
-		request := fetchRequest{Repo: location.Repository, Digests: blobs}
+		request := fetchRequest{Repo: repo, Digests: blobs}
 		if id == s.cfg.ID {
 			s.enqueueBlobs(request)
 		} else if err := peer.Call(ctx, s.cfg.Client, peer.Request{Node: id, Path: FetchPath, JSON: request}, nil); err != nil {
@@ -66,6 +64,38 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 		}
 	}
 	return nil
+}
+
+// listMissingBlobs returns the blobs that a zone lacks of an image and its attachments. For a mirrored
+// image it first fetches their manifests. If that fails, those that the mesh has are used, unless
+// they leave out a selected platform.
+func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (missing []digest.Digest, err error) {
+	refs := []oci.Reference{ref}
+	var fetchErr error
+	if s.cfg.Mirror.Wants(repo) {
+		var f *manifestFetcher
+		var root digest.Digest
+		if f, root, fetchErr = s.fetchManifests(ctx, repo, ref, platform, upstreamTimeout); root != "" {
+			refs[0] = oci.Reference{Digest: root}
+		}
+		for _, d := range f.moving { // the mesh's tags do not lead to these yet
+			refs = append(refs, oci.Reference{Digest: d})
+		}
+	}
+	for _, ref := range refs {
+		location, err := s.WhereFor(ctx, repo, ref, platform)
+		if isFetchFailure := errors.As(fetchErr, new(*oci.Error)); isFetchFailure && (isNotStored(err) || len(location.Absent()) > 0) {
+			if errors.Is(fetchErr, oci.ErrDenied) { // the refusal is about the mesh's account, not the client's
+				return nil, oci.ErrUnavailable.Because("%s", describeError(fetchErr))
+			}
+			return nil, fetchErr
+		}
+		if err != nil {
+			return nil, err
+		}
+		missing = append(missing, location.MissingAt(zone)...)
+	}
+	return missing, nil
 }
 
 // checkZoneExists returns ErrNotFound unless the zone has a member.

@@ -17,6 +17,7 @@ import (
 )
 
 // Limits on one request for the location of an image. Beyond them, the answer has More set.
+// Attachments may add maxAttachments manifests.
 const (
 	MaxImageParts     = 10_000
 	MaxImageManifests = 256      // that are parsed; this also bounds the depth of nested indexes
@@ -102,18 +103,56 @@ type partList struct {
 	listed        map[digest.Digest]bool
 	stored        map[digest.Digest]admin.ImagePart // the manifests that were found in the repository
 	manifestBytes int64
+	maxManifests  int           // limit on stored
+	subject       digest.Digest // the manifest whose attachments are being added, if any
 }
 
 var errTooManyManifests = errors.New("the image has too many manifests")
 
-// addImage lists root and all that it names, for one platform or, with nil, for all. It fails
-// only if root cannot be read or ctx ends.
+// addImage lists root and all that it names, for one platform or, with nil, for all, and then the
+// attachments of these. It fails only if root cannot be read or ctx ends.
 func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platform *v1.Platform) error {
-	l.listed, l.stored = map[digest.Digest]bool{}, map[digest.Digest]admin.ImagePart{}
+	l.listed, l.stored, l.maxManifests = map[digest.Digest]bool{}, map[digest.Digest]admin.ImagePart{}, MaxImageManifests
 	var filter oci.WalkFilter
 	if platform != nil {
-		filter = oci.WalkFilter{Platforms: []v1.Platform{*platform}, SkipAttestations: true}
+		filter.Platforms = []v1.Platform{*platform}
 	}
+	if err := l.addTree(ctx, root, filter); err != nil {
+		return err
+	}
+	l.maxManifests += maxAttachments
+	for i := 0; i < len(l.parts) && !l.isTruncated; i++ { // the list grows by the attachments
+		if _, isStored := l.stored[l.parts[i].Digest]; isStored {
+			l.addAttachments(ctx, l.parts[i].Digest)
+		}
+	}
+	if ctx.Err() != nil {
+		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+	return nil
+}
+
+// addAttachments lists the manifests that are attached to subject, with their blobs.
+func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
+	l.subject = subject
+	attached, err := l.cfg.Catalog.Attachments(l.repo, subject)
+	for _, d := range attached {
+		if l.listed[d] || l.isTruncated {
+			continue
+		}
+		m, failed := l.cfg.Catalog.ManifestHere(l.repo, d)
+		if failed == nil {
+			failed = l.addTree(ctx, m, oci.WalkFilter{})
+		}
+		if !isNotStored(failed) {
+			err = cmp.Or(err, failed)
+		}
+	}
+	l.isTruncated = l.isTruncated || err != nil
+}
+
+// addTree lists root and those of its descendants that the filter selects.
+func (l *partList) addTree(ctx context.Context, root metadata.Manifest, filter oci.WalkFilter) error {
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		if d == root.Digest {
 			return l.parseManifest(ctx, root)
@@ -143,7 +182,9 @@ func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platfor
 		case isStored:
 			l.add(part)
 			l.addBlobs(v)
-		case !l.addIfLinked(v.Descriptor): // an entry without a media type may be a blob
+		case l.addIfLinked(v.Descriptor): // an entry without a media type may be a blob
+		case l.subject != "": // a referrers tag may still list deleted artifacts
+		default:
 			state := l.missingState(cmp.Or(err, error(oci.ErrManifestUnknown)))
 			l.add(admin.ImagePart{Kind: manifestKind(v.MediaType), Digest: v.Digest, Size: v.Size, Platform: part.Platform, State: state})
 		}
@@ -151,24 +192,17 @@ func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platfor
 	return nil
 }
 
-// parseManifest notes m as stored, and parses it unless a limit is reached. A large manifest may
-// have to come from another node.
+// parseManifest notes m as stored, and parses it unless a limit is reached.
 func (l *partList) parseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
 	part := admin.ImagePart{Kind: manifestKind(m.MediaType), Digest: m.Digest, Size: m.Size, State: admin.PartInLog}
 	if m.Body == nil {
 		part.State = admin.PartPlaced
 	}
 	l.stored[m.Digest] = part
-	if l.manifestBytes += m.Size; len(l.stored) > MaxImageManifests || l.manifestBytes > maxManifestBytes {
+	if l.manifestBytes += m.Size; len(l.stored) > l.maxManifests || l.manifestBytes > maxManifestBytes {
 		return parsed, nil, errTooManyManifests
 	}
-	if body = m.Body; body == nil {
-		if body, err = l.cfg.ReadManifest(ctx, m.Digest); err != nil {
-			return parsed, nil, err
-		}
-	}
-	parsed, err = oci.ParseManifest(m.MediaType, m.Digest, body)
-	return parsed, body, err
+	return l.cfg.parseManifest(ctx, m)
 }
 
 // add lists p, unless it is listed already or the list is full.
@@ -178,7 +212,7 @@ func (l *partList) add(p admin.ImagePart) {
 	case len(l.parts) == MaxImageParts:
 		l.isTruncated = true
 	default:
-		l.listed[p.Digest] = true
+		l.listed[p.Digest], p.AttachedTo = true, l.subject
 		l.parts = append(l.parts, p)
 	}
 }

@@ -3,14 +3,58 @@ package prefetch
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
+
+// maxLinkFailures limits the images whose failure a node remembers.
+const maxLinkFailures = 16
+
+// linkFailures holds why this node could not fetch the blobs of pinned images from their upstreams.
+type linkFailures struct {
+	mu      sync.Mutex
+	byImage map[task]mesh.Failure
+}
+
+// record notes the failure of an image under its last unlinked blob, which other images are the
+// least likely to share.
+func (l *linkFailures) record(image task, unlinked []oci.Descriptor, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byImage == nil {
+		l.byImage = map[task]mesh.Failure{}
+	}
+	if len(unlinked) > 0 && len(l.byImage) < maxLinkFailures {
+		l.byImage[image] = mesh.Failure{Digest: unlinked[len(unlinked)-1].Digest, Why: describeError(err), At: time.Now()}
+	}
+}
+
+func (l *linkFailures) forget(image task) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.byImage, image)
+}
+
+// AddLinkFailures adds this node's failures to fetch pinned blobs from upstreams to a list of other
+// failures. The result has each blob once, the latest first.
+func (s *Service) AddLinkFailures(failures []mesh.Failure) []mesh.Failure {
+	s.linkFailures.mu.Lock()
+	defer s.linkFailures.mu.Unlock()
+	for _, f := range s.linkFailures.byImage {
+		if !slices.ContainsFunc(failures, func(other mesh.Failure) bool { return other.Digest == f.Digest }) {
+			failures = append(failures, f)
+		}
+	}
+	slices.SortStableFunc(failures, func(a, b mesh.Failure) int { return b.At.Compare(a.At) })
+	return failures
+}
 
 // keeperReport is what a keeper that lacks pinned blobs reports about itself.
 type keeperReport struct {

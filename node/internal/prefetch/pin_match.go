@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -17,8 +18,12 @@ import (
 // pin is a stored pin with its compiled repository pattern.
 type pin struct {
 	admin.Pin
-	resolvedRepo string      // Repo in the mesh's names
-	repos        oci.Pattern // compiled from resolvedRepo
+	resolvedRepo string        // Repo in the mesh's names
+	repos        oci.Pattern   // compiled from resolvedRepo
+	platforms    []v1.Platform // parsed from Platform; empty for all
+	// namesUpstream is true if resolvedRepo begins with an upstream, which the pin then follows. Any
+	// other pattern, such as ** beside a mirror of Docker Hub, holds mirrored images as they were pulled.
+	namesUpstream bool
 }
 
 func compilePin(p admin.Pin, resolvedRepo string) (pin, error) {
@@ -26,7 +31,19 @@ func compilePin(p admin.Pin, resolvedRepo string) (pin, error) {
 		return pin{}, err
 	}
 	repos, err := oci.ParsePattern(resolvedRepo)
-	return pin{p, resolvedRepo, repos}, err
+	platforms, _ := p.Platforms() // Check has validated them
+	return pin{Pin: p, resolvedRepo: resolvedRepo, repos: repos, platforms: platforms}, err
+}
+
+// copies returns how many nodes of the zone must hold each blob.
+func (p pin) copies() int { return max(p.Copies, 1) }
+
+func (p pin) followRule() followRule { return followRule{p.resolvedRepo, p.Tag, p.Platform} }
+
+// followsTag reports whether the pin asks the upstream for a tag for its own sake. Attachment tags
+// come with their images instead, unless the pin's pattern begins like one.
+func (p pin) followsTag(tag string) bool {
+	return p.coversTag(tag) && (oci.AttachedTo(tag) == "" || strings.HasPrefix(p.Tag, "sha"))
 }
 
 // coversTag reports whether the pin covers an image with this tag in a repository that it
@@ -74,13 +91,52 @@ func (s *Service) AnyZonePins(repo string, tags []string) (bool, error) {
 
 // Pinned implements mesh.Pins.
 func (s *Service) Pinned(ds []digest.Digest) ([]bool, error) {
+	copies, err := s.PinnedCopies(ds)
+	var pinned []bool
+	for _, n := range copies {
+		pinned = append(pinned, n > 0)
+	}
+	return pinned, err
+}
+
+// PinnedCopies implements mesh.PinCopies. Of several pins on a blob, the one with the most copies counts.
+func (s *Service) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	set, err := s.currentPins()
 	if err != nil || len(set.own) == 0 {
 		return nil, err
 	}
-	pinned := make([]bool, len(ds))
-	err = s.matchBlobs(set.own, ds, 1, func(blob, _ int) { pinned[blob] = true })
-	return pinned, err
+	maxPerBlob := 1
+	if slices.ContainsFunc(set.own, func(p pin) bool { return p.copies() != set.own[0].copies() }) {
+		maxPerBlob = len(set.own)
+	}
+	copies := make([]int, len(ds))
+	err = s.matchBlobs(set.own, ds, maxPerBlob, func(blob, i int) { copies[blob] = max(copies[blob], set.own[i].copies()) })
+	return copies, err
+}
+
+// PinnedTag returns what the pins of all zones require of a tag of a mirrored repository. An
+// attachment tag is pinned with its image.
+func (s *Service) PinnedTag(repo, tag string) (pinned mirror.PinnedTag, err error) {
+	set, err := s.currentPins()
+	if err != nil {
+		return pinned, err
+	}
+	for _, i := range pinsOfRepo(set.all, repo) {
+		p := set.all[i]
+		if !p.coversTag(tag) {
+			continue
+		}
+		pinned.IsPinned = true
+		if p.namesUpstream && !set.outcomes[p.followRule().rowID()].NeedsSync {
+			pinned.NeedsAllPlatforms = pinned.NeedsAllPlatforms || len(p.platforms) == 0
+			pinned.Platforms = append(pinned.Platforms, p.platforms...)
+		}
+	}
+	if subject, err := oci.ParseDigest(oci.AttachedTo(tag).String()); err == nil && !pinned.IsPinned {
+		pins, err := s.pinsOfManifest(set.all, repo, subject)
+		return mirror.PinnedTag{IsPinned: len(pins) > 0}, err
+	}
+	return pinned, nil
 }
 
 // maxCachedRepos limits the repositories for which matchBlobs remembers the matching pins.
@@ -122,9 +178,6 @@ func (s *Service) matchBlobs(pins []pin, blobs []digest.Digest, maxPerBlob int, 
 	})
 }
 
-// maxAttachmentDepth bounds chains of attachment tags, such as the signature of an image's SBOM.
-const maxAttachmentDepth = 3
-
 // pinsOfManifest returns the indexes of the pins that cover the manifest d of a mirrored
 // repository: by its own tags, or by those of an index that lists it, or of the image that it is
 // attached to as a referrer or by a tag such as sha256-HEX.sig.
@@ -134,26 +187,25 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 		return indexes, nil
 	}
 	var tags []string
-	for depth, manifests := 0, []digest.Digest{d}; depth <= maxAttachmentDepth && len(manifests) > 0; depth++ {
-		var subjects []digest.Digest
-		err := s.cfg.Catalog.Homes(manifests, func(_ int, home, tag string) metadata.Look {
-			if home != repo {
-				return metadata.Elsewhere
-			}
-			if tag != metadata.AnyTag { // the links of a guess would be released, and made again, for ever
-				tags = append(tags, tag)
-			}
-			if subject, err := oci.ParseDigest(mirror.AttachedTo(tag).String()); err == nil && !slices.Contains(subjects, subject) {
-				subjects = append(subjects, subject)
-			}
-			return metadata.Further
-		})
-		if err != nil {
-			return nil, err
+	err := s.cfg.Catalog.Homes([]digest.Digest{d}, func(_ int, home, tag string) metadata.Look {
+		if home != repo {
+			return metadata.Elsewhere
 		}
-		manifests = subjects
+		tags = append(tags, tag)
+		return metadata.Further
+	})
+	return slices.DeleteFunc(indexes, func(i int) bool { return !pins[i].coversTags(tags) }), err
+}
+
+// selectsNoImage reports whether the stored manifest d is an index of other platforms than the pin's.
+func (s *Service) selectsNoImage(ctx context.Context, p pin, repo string, d digest.Digest) bool {
+	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		return s.cfg.loadStoredManifest(ctx, repo, d)
 	}
-	return slices.DeleteFunc(indexes, func(i int) bool { return !pins[i].coversTags(tags) }), nil
+	for root := range oci.Walk(ctx, d, load, oci.WalkFilter{Platforms: p.platforms}) {
+		return root.State == oci.VisitOtherPlatform
+	}
+	return false
 }
 
 // requiredImage is a mirrored manifest whose blobs must be linked.

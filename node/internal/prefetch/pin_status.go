@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -67,7 +69,7 @@ func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err e
 	if applied == cache.applied && began.Before(cache.expiry) {
 		return cache.status, nil
 	}
-	status, err = s.checkPins(ctx, set.all)
+	status, err = s.checkPins(ctx, set)
 	if ctx.Err() != nil {
 		return admin.PinsStatus{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
@@ -93,6 +95,15 @@ type pinCheck struct {
 	failures     map[int][]admin.PinFailure
 	// unknownBlobs says for a pin why some blobs of its images cannot even be listed.
 	unknownBlobs map[int]string
+	// unlinked has the blobs that countUnlinkedBlobs has counted.
+	unlinked  map[pinnedBlob]bool
+	outcomes  map[string]followOutcome // by followRule.rowID
+	upstreams map[int]followStatus     // of the pins that follow an upstream
+}
+
+type pinnedBlob struct {
+	digest   digest.Digest
+	pinIndex int
 }
 
 // keeperBacklog is the pinned blobs that one node has yet to fetch.
@@ -104,12 +115,23 @@ type keeperBacklog struct {
 }
 
 // checkPins computes the status of the pins, without the cache.
-func (s *Service) checkPins(ctx context.Context, pins []pin) (admin.PinsStatus, error) {
-	c := &pinCheck{
-		service: s, cfg: &s.cfg, pins: pins, zoneOf: map[string]string{}, unresponsive: map[string]bool{},
-		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, unknownBlobs: map[int]string{},
+func (s *Service) checkPins(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
+	c := s.newPinCheck(set)
+	// assessUpstreams precedes the counts, so that these include the manifests of a check that it has seen.
+	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.queryDownloads, c.countUnlinkedBlobs, c.countLinkedBlobs, c.estimateTimeLeft)
+	if err != nil {
+		return admin.PinsStatus{}, err
 	}
-	for _, p := range pins {
+	return c.result(), nil
+}
+
+func (s *Service) newPinCheck(set *pinSet) *pinCheck {
+	c := &pinCheck{
+		service: s, cfg: &s.cfg, pins: set.all, zoneOf: map[string]string{}, unresponsive: map[string]bool{},
+		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, unknownBlobs: map[int]string{},
+		outcomes: set.outcomes, upstreams: map[int]followStatus{}, unlinked: map[pinnedBlob]bool{},
+	}
+	for _, p := range c.pins {
 		c.status = append(c.status, admin.PinStatus{Pin: p.Pin})
 	}
 	for _, node := range s.cfg.Members.Ring().Nodes() {
@@ -117,12 +139,27 @@ func (s *Service) checkPins(ctx context.Context, pins []pin) (admin.PinsStatus, 
 			c.zoneOf[node.ID] = node.Zone
 		}
 	}
-	for _, step := range []func(context.Context) error{c.countImages, c.queryDownloads, c.countLinkedBlobs, c.countUnlinkedBlobs, c.estimateTimeLeft} {
+	return c
+}
+
+func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			return admin.PinsStatus{}, err
+			return err
 		}
 	}
-	return c.result(), nil
+	return nil
+}
+
+// assessUpstreams finds for each pin that follows an upstream whether the mesh has its manifests.
+func (c *pinCheck) assessUpstreams(ctx context.Context) error {
+	stored, err := c.service.storedTagsOfPins(ctx, c.pins)
+	for i, p := range c.pins {
+		if tags, isFollowed := stored[p.followRule()]; isFollowed {
+			c.upstreams[i] = c.service.assessOutcome(p, c.outcomes[p.followRule().rowID()], tags)
+		}
+	}
+	return err
 }
 
 // countImages counts the manifests that each pin matches directly.
@@ -198,38 +235,35 @@ func (c *pinCheck) countBlobPage(ctx context.Context, page []metadata.Want) erro
 	}
 	for i, blob := range page {
 		for _, pinIndex := range pinsOfBlob[i] {
-			c.countBlob(blob, pinIndex, held.Holders[blob.Digest])
+			if !c.unlinked[pinnedBlob{blob.Digest, pinIndex}] {
+				c.countBlob(blob, pinIndex, held.Holders[blob.Digest])
+			}
 		}
 	}
 	return nil
 }
 
 // countUnlinkedBlobs counts the blobs that have yet to come from upstreams, with the comparison
-// that the worker acts on. It follows countLinkedBlobs, so that a blob that is linked in between
-// does not count as missing.
+// that the worker acts on. It precedes countLinkedBlobs: in the other order, a blob that is linked in
+// between would not be counted at all, although the zone may lack it.
 func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 	required, err := c.service.requiredImages(ctx, c.pins)
 	if err != nil {
 		return err
 	}
-	type pinnedBlob struct {
-		digest   digest.Digest
-		pinIndex int
-	}
-	counted := map[pinnedBlob]bool{}
 	for _, image := range required {
 		diff, err := c.cfg.Mirror.Diff(ctx, image.repo, image.digest)
 		for _, i := range image.pins {
 			if err != nil && !isNotStored(err) {
 				c.unknownBlobs[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
-			} else if diff.LacksImages {
+			} else if diff.LacksImages && !c.service.selectsNoImage(ctx, c.pins[i], image.repo, image.digest) {
 				c.unknownBlobs[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)
 			}
 		}
 		for _, b := range diff.Unlinked {
 			for _, i := range image.pins {
-				if key := (pinnedBlob{b.Digest, i}); !counted[key] {
-					counted[key] = true
+				if key := (pinnedBlob{b.Digest, i}); !c.unlinked[key] {
+					c.unlinked[key] = true
 					c.countBlob(metadata.Want{Digest: b.Digest, Size: b.Size}, i, nil)
 				}
 			}
@@ -238,19 +272,22 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// countBlob adds a blob to the totals of a pin. Unless a holder is in the pin's zone, it also
-// counts as missing, and joins the backlog of its keeper.
+// countBlob adds a blob to the totals of a pin. Unless the pin's zone has all its copies, it also
+// counts as missing, and joins the backlog of the first keeper that lacks it.
 func (c *pinCheck) countBlob(blob metadata.Want, pinIndex int, holders []string) {
 	p, size := &c.status[pinIndex], max(blob.Size, 0)
 	p.Blobs++
 	p.Bytes += size
-	if slices.ContainsFunc(holders, func(id string) bool { return c.zoneOf[id] == p.Zone }) {
+	copies := c.pins[pinIndex].copies()
+	if inZone := slices.DeleteFunc(slices.Clone(holders), func(id string) bool { return c.zoneOf[id] != p.Zone }); len(inZone) >= copies {
 		return
 	}
 	size = max(size-c.received[zoneBlob{p.Zone, blob.Digest}], 0)
 	p.MissingBlobs++
 	p.MissingBytes += size
-	if keeper, ok := c.cfg.Members.Ring().Keeper(blob.Digest, p.Zone); ok {
+	keepers := c.cfg.Members.Ring().Keepers(blob.Digest, p.Zone, copies)
+	if i := slices.IndexFunc(keepers, func(n ring.Node) bool { return !slices.Contains(holders, n.ID) }); i >= 0 {
+		keeper := keepers[i]
 		if c.backlogs[keeper.ID] == nil {
 			c.backlogs[keeper.ID] = &keeperBacklog{pins: map[int]bool{}}
 		}
@@ -269,7 +306,9 @@ func (c *pinCheck) result() admin.PinsStatus {
 		slices.SortFunc(failures, func(a, b admin.PinFailure) int { return cmp.Compare(a.Node, b.Node) })
 		result.Failures = append(result.Failures, failures...)
 		p.Why = c.whyIncomplete(i)
-		p.Holds = p.Why == ""
+		if p.Holds = p.Why == ""; p.Holds {
+			p.Warning = c.upstreams[i].warning
+		}
 		if len(failures) > 0 {
 			p.TimeToGo = 0 // unknown while copies fail
 		}
@@ -283,8 +322,7 @@ func (c *pinCheck) result() admin.PinsStatus {
 	return result
 }
 
-// whyIncomplete returns why a pin's zone does not hold all its images, or "" if it does. A pin
-// for a zone without members is incomplete even if it matches no image.
+// whyIncomplete returns why a pin's zone does not hold all its images, or "" if it does.
 func (c *pinCheck) whyIncomplete(pinIndex int) string {
 	p, failures := c.status[pinIndex], c.failures[pinIndex]
 	members, live, unresponsive := 0, 0, 0
@@ -300,9 +338,10 @@ func (c *pinCheck) whyIncomplete(pinIndex int) string {
 			unresponsive++
 		}
 	}
+	whyTooSmall := c.whyZoneTooSmall(pinIndex)
 	switch {
-	case members == 0:
-		return fmt.Sprintf("no member is in zone %s, or all of them are draining", p.Zone)
+	case whyTooSmall != "":
+		return whyTooSmall
 	case live == 0:
 		return reasonZoneDown
 	case p.MissingBlobs > 0 && unresponsive > 0:
@@ -310,9 +349,38 @@ func (c *pinCheck) whyIncomplete(pinIndex int) string {
 	case p.MissingBlobs > 0 && len(failures) > 0:
 		return reasonCopyFailed(failures[0].Node, failures[0].Why)
 	case p.MissingBlobs > 0:
-		return "blobs are missing"
-	case p.Images == 0 && c.pins[pinIndex].isExact() && c.cfg.Mirror.Wants(p.Repo):
-		return "the image has yet to come from its upstream"
+		return cmp.Or(c.upstreams[pinIndex].why, "blobs are missing")
 	}
-	return c.unknownBlobs[pinIndex]
+	return c.whyImagesUnknown(pinIndex)
+}
+
+// whyZoneTooSmall returns why a pin's zone cannot hold its copies, or "" if it can.
+func (c *pinCheck) whyZoneTooSmall(pinIndex int) string {
+	p, members := c.pins[pinIndex], 0
+	for _, zone := range c.zoneOf {
+		if zone == p.Zone {
+			members++
+		}
+	}
+	switch {
+	case members == 0:
+		return fmt.Sprintf("no member is in zone %s, or all of them are draining", p.Zone)
+	case members < p.copies():
+		return fmt.Sprintf("%d copies need as many members in zone %s, but it has %d", p.copies(), p.Zone, members)
+	}
+	return ""
+}
+
+// whyImagesUnknown returns why a pin matches no image, or why the mesh does not know all blobs of its
+// images. Otherwise it returns "".
+func (c *pinCheck) whyImagesUnknown(pinIndex int) string {
+	upstream, isFollowed := c.upstreams[pinIndex]
+	reasons := []string{c.unknownBlobs[pinIndex], upstream.why}
+	if c.status[pinIndex].Images == 0 {
+		reasons = []string{"no image matches", cmp.Or(upstream.why, upstream.warning)}
+		if isFollowed && reasons[1] == "" {
+			return "no image matches, here or at the upstream"
+		}
+	}
+	return strings.Join(slices.DeleteFunc(reasons, func(why string) bool { return why == "" }), "; ")
 }

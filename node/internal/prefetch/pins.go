@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -17,6 +19,10 @@ import (
 
 // MaxPins limits the pins of a mesh, because each may be tried on every blob.
 const MaxPins = 256
+
+// levelFollowing is the feature level from which every member follows upstreams for pins, and knows
+// their copies and platforms.
+const levelFollowing = 7
 
 func (s *Service) pinTable() settings.Table[admin.Pin] {
 	return settings.Table[admin.Pin]{Prefix: "pin/", Noun: "pins", Max: MaxPins, Log: s.cfg.Log}
@@ -32,6 +38,9 @@ func pinRowID(p admin.Pin) string {
 type pinSet struct {
 	all []pin // sorted by zone, repository and tag
 	own []pin // those for this node's zone
+
+	followed map[followRule]pin       // one pin for each rule, of those that name an upstream
+	outcomes map[string]followOutcome // by followRule.rowID
 }
 
 // currentPins returns the pins in this node's replica.
@@ -47,8 +56,10 @@ func (s *Service) loadPins(from settings.Reader) (*pinSet, error) {
 		return nil, err
 	}
 	all, err := settings.Compile(s.pinTable(), from, func(row settings.Row[admin.Pin]) (pin, error) {
-		repo, _ := resolve(row.Value.Repo)
-		return compilePin(row.Value, repo)
+		repo, isMirrored := resolve(row.Value.Repo)
+		p, err := compilePin(row.Value, repo)
+		p.namesUpstream = isMirrored
+		return p, err
 	})
 	if err != nil {
 		return nil, err
@@ -56,7 +67,20 @@ func (s *Service) loadPins(from settings.Reader) (*pinSet, error) {
 	slices.SortFunc(all, func(a, b pin) int {
 		return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Tag, b.Tag))
 	})
-	return &pinSet{all: all, own: slices.DeleteFunc(slices.Clone(all), func(p pin) bool { return p.Zone != s.cfg.Zone })}, nil
+	set := &pinSet{all: all, followed: map[followRule]pin{}, outcomes: map[string]followOutcome{}}
+	for _, p := range all {
+		if p.Zone == s.cfg.Zone {
+			set.own = append(set.own, p)
+		}
+		if p.namesUpstream {
+			set.followed[p.followRule()] = p
+		}
+	}
+	rows, err := outcomeTable().Rows(from)
+	for _, row := range rows {
+		set.outcomes[row.ID] = row.Value
+	}
+	return set, err
 }
 
 // Pins implements api.Pinner.
@@ -108,22 +132,45 @@ func (k pinKind) Normalize(plan *settings.Plan, p admin.Pin) (admin.Pin, error) 
 		return p, err
 	}
 	p.Repo, _ = resolve(p.Repo)
+	if p.Copies == 1 {
+		p.Copies = 0
+	}
+	p.Platform = strings.Join(slices.Compact(slices.Sorted(strings.SplitSeq(p.Platform, ","))), ",")
 	return p, p.Check()
 }
 
 // Describe implements settings.Kind.
-func (pinKind) Describe(p admin.Pin) (id, line string) { return p.String(), "pin: " + p.String() }
-
-// Put implements settings.Kind. A zone without members only causes a warning, because its first
-// node may join later.
-func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
-	if !slices.ContainsFunc(k.s.cfg.Catalog.Members(), func(m metadata.Member) bool { return m.Zone == p.Zone }) {
-		plan.Warnf("no member is in zone %s: the pin has no effect until one joins", p.Zone)
+func (pinKind) Describe(p admin.Pin) (id, line string) {
+	line = "pin: " + p.String()
+	if p.Platform != "" {
+		line += ", platform " + p.Platform
 	}
-	if matches, err := k.mayMatchImage(ctx, plan, p); err != nil {
+	if p.Copies > 1 {
+		line += fmt.Sprintf(", %d copies", p.Copies)
+	}
+	return p.String(), line
+}
+
+// Put implements settings.Kind. A zone with too few members only causes a warning, because its nodes
+// may join later.
+func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
+	if (p.Copies > 1 || p.Platform != "") && k.s.cfg.FeatureLevel() < levelFollowing {
+		return oci.ErrUnsupported.Because("a pin can have copies or platforms only once all members run this release, at feature level %d", levelFollowing)
+	}
+	members := slices.DeleteFunc(slices.Clone(k.s.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.Zone != p.Zone })
+	if len(members) == 0 {
+		plan.Warnf("no member is in zone %s: the pin has no effect until one joins", p.Zone)
+	} else if len(members) < p.Copies {
+		plan.Warnf("zone %s has too few members for %d copies: the pin is incomplete until more join", p.Zone, p.Copies)
+	}
+	resolve, err := k.s.cfg.Mirror.PatternResolver(plan)
+	if err != nil {
 		return err
-	} else if !matches {
-		plan.Warnf("no image matches the pin now; check the patterns, unless the images are pushed later")
+	}
+	if _, isMirrored := resolve(p.Repo); !isMirrored {
+		if err := k.warnOfOwnImages(ctx, plan, p); err != nil {
+			return err
+		}
 	}
 	if stored, err := k.List(plan); err != nil || slices.Contains(stored, p) {
 		return err
@@ -131,27 +178,30 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) erro
 	return k.s.pinTable().Put(plan, pinRowID(p), p)
 }
 
-// mayMatchImage reports whether p covers an image of the mesh, or names one that an upstream may have.
-func (k pinKind) mayMatchImage(ctx context.Context, plan *settings.Plan, p admin.Pin) (found bool, err error) {
-	resolve, err := k.s.cfg.Mirror.PatternResolver(plan)
+// warnOfOwnImages warns of what has no effect in a pin that names no upstream.
+func (k pinKind) warnOfOwnImages(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
+	if p.Platform != "" {
+		plan.Warnf("platforms select only what is fetched from an upstream, and %s names none: the zone holds all platforms", p.Repo)
+	}
+	compiled, err := compilePin(p, p.Repo)
 	if err != nil {
-		return false, err
+		return err
 	}
-	repo, isMirrored := resolve(p.Repo)
-	compiled, err := compilePin(p, repo)
-	if err != nil || isMirrored && compiled.isExact() {
-		return true, err
-	}
+	found := false
 	err = k.s.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return !found && compiled.repos.Match(oci.Components(repo))
 	}, func(_ string, _ digest.Digest, tags []string) bool {
 		found = found || compiled.coversTags(tags)
 		return !found
 	})
-	return found, err
+	if !found {
+		plan.Warnf("no image matches the pin now; check the patterns, unless the images are pushed later")
+	}
+	return err
 }
 
-// Delete implements settings.Kind. It accepts the pin as it is stored, or as it was typed.
+// Delete implements settings.Kind. It accepts the pin as it is stored, or as it was typed, whatever
+// its copies and platforms.
 func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.Pin) error {
 	stored, err := k.List(plan)
 	if err != nil {
@@ -159,7 +209,7 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.Pin) err
 	}
 	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
 	for _, spelling := range []admin.Pin{p, normalized} {
-		if slices.Contains(stored, spelling) {
+		if slices.ContainsFunc(stored, func(other admin.Pin) bool { return pinRowID(other) == pinRowID(spelling) }) {
 			k.releaseAfterCommit(plan, spelling)
 			return k.s.pinTable().Delete(plan, pinRowID(spelling))
 		}

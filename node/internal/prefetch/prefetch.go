@@ -31,6 +31,7 @@ type Catalog interface {
 	Images(ctx context.Context, sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
 	Homes(ds []digest.Digest, see func(i int, repo, tag string) metadata.Look) error
 	Parts(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error)
+	Attachments(repo string, d digest.Digest) ([]digest.Digest, error)
 	Wanted(after digest.Digest, n int) ([]metadata.Want, error)
 }
 
@@ -58,6 +59,13 @@ type Mirror interface {
 	Diff(ctx context.Context, repo string, d digest.Digest) (mirror.ImageDiff, error)
 	Keep(ctx context.Context, repo string, d digest.Digest) error
 
+	OnlineRepos(pattern string) func(repo string) bool
+	FetchManifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, error)
+	UpstreamRepositories(ctx context.Context, pattern string) ([]string, error)
+	UpstreamTags(ctx context.Context, repo string) ([]string, error)
+	UpstreamReferrers(ctx context.Context, repo string, subject digest.Digest) ([]v1.Descriptor, error)
+	CoveringSync(repoPattern, tagPattern string) (last admin.SyncStatus, found bool)
+
 	ReleasableRepos(ctx context.Context) ([]string, error)
 	ReleaseUnrequired(ctx context.Context, repo string) error
 	ReleaseUnclassified(ctx context.Context, repos oci.Pattern, wasCovered func(tags []string) bool, isPinned func(repo string, tags []string) (bool, error))
@@ -69,7 +77,7 @@ type Members interface {
 	Down(id string) bool
 }
 
-// Config is what the package needs from its node. All fields but RetryDelay are required.
+// Config is what the package needs from its node. All fields but the durations are required.
 type Config struct {
 	ID       string // this node's UUID
 	Zone     string
@@ -82,6 +90,8 @@ type Config struct {
 
 	IsLeader    func() bool
 	IsValidZone func(name string) bool
+	// FeatureLevel returns the lowest feature level of the members.
+	FeatureLevel func() uint32
 	// ReadManifest reads a manifest that is too large for the Raft log, and is stored as a blob.
 	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// CopyFailures asks members which blobs they failed to copy, the latest first. A member that
@@ -91,13 +101,35 @@ type Config struct {
 	// RetryDelay is the first delay before a failed task runs again; 0 means 5 s. It doubles up
 	// to 10 minutes.
 	RetryDelay time.Duration
-	Log        *slog.Logger
+	// FollowInterval is the time between two checks of a pin at its upstream; 0 means 10 minutes.
+	FollowInterval time.Duration
+	Log            *slog.Logger
 }
 
 // isMirrored reports whether an upstream serves repo.
 func (c *Config) isMirrored(repo string) bool {
 	_, ok := c.Mirror.Resolve("", repo)
 	return ok
+}
+
+// loadStoredManifest reads and parses a manifest that this replica has.
+func (c *Config) loadStoredManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
+	m, err := c.Catalog.ManifestHere(repo, d)
+	if err != nil {
+		return oci.Manifest{}, nil, err
+	}
+	return c.parseManifest(ctx, m)
+}
+
+// parseManifest parses a stored manifest. A large one may have to come from another node.
+func (c *Config) parseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
+	if body = m.Body; body == nil {
+		if body, err = c.ReadManifest(ctx, m.Digest); err != nil {
+			return parsed, nil, err
+		}
+	}
+	parsed, err = oci.ParseManifest(m.MediaType, m.Digest, body)
+	return parsed, body, err
 }
 
 // memberNames returns the name and zone of each member, by UUID.
@@ -109,13 +141,16 @@ func (c *Config) memberNames() map[string]admin.NodeName {
 	return names
 }
 
-// Service is one node's part in prefetching. It implements api.Pinner, api.Sites and mesh.Pins.
+// Service is one node's part in prefetching. It implements api.Pinner, api.Sites, mesh.Pins and
+// mesh.PinCopies.
 type Service struct {
 	*Locator
-	cfg    Config
-	pins   settings.Cache[*pinSet]
-	queue  *queue
-	status statusCache
+	cfg          Config
+	pins         settings.Cache[*pinSet]
+	queue        *queue
+	status       statusCache
+	summary      summaryCache
+	linkFailures linkFailures
 
 	droppedEvents atomic.Bool  // the queue had no room for an image since the last scan
 	repoTaskDelay atomic.Int64 // in nanoseconds; 0 unless Run is running
@@ -124,7 +159,7 @@ type Service struct {
 // New returns a Service that only accepts OnNamed and OnLinkChange until Connect is called. The
 // catalog, the mirror and the blobs all call the Service, so it must exist before they do.
 func New() *Service {
-	return &Service{queue: newQueue(), status: statusCache{lock: make(chan struct{}, 1)}}
+	return &Service{queue: newQueue(), status: statusCache{lock: make(chan struct{}, 1)}, summary: summaryCache{updated: make(chan struct{})}}
 }
 
 // Connect gives the Service the other parts of its node. Call it once, before the node serves requests.

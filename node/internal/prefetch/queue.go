@@ -18,16 +18,19 @@ const (
 	taskImage                    // fetch this node's blobs of the image repo@digest
 	taskRelease                  // remove the provisional links of repo that nothing requires
 	taskScanRepo                 // compare the pins with the images of repo
+	taskFollow                   // compare the followRule of repo, tag and platform with the upstream
+	taskSummary                  // find the pins that the metadata shows to be incomplete
 	taskBlob                     // make a cached copy of the blob repo@digest
 	numTaskKinds                 // not a kind
 )
 
 // task is a unit of work. It only names its subject: the handler reads the current state.
 type task struct {
-	kind   taskKind
-	repo   string
-	tag    string
-	digest digest.Digest
+	kind     taskKind
+	repo     string
+	tag      string
+	platform string
+	digest   digest.Digest
 }
 
 // maxRetryDelay caps the back-off of a task.

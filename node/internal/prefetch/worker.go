@@ -41,9 +41,11 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 			return
 		}
 		s.addRepoTask(taskRelease, repo) // a tag may have left an image
+		s.addFollowTasks(set, repo)
 		if len(pinsOfRepo(set.own, repo)) == 0 {
 			return
 		}
+		s.addRepoTask(taskScanRepo, repo) // a tag may have reached an image whose attachments came first
 		if s.queue.addWithLimit(task{kind: taskImage, repo: repo, digest: d}, maxImageEvents) {
 			return
 		}
@@ -52,14 +54,27 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 	s.queue.add(task{kind: taskScan})
 }
 
+// addFollowTasks lets the follower see whether the tags of repo have changed.
+func (s *Service) addFollowTasks(set *pinSet, repo string) {
+	name, delay := oci.Components(repo), time.Duration(s.repoTaskDelay.Load())
+	for rule, p := range set.followed {
+		if delay > 0 && p.repos.Match(name) {
+			s.queue.addAfter(rule.task(), delay, maxRepoEvents) // if it is dropped, the next check is still due
+		}
+	}
+}
+
 // OnLinkChange is the catalog's callback for a change that may leave a provisional link of repo
 // without a use, or with isReleased, a pinned image without a link. It runs on Raft's goroutine, so
 // it only enqueues.
 func (s *Service) OnLinkChange(repo string, isReleased bool) {
 	if isReleased {
 		s.addRepoTask(taskScanRepo, repo)
-	} else {
-		s.addRepoTask(taskRelease, repo)
+		return
+	}
+	s.addRepoTask(taskRelease, repo)
+	if set := s.pins.Last(); set != nil {
+		s.addFollowTasks(set, repo) // a tag may have been deleted
 	}
 }
 
@@ -75,6 +90,7 @@ func (s *Service) addRepoTask(kind taskKind, repo string) {
 // worker handles the tasks of a Service.
 type worker struct {
 	*Service
+	follower      *follower
 	scanned       scanInputs // of the last successful scan; used only by scan
 	isFullScanDue atomic.Bool
 	// hasSkippedRelease means that this node left a release to the leader. If it becomes the leader,
@@ -84,7 +100,7 @@ type worker struct {
 
 // Run handles the queued tasks until ctx ends.
 func (s *Service) Run(ctx context.Context) {
-	w := &worker{Service: s}
+	w := &worker{Service: s, follower: &follower{Service: s, schedules: map[followRule]followSchedule{}}}
 	s.repoTaskDelay.Store(int64(s.retryDelay()))
 	defer s.queue.stopTimers()
 	defer s.repoTaskDelay.Store(0)
@@ -106,6 +122,10 @@ func (s *Service) Run(ctx context.Context) {
 	start(taskImage, "a pinned image is still incomplete", w.fetchImage)
 	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnrequired)
 	start(taskScanRepo, "could not compare the pins with the stored images", w.scanRepo)
+	start(taskSummary, "could not compare the pins with the stored images", s.summarize)
+	for range parallelFollows {
+		start(taskFollow, "could not compare a pin with its upstream", w.follower.follow)
+	}
 	for range parallelBlobFetches {
 		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
 	}
@@ -121,6 +141,7 @@ func (s *Service) Run(ctx context.Context) {
 		case <-scans.C:
 			isScanDue = true
 		case <-leaderChecks.C:
+			w.follower.enqueueDue()
 			isScanDue = w.hasSkippedRelease.Load() && s.cfg.IsLeader() && w.hasSkippedRelease.Swap(false)
 		case <-ctx.Done():
 			return
@@ -137,7 +158,7 @@ type scanInputs struct {
 }
 
 func equalPins(a, b []pin) bool {
-	return slices.EqualFunc(a, b, func(a, b pin) bool { return a.Zone == b.Zone && a.resolvedRepo == b.resolvedRepo && a.Tag == b.Tag })
+	return slices.EqualFunc(a, b, func(a, b pin) bool { return a.Pin == b.Pin && a.resolvedRepo == b.resolvedRepo })
 }
 
 // needsFullScan reports whether the images may need work that they did not need at the scan before.
@@ -153,6 +174,10 @@ func (w *worker) scan(ctx context.Context, _ task, _ bool) error {
 		return err
 	}
 	now := scanInputs{own: set.own, all: set.all, upstreams: w.cfg.Mirror.UpstreamRevisions()}
+	if !maps.Equal(now.upstreams, w.scanned.upstreams) {
+		w.follower.makeAllDue()
+	}
+	w.follower.enqueueDue()
 	hasDropped := w.droppedEvents.Swap(false)
 	if hasDropped || !equalPins(now.own, w.scanned.own) {
 		w.cfg.Blobs.Wake() // the reconciliation pass copies all pinned blobs that are linked
@@ -171,7 +196,7 @@ func (w *worker) scan(ctx context.Context, _ task, _ bool) error {
 // the releases of all repositories.
 func (w *worker) scanImages(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
-		if p.isExact() && w.cfg.Mirror.Wants(p.resolvedRepo) {
+		if p.isExact() && w.cfg.FeatureLevel() < levelFollowing && w.cfg.Mirror.Wants(p.resolvedRepo) {
 			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
 		}
 	}
@@ -186,7 +211,7 @@ func (w *worker) scanImages(ctx context.Context, set *pinSet) error {
 	for _, repo := range repos {
 		w.queue.add(task{kind: taskRelease, repo: repo})
 	}
-	return err
+	return cmp.Or(err, w.deleteUnusedOutcomes(ctx, set))
 }
 
 // scanRepo enqueues the incomplete images that this zone's pins require in one repository.
@@ -201,7 +226,7 @@ func (w *worker) scanRepo(ctx context.Context, t task, _ bool) error {
 	}
 	var narrowed []pin
 	for _, i := range pinsOfRepo(set.own, t.repo) {
-		narrowed = append(narrowed, pin{set.own[i].Pin, t.repo, only})
+		narrowed = append(narrowed, pin{Pin: set.own[i].Pin, resolvedRepo: t.repo, repos: only})
 	}
 	return w.addIncompleteImages(ctx, narrowed)
 }
@@ -220,7 +245,7 @@ func (w *worker) addIncompleteImages(ctx context.Context, pins []pin) error {
 }
 
 // resolvePinnedTag stores the manifests of a tag that this zone pins exactly. Their arrival
-// enqueues the image.
+// enqueues the image. It is for a mesh whose leader may run an earlier version, and follow no pins.
 func (w *worker) resolvePinnedTag(ctx context.Context, t task, _ bool) error {
 	set, err := w.currentPins()
 	if err != nil || !slices.ContainsFunc(set.own, func(p pin) bool { return p.resolvedRepo == t.repo && p.Tag == t.tag }) {
@@ -232,6 +257,7 @@ func (w *worker) resolvePinnedTag(ctx context.Context, t task, _ bool) error {
 // fetchImage fetches those blobs of a pinned image whose keeper this node is. Only the links of a
 // mirrored image are retried through the queue: the reconciliation pass retries linked blobs.
 func (w *worker) fetchImage(ctx context.Context, t task, isRetry bool) (linkErr error) {
+	w.linkFailures.forget(t)
 	if w.cfg.isMirrored(t.repo) {
 		linkErr = w.linkPinnedImage(ctx, t, isRetry)
 	}
@@ -255,7 +281,8 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 	if err != nil {
 		return err
 	}
-	if pins, err := w.pinsOfManifest(set.own, t.repo, t.digest); err != nil || len(pins) == 0 {
+	pins, err := w.pinsOfManifest(set.own, t.repo, t.digest)
+	if err != nil || len(pins) == 0 {
 		return err
 	}
 	diff, err := w.cfg.Mirror.Diff(ctx, t.repo, t.digest)
@@ -265,18 +292,37 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 	if err != nil || diff.IsComplete() {
 		return err
 	}
-	// A client that pulls an index is about to request its own platform, which may not be this
-	// node's. So an index gets the default platform only after one back-off.
-	if diff.LacksImages && isRetry {
-		if err := w.cfg.Mirror.Want(ctx, t.repo, oci.Reference{Digest: t.digest}, nil); err != nil {
-			return err
+	if diff.LacksImages {
+		pins = slices.DeleteFunc(pins, func(i int) bool { return w.selectsNoImage(ctx, set.own[i], t.repo, t.digest) })
+		if len(pins) == 0 {
+			return nil
+		}
+		// The follower, or the client that pulls the index, is about to request its images. So they
+		// are requested here only after one back-off.
+		if isRetry {
+			if err := w.wantImages(ctx, set.own[pins[0]], t); err != nil {
+				return err
+			}
 		}
 	}
-	if err := w.cfg.Mirror.Keep(ctx, t.repo, t.digest); err != nil {
-		return err
+	keepErr := w.cfg.Mirror.Keep(ctx, t.repo, t.digest)
+	if diff, err = w.cfg.Mirror.Diff(ctx, t.repo, t.digest); err == nil && keepErr != nil && ctx.Err() == nil {
+		w.linkFailures.record(t, diff.Unlinked, keepErr)
 	}
-	if diff, err = w.cfg.Mirror.Diff(ctx, t.repo, t.digest); err == nil && !diff.IsComplete() {
-		return errNotYet
+	if err == nil && !diff.IsComplete() {
+		err = errNotYet
+	}
+	return cmp.Or(keepErr, err)
+}
+
+// wantImages stores the images of a bare index for the pin's platforms, or else for this node's.
+func (w *worker) wantImages(ctx context.Context, p pin, index task) (err error) {
+	ref := oci.Reference{Digest: index.digest}
+	if len(p.platforms) == 0 {
+		return w.cfg.Mirror.Want(ctx, index.repo, ref, nil)
+	}
+	for _, platform := range p.platforms {
+		err = cmp.Or(err, w.cfg.Mirror.Want(ctx, index.repo, ref, &platform))
 	}
 	return err
 }

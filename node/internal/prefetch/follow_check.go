@@ -1,0 +1,188 @@
+package prefetch
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// These limits bound the requests of one check. An image that is new to the mesh costs more, once.
+const (
+	// maxFollowedTags limits the tags, and the repositories, of one pin. More need a sync.
+	maxFollowedTags = 200
+	// recheckBudget is the number of lookups that search for new attachments of known images. The
+	// next check continues with the images that it did not reach.
+	recheckBudget = 100
+	// maxFailedLookups is the number of unanswered or refused lookups after which a check gives up.
+	maxFailedLookups = 3
+)
+
+var errTooManyTags = errors.New("the pin matches too many tags")
+
+// upstreamCheck is one comparison of a pin with its upstream. It stores the manifests that the mesh
+// lacks, whose arrival makes the keepers fetch the blobs.
+type upstreamCheck struct {
+	cfg    *Config
+	pin    pin
+	stored taggedImages // the pin's tags in the mesh when the check began
+	// checked has the images whose manifests and attachments an earlier check has fetched.
+	checked map[digest.Digest]bool
+	cursor  int // position in the sorted tags at which the check begins; advanced for the next one
+
+	fetchers map[string]*manifestFetcher // by repository
+	budget   int                         // what is left of recheckBudget
+
+	current    taggedImages           // result: the image that each tag must have
+	verified   map[digest.Digest]bool // result: the images that were fetched without a failure
+	listedTags int                    // result: total length of the upstream's tag lists
+	matches    int                    // result: tags with an image for the pin's platforms
+}
+
+// run performs the check. A failure of one tag does not stop the others. Of several failures it
+// returns the first that makes the pin incomplete.
+func (c *upstreamCheck) run(ctx context.Context) error {
+	c.fetchers, c.budget = map[string]*manifestFetcher{}, recheckBudget
+	c.current, c.verified = taggedImages{}, map[digest.Digest]bool{}
+	listed, err := c.listTags(ctx)
+	if err != nil {
+		return err
+	}
+	all := maps.Clone(listed)
+	for tag := range c.stored { // a tag that the upstream has deleted stays pinned
+		all[tag] = listed[tag]
+	}
+	tags := slices.SortedFunc(maps.Keys(all), repoTag.compare)
+	var incomplete, unknown error
+	start, failures := c.cursor, 0
+	for i := 0; i < len(tags) && failures < maxFailedLookups; i++ {
+		tag := tags[(start+i)%len(tags)]
+		err := c.checkTag(ctx, tag, listed[tag])
+		if c.budget >= 0 || i == 0 {
+			c.cursor = start + i + 1
+		}
+		if err == nil {
+			continue
+		}
+		if errors.Is(err, oci.ErrUnavailable) || errors.Is(err, oci.ErrDenied) {
+			failures++
+		}
+		if failure := annotate(err, "%s:%s", tag.repo, tag.name); isKnownMissing(failure) {
+			incomplete = cmp.Or(incomplete, failure)
+		} else {
+			unknown = cmp.Or(unknown, failure)
+		}
+	}
+	for _, repo := range slices.Sorted(maps.Keys(c.fetchers)) {
+		c.listedTags += len(c.fetchers[repo].tags)
+		if err := c.fetchers[repo].checkNoTagMoving(); err != nil {
+			incomplete = cmp.Or(incomplete, annotate(err, "%s", repo))
+		}
+	}
+	isUnstored := func(tag repoTag) bool { return c.stored[tag] == "" && c.current[tag] == "" }
+	if failures == maxFailedLookups && slices.ContainsFunc(tags, isUnstored) {
+		incomplete = cmp.Or[error](incomplete, missingError{unknown})
+	}
+	return cmp.Or(incomplete, unknown)
+}
+
+// annotate returns the description of err behind a prefix. The result is a missingError if err is
+// one, or if the upstream refuses the mesh: unlike an outage, that lasts until an operator acts.
+func annotate(err error, format string, args ...any) error {
+	annotated := fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), describeError(err))
+	if isKnownMissing(err) || errors.Is(err, oci.ErrDenied) {
+		return missingError{annotated}
+	}
+	return annotated
+}
+
+func (c *upstreamCheck) fetcherFor(repo string) *manifestFetcher {
+	if c.fetchers[repo] == nil {
+		c.fetchers[repo] = newManifestFetcher(c.cfg, repo)
+	}
+	return c.fetchers[repo]
+}
+
+// listTags returns the pin's tags at the upstream. A tag without a wildcard needs no list.
+func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, err error) {
+	repos := []string{c.pin.resolvedRepo}
+	if strings.Contains(c.pin.resolvedRepo, "*") {
+		if c.cfg.FeatureLevel() < levelFollowing {
+			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run this release; until then, pin each repository by its name")}
+		}
+		if repos, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
+			return nil, annotate(err, "cannot list the repositories of the upstream")
+		}
+	}
+	if len(repos) > maxFollowedTags {
+		return nil, errTooManyTags
+	}
+	listed = map[repoTag]bool{}
+	for _, repo := range repos {
+		tags := []string{c.pin.Tag}
+		if !c.pin.isExact() {
+			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !isNotStored(err) {
+				return nil, annotate(err, "cannot list the tags of %s at the upstream", repo)
+			}
+		}
+		for _, tag := range tags {
+			if c.pin.followsTag(tag) {
+				listed[repoTag{repo, tag}] = true
+			}
+			if len(listed) > maxFollowedTags {
+				c.listedTags = len(tags)
+				return nil, errTooManyTags
+			}
+		}
+	}
+	return listed, nil
+}
+
+// checkTag fetches the manifests of the image that a tag has at the upstream, or else in the mesh.
+func (c *upstreamCheck) checkTag(ctx context.Context, tag repoTag, isListed bool) error {
+	f, d := c.fetcherFor(tag.repo), c.stored[tag]
+	if isListed {
+		switch resolved, err := f.resolve(ctx, oci.Reference{Tag: tag.name}); {
+		case err == nil:
+			d = resolved
+		case isNotStored(err):
+		case d == "":
+			return missingError{err}
+		default:
+			return err
+		}
+	}
+	if d == "" {
+		return nil
+	}
+	c.current[tag] = d
+	budget := &c.budget
+	if !c.checked[d] && !c.verified[d] {
+		budget = nil
+	}
+	movingBefore := len(f.moving)
+	err := f.fetchImage(ctx, d, c.pin.platforms, budget)
+	isFetched := err == nil || errors.Is(err, errOtherPlatforms) || errors.Is(err, errSparseIndex)
+	if isFetched && len(f.moving) == movingBefore {
+		c.verified[d] = true
+	} else if isFetched || isKnownMissing(err) {
+		delete(c.checked, d) // the next check must reach this image, whatever its budget
+	}
+	switch {
+	case err == nil:
+		c.matches++
+	case errors.Is(err, errOtherPlatforms):
+	case budget == nil:
+		return missingError{err}
+	default:
+		return err
+	}
+	return nil
+}

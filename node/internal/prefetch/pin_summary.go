@@ -1,0 +1,109 @@
+package prefetch
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const (
+	// summaryTimeout is how long IncompletePins waits for a new summary before it returns the last one.
+	summaryTimeout = time.Second
+	// summaryTTLFactor times the duration of a summary is how long it is used although the metadata
+	// changes. So scrapes of the metrics take at most a hundredth of a core.
+	summaryTTLFactor = 100
+	maxSummaryTTL    = 10 * time.Minute
+	// idleSummaryTTL is added while the metadata is unchanged. It is finite, because the ring follows the
+	// metadata with a delay.
+	idleSummaryTTL = time.Minute
+)
+
+// summaryCache holds the last result of summarize.
+type summaryCache struct {
+	mu         sync.Mutex
+	incomplete []admin.Pin
+	isKnown    bool
+	applied    uint64 // Raft index of the metadata that incomplete describes
+	expiry     time.Time
+	updated    chan struct{} // closed and replaced by each summary
+}
+
+// IncompletePins returns the pins that this replica's metadata shows to be incomplete. Unlike
+// PinStatus it asks no member, so it omits those whose linked blobs are still on their way to the
+// zone; see mesh.Health.Unkept. isKnown is false until the first summary has ended.
+func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown bool) {
+	if set, err := s.currentPins(); err != nil || len(set.all) == 0 {
+		return nil, err == nil
+	}
+	c := &s.summary
+	applied := s.cfg.Catalog.Applied()
+	c.mu.Lock()
+	expiry, updated := c.expiry, c.updated
+	if applied == c.applied {
+		expiry = expiry.Add(idleSummaryTTL)
+	}
+	c.mu.Unlock()
+	if !time.Now().Before(expiry) {
+		s.queue.add(task{kind: taskSummary})
+		select {
+		case <-updated:
+		case <-time.After(summaryTimeout):
+		case <-ctx.Done():
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.incomplete, c.isKnown
+}
+
+// summarize handles a taskSummary. A zone that is down makes no pin incomplete here, because the
+// status names its members anyway.
+func (s *Service) summarize(ctx context.Context, _ task, _ bool) error {
+	began, applied := time.Now(), s.cfg.Catalog.Applied()
+	set, err := s.currentPins()
+	if err != nil {
+		return err
+	}
+	check := s.newPinCheck(set)
+	if err := runSteps(ctx, check.assessUpstreams, check.countImages, check.countUnlinkedBlobs); err != nil {
+		return err
+	}
+	var incomplete []admin.Pin
+	for i, p := range set.all {
+		if check.whyZoneTooSmall(i) != "" || check.status[i].MissingBlobs > 0 || check.whyImagesUnknown(i) != "" {
+			incomplete = append(incomplete, p.Pin)
+		}
+	}
+	c := &s.summary
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.incomplete, c.isKnown, c.applied = incomplete, true, applied
+	c.expiry = time.Now().Add(min(summaryTTLFactor*time.Since(began), maxSummaryTTL))
+	close(c.updated)
+	c.updated = make(chan struct{})
+	return nil
+}
+
+// Warnings returns the line of flotilla status about incomplete pins, if there are any. It names no
+// repository, because every client may read the status.
+func (s *Service) Warnings(ctx context.Context) []string {
+	pins, isKnown := s.IncompletePins(ctx)
+	switch {
+	case !isKnown:
+		return []string{"it is not known yet whether the pins are complete; see flotilla pin status"}
+	case len(pins) == 0:
+		return nil
+	}
+	subject, zones := "1 pin is", "zone "+pins[0].Zone
+	if len(pins) > 1 {
+		subject = fmt.Sprintf("%d pins are", len(pins))
+	}
+	if n := len(slices.CompactFunc(slices.Clone(pins), func(a, b admin.Pin) bool { return a.Zone == b.Zone })); n > 1 {
+		zones = fmt.Sprintf("%d zones", n)
+	}
+	return []string{fmt.Sprintf("%s incomplete in %s; see flotilla pin status", subject, zones)}
+}

@@ -1,0 +1,171 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
+)
+
+// The lookups in this file let pins follow an upstream. Unlike those for clients, they never fall
+// back on what the mesh has, and they return oci.ErrDenied if the upstream refuses the mesh.
+
+// listRepositories is the lookupRequest.List for the repositories that match the pattern in Repo.
+// Nodes below feature level 7 do not know it.
+const listRepositories = "repositories"
+
+// PinnedTag is what the pins of all zones require of a tag's image.
+type PinnedTag struct {
+	IsPinned          bool
+	NeedsAllPlatforms bool
+	Platforms         []v1.Platform // required in addition to those that the mesh has
+}
+
+// pinnedTag calls Config.PinnedTag, or Config.Pinned if that is nil.
+func (m *Mirror) pinnedTag(tag reference) (pinned PinnedTag, err error) {
+	if m.PinnedTag != nil {
+		return m.PinnedTag(tag.repo, tag.name)
+	}
+	pinned.IsPinned, err = m.Pinned(tag.repo, []string{tag.name})
+	return pinned, err
+}
+
+// OnlineRepos returns a function that reports whether a repository is mirrored from the same upstream
+// as the repository pattern. It returns nil if the pattern has no upstream, or an offline one. The
+// function reads no metadata.
+func (m *Mirror) OnlineRepos(pattern string) func(repo string) bool {
+	set := m.upstreams.Current()
+	u := set.Lookup(pattern)
+	if u == nil || !u.IsOnline() {
+		return nil
+	}
+	return func(repo string) bool { return set.Lookup(repo) == u }
+}
+
+// FetchManifest stores a manifest of the upstream in the mesh, and returns its digest. This replica
+// has it afterwards. A tag that has moved may keep its old image until the new one is complete.
+func (m *Mirror) FetchManifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, error) {
+	if ref.Tag == "" && m.hasManifest(repo, ref.Digest) {
+		return ref.Digest, nil
+	}
+	if ref.Tag != "" && m.Immutable(repo, ref.Tag) {
+		if stored, err := m.storedTagDigest(ctx, reference{repo, ref.Tag}); err != nil || stored != "" {
+			return stored, err
+		}
+	}
+	f, err := m.lookupForPin(ctx, lookupRequest{Repo: repo, Reference: ref.String()})
+	if err != nil {
+		return "", err
+	}
+	return f.Digest, m.Catalog.Sync(ctx)
+}
+
+// UpstreamTags lists the tags of repo at its upstream. The caller must not modify the result.
+func (m *Mirror) UpstreamTags(ctx context.Context, repo string) ([]string, error) {
+	f, err := m.lookupForPin(ctx, lookupRequest{Repo: repo, List: listTags})
+	return f.Tags, err
+}
+
+// UpstreamReferrers lists the referrers of subject at the upstream. The caller must not modify the result.
+func (m *Mirror) UpstreamReferrers(ctx context.Context, repo string, subject digest.Digest) ([]v1.Descriptor, error) {
+	f, err := m.lookupForPin(ctx, lookupRequest{Repo: repo, Reference: subject.String(), List: listReferrers})
+	return f.Referrers, err
+}
+
+// UpstreamRepositories returns the mesh's names of the upstream's repositories that match a pattern.
+// It needs feature level 7.
+func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) ([]string, error) {
+	u := m.upstreams.Current().Lookup(pattern)
+	if u == nil {
+		return nil, oci.ErrNameUnknown
+	}
+	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: pattern, List: listRepositories, Cause: CauseKeep})
+	return f.Tags, err
+}
+
+func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResult, error) {
+	u, name, err := m.upstreamFor(q.Repo)
+	if err != nil {
+		return lookupResult{}, err
+	}
+	q.Name, q.Cause = name, CauseKeep
+	f, err := m.askCoordinator(ctx, u, q)
+	switch {
+	case err != nil && f.IsDenied:
+		err = oci.ErrDenied.Because("%s", summarizeError(err))
+	case err == nil && f.Warning != "":
+		err = oci.ErrUnavailable.Because("%s does not answer now", u.Host)
+	}
+	return f, err
+}
+
+// lookupRepositories handles a listRepositories request as the coordinator. The names are in Tags.
+func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
+	if !m.Outside {
+		return f, errNoEgress
+	}
+	set := m.upstreams.Current()
+	u := set.Lookup(q.Repo)
+	repos, err := oci.ParsePattern(q.Repo)
+	if err != nil || u == nil || !u.IsOnline() {
+		return f, oci.ErrUnavailable.Because("the coordinator knows no upstream for %s", q.Repo)
+	}
+	o, err := m.clientFor(u)
+	if err != nil {
+		return f, err
+	}
+	for name, err := range o.registry.Repositories(ctx) {
+		switch repo := u.LocalName(name); {
+		case errors.Is(err, oci.ErrNotFound), errors.Is(err, oci.ErrDenied):
+			return lookupResult{}, oci.ErrDenied.Because("%s does not list its repositories to this mesh: pin each repository by its name", u.Host)
+		case upstream.IsSilent(err):
+			return lookupResult{Silent: m.Pause}, clientError(u, err)
+		case err != nil:
+			return lookupResult{}, clientError(u, err)
+		case repos.Match(oci.Components(repo)) && set.Lookup(repo) == u && u.Allows(name):
+			f.Tags = append(f.Tags, repo)
+		}
+	}
+	return f, nil
+}
+
+// checkPullBudget returns an error if q would download a manifest for a pin from the part of the
+// registry's pull limit that is reserved for clients.
+func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) error {
+	if q.Cause != CauseKeep || q.Reference == "" || q.List != "" || q.Blob || q.Have != "" || !o.isPullBudgetReserved() {
+		return nil
+	}
+	if isTag := !strings.Contains(q.Reference, ":"); isTag { // a stored tag costs only a HEAD, unless it has moved
+		if stored, err := o.m.storedTagDigest(ctx, reference{q.Repo, q.Reference}); err != nil || stored != "" {
+			return err
+		}
+	}
+	return oci.ErrUnavailable.Because("%s allows few more pulls: the last tenth is for clients", o.u.Host)
+}
+
+// CoveringSync returns the last run of a sync that selects the repositories and tags of a pin. The
+// run has no State if there has been none since the sync last changed.
+func (m *Mirror) CoveringSync(repoPattern, tagPattern string) (last admin.SyncStatus, found bool) {
+	plans, _ := m.syncPlans() // after an error, no sync is found
+	for _, p := range plans {
+		// A wildcard of the pin is matched as text, which only a wildcard of the sync can do.
+		hasRepos := p.repos.Match(oci.Components(repoPattern)) && (!strings.Contains(repoPattern, "**") || strings.Contains(p.Repo, "**"))
+		hasTags := len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(tagPattern, "*")) })
+		if hasRepos && hasTags {
+			if p.last.Of == p.revision {
+				last = p.last.SyncStatus
+			}
+			last.Sync = p.Sync
+			return last, true
+		}
+	}
+	return last, false
+}
