@@ -33,18 +33,6 @@ func (c *cluster) pullPlatform(path func(string) string, tag string, index, imag
 	return c.pullManifest(0, path, image.Digest)
 }
 
-func (c *cluster) awaitCached(what string, blobs []oci.Descriptor) {
-	c.t.Helper()
-	c.await(what, func() error {
-		for _, b := range blobs {
-			if len(c.holders(b.Digest, c.others())) == 0 {
-				return fmt.Errorf("no node has %s", b.Digest)
-			}
-		}
-		return nil
-	})
-}
-
 // A tag keeps its last complete image until the next one is complete for the same platforms.
 func TestLastCompleteImage(t *testing.T) {
 	t.Parallel()
@@ -198,6 +186,27 @@ func TestAccessOutlastsOutages(t *testing.T) {
 	setPassword(password)
 	c.do(0, http.StatusOK, http.MethodGet, layer, nil)
 	c.noted(0, "the upstream "+s.Host, false)
+}
+
+// With as many cached copies as nodes, each node gets all blobs of an image of which one layer was pulled.
+func TestCacheCopies(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.add(func(cfg *Config) { cfg.NoOutside = true })
+	c.awaitUp()
+	s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CacheCopies = 2 })
+	path := asNamed(s.Host, "app")
+	blobs := c.parts(0, path, s.Image("app", "amd64", []int{1000, 1001}).Digest)
+	c.await("two copies of each blob", func() error {
+		c.do(0, http.StatusOK, http.MethodGet, path("/blobs/"+blobs[2].Digest.String()), nil)
+		for _, b := range blobs {
+			if at := c.holders(b.Digest, c.others()); len(at) != 2 {
+				return fmt.Errorf("nodes %v have %s", at, b.Digest)
+			}
+		}
+		return nil
+	})
+	once(t, s)
 }
 
 // Without a quorum, new images and moved tags come from the upstream. They are stored once it is back.

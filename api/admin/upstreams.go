@@ -34,6 +34,9 @@ type Upstream struct {
 	// warning that anonymous clients cannot pull them, and has no effect on access.
 	ExpectLogin bool `json:"expectLogin,omitempty" yaml:"expectLogin,omitempty"`
 
+	// CacheCopies is the number of nodes that cache each layer of a pulled image: 1, the default, to 3.
+	CacheCopies int `json:"cacheCopies,omitempty" yaml:"cacheCopies,omitempty"`
+
 	// Allow and Deny are repository patterns without the host, with the syntax of the access
 	// policy. A repository is mirrored if it matches Allow and not Deny. An empty Allow matches all.
 	Allow []string `json:"allow,omitempty" yaml:"allow,flow,omitempty"`
@@ -66,6 +69,7 @@ func (u Upstream) Describe() string {
 	add("clientCert", digest.FromString(strings.TrimSpace(u.ClientCert)).Encoded()[:12], u.ClientCert != "")
 	add("with", "a new client key", u.ClientKey != "")
 	add("expectLogin", u.ExpectLogin, u.ExpectLogin)
+	add("cacheCopies", u.CacheCopies, u.CacheCopies > 1)
 	add("allow", "["+strings.Join(u.Allow, ", ")+"]", len(u.Allow) > 0)
 	add("deny", "["+strings.Join(u.Deny, ", ")+"]", len(u.Deny) > 0)
 	add("checkAfter", u.CheckAfter, u.CheckAfter != 0 && u.CheckAfter != time.Minute)

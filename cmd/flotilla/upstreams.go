@@ -100,6 +100,7 @@ exclude.`,
 	f.StringVar(&certFile, "client-cert", "", "PEM file of a client certificate, for a registry that requires mutual TLS")
 	f.StringVar(&keyFile, "client-key", "", "PEM file of the client certificate's private key, which is stored like the password")
 	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
+	f.IntVar(&u.CacheCopies, "cache-copies", 0, "number of nodes that cache each layer of a pulled image, up to 3 (default 1)")
 	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
 	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
@@ -133,14 +134,14 @@ func readClientCertificate(u *admin.Upstream, certFile, keyFile string) error {
 	return nil
 }
 
-// levelUpstreamFields is the feature level that added the prefix, the client certificate and
-// --expect-login.
+// levelUpstreamFields is the feature level that added the prefix, the client certificate,
+// --expect-login and --cache-copies.
 const levelUpstreamFields = 7
 
 // checkNodeKnowsFields refuses settings that the node is too old for, because it would store the
 // upstream without them and report success. A node of this version checks the other members itself.
 func (r *remote) checkNodeKnowsFields(ctx context.Context, u admin.Upstream) error {
-	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin {
+	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin && u.CacheCopies <= 1 {
 		return nil
 	}
 	status, err := r.client().Status(ctx)
@@ -149,7 +150,7 @@ func (r *remote) checkNodeKnowsFields(ctx context.Context, u admin.Upstream) err
 	}
 	for _, m := range status.Members {
 		if m.ID == status.Node.ID && m.Level < levelUpstreamFields {
-			return errors.New("--prefix, --client-cert and --expect-login can be used only once all members run this release")
+			return errors.New("--prefix, --client-cert, --expect-login and --cache-copies can be used only once all members run this release")
 		}
 	}
 	return nil

@@ -189,6 +189,7 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 		}
 		o.m.recordIfAuthorized(ctx, repo, b.Digest, false)
 	}
+	o.addCacheCopies(ctx, repo, image.Blobs)
 	return nil
 }
 

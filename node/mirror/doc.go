@@ -12,6 +12,7 @@
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_replicate.go  a background download with durable copies
 //	completion.go         fetching the layers of a pulled image that the client did not ask for
+//	completion_copies.go  further cached copies of a pulled image
 //	passthrough.go        serving what the mesh cannot store, without a quorum or with full disks
 //	eviction.go           which cached blobs are evicted last
 //	throttle.go           background downloads yield to clients

@@ -32,6 +32,9 @@ type fetchRequest struct {
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
 	// Hold also asks for durable copies at the blob's owners; see Mirror.fetchAndReplicate.
 	Hold bool `json:"hold,omitempty"`
+	// FromMesh asks for a cached copy of a blob that other members have, so it needs no access to the
+	// upstream. Nodes below feature level 7 do not know it.
+	FromMesh bool `json:"fromMesh,omitempty"`
 
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
@@ -252,6 +255,9 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 			j.hasClient.Store(true)
 		}
 		return j
+	}
+	if req.FromMesh {
+		return m.meshCopies.startOrJoin(ctx, m, req, m.copyFromMesh)
 	}
 	if req.Hold {
 		return m.replications.startOrJoin(ctx, m, req, m.fetchAndReplicate)

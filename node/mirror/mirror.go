@@ -125,6 +125,7 @@ type Mirror struct {
 	requestedFetches  jobGroup // downloads that this node has requested from a fetcher
 	localFetches      jobGroup // downloads that this node runs as the fetcher
 	replications      jobGroup // Hold requests that this node runs
+	meshCopies        jobGroup // FromMesh requests that this node runs
 	streamedBlobs     jobGroup // downloads that this node passes to a client without storing them
 	syncs             syncScheduler
 	backgroundLimiter *rate.Limiter // limits background downloads; nil for no limit

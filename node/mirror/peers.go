@@ -255,7 +255,7 @@ const (
 // complete blob. It calls onStarted as soon as readers can follow the download.
 func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, onStarted func()) error {
 	if id == m.ID {
-		if !m.Outside {
+		if !m.Outside && !req.FromMesh {
 			m.noEgressNodes.put(m.ID, struct{}{}, noEgressTTL)
 			return errNoEgress
 		}
@@ -348,7 +348,7 @@ func (m *Mirror) serveFetch(refuse func(http.ResponseWriter, error)) http.Handle
 		switch {
 		case err != nil:
 			refuse(w, err)
-		case !m.Outside || !u.IsOnline():
+		case !req.FromMesh && (!m.Outside || !u.IsOnline()):
 			w.WriteHeader(http.StatusMisdirectedRequest)
 		default:
 			req.Name = name

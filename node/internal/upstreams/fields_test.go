@@ -113,7 +113,7 @@ func TestConnectionFieldsWaitForFeatureLevel(t *testing.T) {
 	m := newMemoryMesh()
 	m.level = 6
 	certificate, key := registrytest.ClientCertificate(time.Now())
-	for _, u := range []admin.Upstream{{URL: "https://a.example/v2/hub"}, {ClientCert: certificate, ClientKey: key}, {ExpectLogin: true}} {
+	for _, u := range []admin.Upstream{{URL: "https://a.example/v2/hub"}, {ClientCert: certificate, ClientKey: key}, {ExpectLogin: true}, {CacheCopies: 2}} {
 		u.Host = "docker.io"
 		if got := m.add(t, u); !says(got, "only once all members") {
 			t.Errorf("%s: %q", u.Describe(), got)

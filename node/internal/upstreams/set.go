@@ -21,6 +21,9 @@ var dockerHubAliases = []string{"index.docker.io", "registry-1.docker.io", "regi
 // defaultCheckAfter is how long a resolved tag is cached unless the upstream sets CheckAfter.
 const defaultCheckAfter = time.Minute
 
+// maxCacheCopies is the limit of CacheCopies. An image that needs more should be synced or pinned.
+const maxCacheCopies = 3
+
 // record is the stored form of an upstream. Its Password and ClientKey are always empty.
 type record struct {
 	admin.Upstream

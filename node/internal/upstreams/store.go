@@ -119,8 +119,8 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 			return err
 		}
 	}
-	if spec.Prefix != "" || spec.ClientCert != "" || spec.ExpectLogin {
-		if err := s.CheckNewFields("a prefix, a client certificate or expectLogin"); err != nil {
+	if spec.Prefix != "" || spec.ClientCert != "" || spec.ExpectLogin || spec.CacheCopies > 1 {
+		if err := s.CheckNewFields("a prefix, a client certificate, expectLogin or cacheCopies"); err != nil {
 			return err
 		}
 	}

@@ -33,6 +33,9 @@ func Normalize(u admin.Upstream) (admin.Upstream, error) {
 	if err := validate(u); err != nil {
 		return u, err
 	}
+	if u.CacheCopies == 1 { // the default has one stored form
+		u.CacheCopies = 0
+	}
 	if err := normalizePrefix(&u); err != nil {
 		return u, err
 	}
@@ -72,6 +75,8 @@ func validate(u admin.Upstream) error {
 		return invalid("a password without a user")
 	case len(u.Username) > maxPasswordSize || len(u.Password) > maxPasswordSize || len(u.CA) > maxCASize:
 		return invalid("the user, password or certificate authorities are too long")
+	case u.CacheCopies < 0 || u.CacheCopies > maxCacheCopies:
+		return invalid("cacheCopies is %d, but must be between 1 and %d", u.CacheCopies, maxCacheCopies)
 	case u.CheckAfter < 0:
 		return invalid("checkAfter is %s, but must not be negative", u.CheckAfter)
 	case len(u.Zones) > maxListLength:
