@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill faults faults-zones faults-status faults-mutants far-node lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror web monitoring packages installs stories kill small-machines faults faults-zones faults-status faults-mutants far-node lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror proxies web screenshots helm monitoring upgrade kill small-machines faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -90,6 +90,9 @@ upgrade: ## upgrade a mesh of each released build to this one, with clients at w
 
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 	@deploy/test/kill.sh
+
+small-machines: ## run a node on a small file system that is full, out of inodes or shared (as root; SMALL_CASES)
+	@deploy/test/small-machines.sh $(SMALL_CASES)
 
 faults: ## break networks, disks, clocks and processes under clients, and check every answer (FAULT_SEED, FAULT_MINUTES)
 	@deploy/test/faults.sh

@@ -138,7 +138,7 @@ type BlobsConfig struct {
 	CacheSize  int64         // byte limit for copies that this node does not own; 0 means no limit
 	RepairRate int64         // bytes per second for repair and rebalancing; 0 means 64 MiB
 	Grace      time.Duration // how long an unreferenced blob stays after its last use; 0 means a day
-	Settle     time.Duration // how long after startup nothing is deleted; 0 means 10 minutes
+	Settle     time.Duration // how long after startup a pass deletes nothing; 0 means 10 minutes
 }
 
 // Patience holds the timeouts after which Blobs gives up on a peer and tries another.
@@ -221,6 +221,7 @@ type Blobs struct {
 	passDue            chan struct{}
 	cacheGrowth        atomic.Int64              // bytes downloaded since cache growth last triggered a pass
 	lastNudge          atomic.Pointer[time.Time] // when another member last triggered a pass
+	lastRoomWake       atomic.Pointer[time.Time] // when evictForRoom last triggered a pass
 	repairSends        sync.Map                  // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
 	repairLimiter      *rate.Limiter             // shared by all repairs of this node
 	health             healthReport
@@ -249,6 +250,9 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		passSlot:      make(chan struct{}, 1), garbageListSlot: make(chan struct{}, 1), passDue: make(chan struct{}, 1),
 	}
 	b.tasks.start(context.Background(), b.watchMembership)
+	if store, ok := b.local.(evictingStore); ok && b.names != nil {
+		b.tasks.start(context.Background(), store.AttachEvictor(b.evictForRoom))
+	}
 	return b
 }
 
@@ -277,7 +281,7 @@ func (b *Blobs) Close() {
 //     d. all other live members, several at once, and then those that seem down or silent;
 //     e. nodes that recently sent wrong bytes of d;
 //     f. the upstream, if this node is assigned to fetch d (openUpstream).
-//  4. If the disk is full, the same sources without a local copy (openProxied).
+//  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
 //
 // Bytes from another zone are subject to the zone's rate limit (crossZoneBody). A reader that seeks
 // far ahead of the download gets small ranges separately (rangeReader).

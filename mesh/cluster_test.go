@@ -91,6 +91,7 @@ type option struct {
 	expect   time.Duration // how long "100 Continue" is waited for
 	full     []int         // nodes whose disk is full
 	config   func(*mesh.BlobsConfig)
+	disk     func(node int, cfg *disk.Config)
 }
 
 // shortLink is the usual patience of tests, but for sources in other zones that send nothing:
@@ -115,6 +116,9 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 		cfg := disk.Config{Dir: filepath.Join(t.TempDir(), "data"), SourceSilence: opt.silence}
 		if slices.Contains(opt.full, i) {
 			cfg.Reserve = 1 << 60
+		}
+		if opt.disk != nil {
+			opt.disk(i, &cfg)
 		}
 		p.dir = cfg.Dir
 		var err error

@@ -57,7 +57,9 @@
 //	reconcile_scan.go      iterates over local and required blobs in digest order
 //	reconcile_decide.go    the decision table: keep, fetch, send or drop
 //	reconcile_repair.go    fetches or sends missing copies
-//	reconcile_evict.go     evicts surplus copies
+//	reconcile_evict.go     orders and evicts surplus copies
+//	reconcile_room.go      evicts at once when the disk runs out of room
+//	reconcile_clock.go     corrects times of use that a wrong clock left
 //	reconcile_garbage.go   lists or purges unreferenced copies
 //	reconcile_trigger.go   events that make a pass due
 //	pinned.go              blobs that this node keeps for its zone's pins

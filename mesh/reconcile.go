@@ -52,13 +52,14 @@ type reconcilePass struct {
 	membership string     // fingerprint of the ring at the start of the pass
 	ownsBlobs  bool       // this node has a weight, and so owns blobs
 
+	startedAt time.Time // by the clock of the times of use
 	cutoff    time.Time // an unreferenced blob that was last used before this is garbage
 	synced    bool      // the metadata was confirmed current at the start of the pass
 	logTime   time.Time // the log's time at that confirmation
 	mayDelete bool      // the pass may delete copies
 
 	repairs        shortlist[repairTask] // blobs with the fewest copies first
-	surplus        shortlist[blobState]  // evictable copies, least recently used first
+	surplus        shortlist[blobState]  // evictable copies, in the order of compareForEviction
 	lackingOwners  map[string]bool       // owners that lack a blob that this node holds
 	failedRequests map[string]int        // consecutive unanswered requests, by member
 
@@ -110,19 +111,10 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 // node's clock jumps, unless this node's clock was behind log time by half the grace period or more
 // when the bytes arrived.
 func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
-	r := b.members.Ring()
-	if len(r.Nodes()) == 0 || b.names == nil {
-		return nil, oci.ErrUnavailable.Because("the members of the mesh are not known yet")
+	p, err := b.newUnsyncedPass()
+	if err != nil {
+		return nil, err
 	}
-	self, _ := r.Node(b.id)
-	p := &reconcilePass{
-		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0,
-		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
-		repairs: shortlist[repairTask]{limit: maxShortlistLen, compare: repairTask.compare},
-		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: func(a, b blobState) int { return a.lastUsed.Compare(b.lastUsed) }},
-	}
-	p.health.Membership, p.health.Owns, p.health.Leaves = p.membership, p.ownsBlobs, self.Leaves
-	var err error
 	p.logTime, err = b.names.Sync(ctx)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -137,6 +129,23 @@ func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
 	p.health.Synced = p.synced
 	// Nothing is deleted soon after startup: a power cut may have lost recent marks of use.
 	p.mayDelete = p.synced && time.Since(b.started) >= b.settleDelay
+	return p, nil
+}
+
+// newUnsyncedPass returns a pass for the current membership that may not delete anything yet.
+func (b *Blobs) newUnsyncedPass() (*reconcilePass, error) {
+	r := b.members.Ring()
+	if len(r.Nodes()) == 0 || b.names == nil {
+		return nil, oci.ErrUnavailable.Because("the members of the mesh are not known yet")
+	}
+	self, _ := r.Node(b.id)
+	p := &reconcilePass{
+		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: b.useTime(),
+		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
+		repairs: shortlist[repairTask]{limit: maxShortlistLen, compare: repairTask.compare},
+		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: compareForEviction},
+	}
+	p.health.Membership, p.health.Owns, p.health.Leaves = p.membership, p.ownsBlobs, self.Leaves
 	return p, nil
 }
 
@@ -173,20 +182,13 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 			p.addToHealth(&batch[i])
 			p.applyDecision(&batch[i])
 		}
+		if err := p.queueSurplus(batch); err != nil {
+			return err
+		}
 	}
 	p.updateHealth(func(h *Health) { h.At = time.Now() })
 	p.b.missingPins.finishPass()
 	return nil
-}
-
-// resetFutureUseTime marks v as used now if its last use is in the future. A clock that was
-// temporarily wrong leaves such times, and the blob would stay until then. The log's time guards
-// against the case that this node's clock is behind now.
-func (p *reconcilePass) resetFutureUseTime(v *blobState) {
-	now := time.Now().Add(p.b.grace / 24)
-	if v.held && v.lastUsed.After(now) && p.synced && !p.logTime.After(now) {
-		p.b.local.Touch(v.digest)
-	}
 }
 
 // resolveRefStates sets the refState of each blob in batch that is stored here although no link
@@ -292,8 +294,7 @@ func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	return false
 }
 
-// applyDecision deletes v if it is garbage, and otherwise queues any repair or eviction that it
-// needs.
+// applyDecision deletes v if it is garbage, and otherwise queues any repair that it needs.
 func (p *reconcilePass) applyDecision(v *blobState) {
 	switch decideAction(p.gatherFacts(v)) {
 	case actionDrop:
@@ -312,9 +313,6 @@ func (p *reconcilePass) applyDecision(v *blobState) {
 	}
 	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
 		p.queueRepair(repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
-	}
-	if v.isSurplus() {
-		p.surplus.add(blobState{digest: v.digest, size: v.size, lastUsed: v.lastUsed, held: true, refState: v.refState})
 	}
 }
 

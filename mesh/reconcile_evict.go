@@ -1,28 +1,104 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
+// evictionRanker is an Outside that knows which mirrored blobs matter in an outage.
+type evictionRanker interface {
+	// EvictionRanks returns rankUntagged, rankTagged or rankIrreplaceable for each of ds.
+	EvictionRanks(ds []digest.Digest) ([]int, error)
+}
+
+const (
+	rankUntagged      = iota // no tag leads to the blob; it may still be pulled by digest
+	rankTagged               // a tag leads to the blob
+	rankIrreplaceable        // the upstream no longer has the blob, or is no longer asked
+)
+
+// compareForEviction orders surplus copies: the longest unused first, and those that cannot be
+// fetched again after all others.
+func compareForEviction(a, b blobState) int {
+	switch {
+	case a.isIrreplaceable == b.isIrreplaceable:
+		return cmp.Compare(b.evictionAge, a.evictionAge)
+	case a.isIrreplaceable:
+		return 1
+	}
+	return -1
+}
+
+// queueSurplus adds the surplus copies in batch to p.surplus. A mirrored blob without a tag ages
+// twice as fast as others, so that superseded images go early, but not one that is being pulled.
+func (p *reconcilePass) queueSurplus(batch []blobState) error {
+	ranks, err := p.b.rankMirroredBlobs(batch)
+	if err != nil {
+		return err
+	}
+	for _, v := range batch {
+		if !v.isSurplus() {
+			continue
+		}
+		rank, isRanked := ranks[v.digest]
+		age := p.startedAt.Sub(v.lastUsed)
+		if isRanked && rank == rankUntagged && age > 0 {
+			age = max(age, 2*age) // the product overflows after 146 years
+		}
+		p.surplus.add(blobState{
+			digest: v.digest, size: v.size, lastUsed: v.lastUsed, held: true, refState: v.refState,
+			isIrreplaceable: rank == rankIrreplaceable, evictionAge: age,
+		})
+	}
+	return nil
+}
+
+// rankMirroredBlobs returns the eviction ranks of the surplus copies in batch that an upstream is
+// expected to have. Other surplus copies need no rank: they go only if another node has the blob.
+func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]int, error) {
+	var ds []digest.Digest
+	for _, v := range batch {
+		if v.isSurplus() && v.refState == refCached {
+			ds = append(ds, v.digest)
+		}
+	}
+	ranker, ok := b.upstreams.(evictionRanker)
+	if !ok || len(ds) == 0 {
+		return nil, nil
+	}
+	list, err := ranker.EvictionRanks(ds)
+	if err != nil {
+		return nil, fmt.Errorf("rank mirrored blobs for eviction: %w", err)
+	}
+	ranks := make(map[digest.Digest]int, len(ds))
+	for i, d := range ds {
+		ranks[d] = list[i]
+	}
+	return ranks, nil
+}
+
 // excessCacheBytes returns how many bytes of surplus copies to evict: all above the cache's limit,
-// and at least a tenth of the cache if the disk is full.
+// and at least a tenth of the cache if the disk is full and does not ask for evictions itself.
 func (p *reconcilePass) excessCacheBytes() int64 {
 	var excess int64
 	if p.b.cacheSize > 0 {
 		excess = p.health.CacheBytes - p.b.cacheSize
 	}
-	if p.b.local.Full() != nil {
+	if _, asks := p.b.local.(evictingStore); !asks && p.b.local.Full() != nil {
 		excess = max(excess, p.health.CacheBytes/10+1)
 	}
 	return excess
 }
 
-// evictSurplus deletes surplus copies, least recently used first, until the cache is within its
-// limit. A copy is deleted only after every owner has confirmed its own, unless an upstream still
+// evictSurplus deletes surplus copies, in the order of compareForEviction, until the cache is within
+// its limit. A copy is deleted only after every owner has confirmed its own, unless an upstream still
 // has the blob.
 func (p *reconcilePass) evictSurplus(ctx context.Context) error {
 	if !p.mayDelete {

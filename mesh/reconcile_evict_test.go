@@ -134,20 +134,22 @@ func TestEvictionOrder(t *testing.T) {
 
 // TestFullDiskEvicts: without a ceiling copies stay until space runs out.
 func TestFullDiskEvicts(t *testing.T) {
-	for _, full := range [][]int{nil, {0}} {
-		c, names := healing(t, option{replicas: 1, full: full}, "-a", "a")
-		content := bytesOf(1, 1000)
-		d := digest.FromBytes(content)
-		names.want(d, 1000)
-		for _, p := range c.nodes {
-			p.plant(t, content)
-			p.age(t, d, time.Hour)
-		}
-		c.nodes[0].reconcile(t)
-		if gone := !c.nodes[0].holds(d); gone != (full != nil) {
-			t.Errorf("disks %v are full: went %v", full, gone)
+	c, names := healing(t, option{replicas: 1, disk: roomForThree}, "-a", "a")
+	site, owner := c.nodes[0], c.nodes[1]
+	var blobs []digest.Digest
+	for i := range 4 {
+		content := bytesOf(uint64(i), cachedSize)
+		blobs = append(blobs, digest.FromBytes(content))
+		names.want(blobs[i], cachedSize)
+		owner.hold(t, content)
+		site.hold(t, content)
+		site.age(t, blobs[i], time.Duration(10-i)*time.Hour)
+		site.reconcile(t)
+		if gone := !site.holds(blobs[0]); gone != (i == 3) {
+			t.Errorf("with %d blobs: the first went: %v", i+1, gone)
 		}
 	}
+	wantHeld(t, site, blobs, 1, 2, 3)
 }
 
 // TestGarbage: bytes go when nothing names them, nobody used them for the

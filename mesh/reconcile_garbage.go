@@ -69,7 +69,7 @@ const purgeMargin = time.Second
 // bytes freed. fence replaces the grace period: once it returns, each blob placed before it is
 // either referenced in this replica, or must be placed again, which marks it as used.
 func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (freed int64, err error) {
-	began := time.Now().Add(-purgeMargin)
+	began := b.useTime().Add(-purgeMargin)
 	if err := fence(ctx); err != nil {
 		return 0, err
 	}
@@ -93,7 +93,7 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 }
 
 // adjustForClockSetBack returns t, moved back by as much as the wall clock has been set back since
-// t. t must have a monotonic reading.
+// t. A t without a monotonic reading is returned unchanged.
 func adjustForClockSetBack(t time.Time) time.Time {
 	now := time.Now()
 	return t.Add(min(now.Round(0).Sub(t)-now.Sub(t), 0))

@@ -23,6 +23,10 @@ type blobState struct {
 	lost           bool
 	recentlyPushed bool // a push may be about to reference the blob
 
+	// queueSurplus sets these for compareForEviction.
+	isIrreplaceable bool          // the upstream cannot supply the blob again
+	evictionAge     time.Duration // time since the last use, weighted by how easily the blob can be spared
+
 	owners              []ring.Node // the ring's owners, then this zone's other keepers if the blob is pinned
 	ringOwners          int         // how many of owners come from the ring
 	isOwner             bool        // this node is in owners

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"time"
@@ -34,10 +35,16 @@ func (n *Node) backgroundTasks() []backgroundTask {
 	}
 }
 
+// firstScrubDelay is the time from a start to the first scrub, which continues an interrupted one. A
+// machine may never be up for the scrub's whole interval.
+const firstScrubDelay = 30 * time.Second
+
 // startBackgroundTasks runs each task in its own goroutine until ctx ends. Intervals get up to 10%
 // jitter, so that nodes that started together do not work in step. Runs of a task are at least
 // minTaskInterval apart, however often it is triggered.
 func (n *Node) startBackgroundTasks(ctx context.Context) {
+	firstScrub := time.AfterFunc(cmp.Or(n.cfg.scrubDelay, firstScrubDelay), n.BeginScrub)
+	context.AfterFunc(ctx, func() { firstScrub.Stop() })
 	for _, p := range n.backgroundTasks() {
 		n.running.Go(func() {
 			for {

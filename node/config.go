@@ -42,7 +42,7 @@ type Config struct {
 	Expect       []string      // names of the initial nodes, for orchestrators that start them together
 	Found        bool          // keeps a new mesh even if another mesh has a member with this name and address
 	Zone         string        // site or datacenter
-	Weight       int64         // share of the blobs that the node owns, in GiB; 0 owns none, OfDisk uses the disk size
+	Weight       int64         // share of the blobs that the node owns, in GiB; 0 owns none, OfDisk uses the disk size or Capacity
 	NoOutside    bool          // the node never contacts upstream registries
 	NoVote       bool          // the node never leads, and votes only if no other member may
 	Replicas     int           // copies of each blob; set when the mesh is created, ignored later
@@ -82,11 +82,18 @@ type Config struct {
 	FeatureLevel int
 	// Drain limits how long a shutdown waits for requests in progress.
 	Drain time.Duration
+	// Capacity is the most space that the data directory may take: bytes with a unit, or a percentage
+	// of the disk. Empty or 0 means the whole disk.
+	Capacity string
+	// MinFree is the free space of the disk below which cached blobs are evicted, in the same forms.
+	// Empty or 0 means that only the reserve for metadata stays free.
+	MinFree string
 
-	sizes         parsedSizes         // CacheSize and the rates, parsed
+	sizes         parsedSizes         // the sizes and rates, parsed
 	network       hostNetwork         // the zero value selects the real network
 	addressChange addressChangedError // set when Run restarts the node with a new address
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
+	scrubDelay    time.Duration       // replaces firstScrubDelay, for tests
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
@@ -98,8 +105,9 @@ type Config struct {
 
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.
 type parsedSizes struct {
-	cache                           sizeOrPercent
+	cache, capacity, minFree        sizeOrPercent
 	repairRate, zoneRate, scrubRate int64
+	wholeDiskWeight                 int64 // set by openDisk: what OfDisk means without a capacity; 0 if the weight was given
 }
 
 // Defaults returns the default settings. Those that depend on the machine or on other settings are
@@ -122,10 +130,13 @@ func Defaults() Config {
 		TagReads:     string(metadata.Linearizable),
 		StopDelay:    5 * time.Second,
 		Drain:        30 * time.Second,
+		Capacity:     "0",
+		MinFree:      "0",
 	}
 }
 
-// OfDisk, as Config.Weight, sets the weight to the size of the data disk in GiB.
+// OfDisk, as Config.Weight, sets the weight to the size of the data disk in GiB, or to Capacity if that
+// is less when the node joins.
 const OfDisk = -1
 
 // defaultZone is the zone of nodes for which none is configured.
@@ -198,6 +209,8 @@ func (c Config) withDefaults() (Config, error) {
 	c.Replicas = cmp.Or(c.Replicas, d.Replicas)
 	c.SecretFile = cmp.Or(c.SecretFile, filepath.Join(c.Data, "mesh.secret"))
 	c.CacheSize = cmp.Or(c.CacheSize, d.CacheSize)
+	c.Capacity = cmp.Or(c.Capacity, d.Capacity)
+	c.MinFree = cmp.Or(c.MinFree, d.MinFree)
 	c.RepairRate = cmp.Or(c.RepairRate, d.RepairRate)
 	c.ZoneRate = cmp.Or(c.ZoneRate, d.ZoneRate)
 	c.Deltas = cmp.Or(c.Deltas, d.Deltas)
@@ -323,12 +336,23 @@ func (c Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// parseSizes parses CacheSize and the rates into c.sizes.
+// minCapacity is the smallest Capacity, in bytes. A smaller number has most likely lost its unit.
+const minCapacity = 1 << 20
+
+// parseSizes parses the sizes and rates into c.sizes.
 func (c *Config) parseSizes() error {
 	var errs []error
 	var err error
 	if c.sizes.cache, err = parseSizeOrPercent(c.CacheSize); err != nil {
 		errs = append(errs, fmt.Errorf("--cache-size: %w", err))
+	}
+	if c.sizes.capacity, err = parseSizeOrPercent(c.Capacity); err != nil {
+		errs = append(errs, fmt.Errorf("--capacity: %w", err))
+	} else if bytes := c.sizes.capacity.bytes; bytes > 0 && bytes < minCapacity {
+		errs = append(errs, fmt.Errorf("--capacity %q: must be at least 1MiB, or 0 for the whole disk", c.Capacity))
+	}
+	if c.sizes.minFree, err = parseSizeOrPercent(c.MinFree); err != nil {
+		errs = append(errs, fmt.Errorf("--min-free: %w", err))
 	}
 	for _, rate := range []struct {
 		flag, text, want string

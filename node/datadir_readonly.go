@@ -79,7 +79,9 @@ func (n *Node) restartIfWritableAgain(context.Context) {
 		return
 	}
 	free, total, err := n.disk.Free()
-	if err == nil && (n.dataDir.isReadOnly() || free >= min(resumeFreeBytes, total/2)) && metadata.HasRoom(n.dataDir.path(catalogDir)) {
+	// Eviction frees a quarter of a small disk, so that must be enough if a log segment fits into it.
+	needed := min(resumeFreeBytes, total/2, max(total/4, resumeFreeBytes*5/8))
+	if err == nil && (n.dataDir.isReadOnly() || free >= needed) && metadata.HasRoom(n.dataDir.path(catalogDir)) {
 		n.fail(errWritableAgain)
 	}
 }

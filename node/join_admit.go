@@ -195,7 +195,7 @@ func (n *Node) selfMember() metadata.Member {
 		Name:    n.cfg.Name,
 		Key:     n.trust.Public(),
 		Zone:    n.cfg.Zone,
-		Weight:  uint32(n.cfg.Weight),
+		Weight:  n.announcedWeight(),
 		Level:   n.cfg.announcedLevel(),
 		Address: n.peerAddr,
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
 // healthCheckInterval is how often a node runs its health checks to log their changes.
@@ -25,6 +27,7 @@ type healthCheck struct {
 func (n *Node) healthChecks() []healthCheck {
 	return []healthCheck{
 		{"pushes are refused", "pushes are accepted again", n.diskFullProblem},
+		{"disk space is low", "disk space is no longer low", func() string { return diskPressureProblem(n.disk.Pressure()) }},
 		{"the certificate of the public port must be renewed", "the certificate of the public port was renewed", func() string {
 			return certExpiryProblem(n.publicCertificate(), time.Now())
 		}},
@@ -66,6 +69,17 @@ func newHealthChangeLogger(checks []healthCheck, log *slog.Logger) func(context.
 func (n *Node) diskFullProblem() string {
 	if err := n.disk.Full(); err != nil {
 		return err.Error()
+	}
+	return ""
+}
+
+// diskPressureProblem returns a message for a lack of space that does not refuse all writes, or "".
+func diskPressureProblem(p disk.Pressure) string {
+	switch {
+	case p.Refused > 0:
+		return fmt.Sprintf("a blob of %s or more did not fit, and evicting the cache would not make room: delete images, or add disk space or --capacity", FormatSize(p.Refused))
+	case p.BelowFloor > 0:
+		return fmt.Sprintf("the disk has %s less free space than --min-free, so nothing stays cached: free space on it, or lower --min-free", FormatSize(p.BelowFloor))
 	}
 	return ""
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -121,37 +120,6 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
 	return nil
-}
-
-// metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
-// snapshots need space even while pushes are refused.
-const metadataReserve = 1 << 30
-
-func (n *Node) openDisk() (*disk.Store, error) {
-	size, err := disk.Size(n.cfg.Data)
-	if err != nil {
-		return nil, fmt.Errorf("data folder: %w", err)
-	}
-	reserve := int64(min(metadataReserve, size/4))
-	store, err := disk.Open(disk.Config{
-		Dir: n.cfg.Data, Reserve: reserve, ScrubRate: n.cfg.sizes.scrubRate, Log: n.log, Fatal: n.failUnlessReadOnly, Bad: n.onDamagedBlob,
-		ToleratesStalls: n.toleratesDiskStalls,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("data folder: %w", err)
-	}
-	// With most of the reserve used up, the metadata could not be opened.
-	if free, _, err := store.Free(); err == nil && int64(free) < reserve/8 {
-		return store, fmt.Errorf("data folder %s: the disk is full, with %d MiB left: the node needs %d MiB to start", n.cfg.Data, free>>20, reserve/8>>20)
-	}
-	if n.cfg.Weight == OfDisk {
-		_, total, err := store.Free()
-		if err != nil {
-			return store, fmt.Errorf("data folder: %w", err)
-		}
-		n.cfg.Weight = int64(max(1, total>>30))
-	}
-	return store, nil
 }
 
 func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {

@@ -112,14 +112,16 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringVar(&cfg.FailureDomain, "failure-domain", "", "machine or rack that the node shares with other nodes of its zone; votes and copies avoid sharing one")
 	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "when to transfer layers between zones as deltas: auto (on slow links), always or never")
 	f.StringVar(&cfg.ZoneRate, "zone-rate", cfg.ZoneRate, "bandwidth limit for blobs from each other zone, for all nodes of this zone together, in bytes per second (2MiB); at least 16KiB, or 0 for no limit")
-	f.Int64Var(&cfg.Weight, "weight", cfg.Weight, "share of the blobs that the node owns, in GiB; 0 for none (default: the size of the data disk)")
+	f.Int64Var(&cfg.Weight, "weight", cfg.Weight, "share of the blobs that the node owns, in GiB; 0 for none (default: the size of the data disk, or --capacity for a new node)")
 	f.Var(negatedBool{&cfg.NoVote}, "voter", "whether the node may vote and lead; use --voter=false for nodes that are far away or often offline")
 	f.Lookup("voter").NoOptDefVal = "true"
 	f.Var(negatedBool{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the external registries that the mesh mirrors")
 	f.Lookup("outside").NoOptDefVal = "true"
 	f.IntVar(&cfg.Replicas, "replicas", cfg.Replicas, "copies of each blob in a new mesh; change it later with flotilla settings set copies")
 	f.StringVar(&cfg.SecretFile, "secret-file", "", "file with the mesh's secret: at least 32 random bytes in base64; a second line may hold another accepted secret (default <data>/mesh.secret, written when the mesh is created)")
-	f.StringVar(&cfg.CacheSize, "cache-size", cfg.CacheSize, "maximum size of cached blobs, in bytes (500GiB) or as a share of the disk")
+	f.StringVar(&cfg.CacheSize, "cache-size", cfg.CacheSize, "maximum size of cached blobs, in bytes (500GiB) or as a share of the disk or of --capacity")
+	f.StringVar(&cfg.Capacity, "capacity", cfg.Capacity, "most space that the data directory may take, in bytes (50GiB) or as a share of the disk; 0 for the whole disk")
+	f.StringVar(&cfg.MinFree, "min-free", cfg.MinFree, "evict cached blobs to keep this much of the disk free, in bytes (10GiB) or as a share of the disk (20%)")
 	f.StringVar(&cfg.RepairRate, "repair-rate", cfg.RepairRate, "bandwidth limit for background replication, in bytes per second")
 	f.StringVar(&cfg.ScrubRate, "scrub-rate", cfg.ScrubRate, "how fast stored blobs are checked for damage, in bytes per second")
 	f.DurationVar(&cfg.OutAfter, "out-after", cfg.OutAfter, "re-replicate a node's blobs after it has been down this long; the leader's value is used")

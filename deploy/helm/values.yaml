@@ -44,6 +44,11 @@ env: {}
 
 persistence:
   size: 50Gi
+  # Most space that a node uses; pushes beyond it are refused. The default is size, because local volumes do not enforce it.
+  # Set it after you enlarge the volumes by hand: 100GiB, or "0" for the whole volume.
+  capacity: ""
+  # Cached blobs are evicted to keep this much of the disk free. The kubelet evicts pods at 15 %, if the volume is on its disk.
+  minFree: 20%
   storageClass: "" # default: the cluster's
   # Whether to keep the volumes when the release is deleted or scaled down. With whenScaled: Delete, the copies of a node are
   # lost unless you drain it first.

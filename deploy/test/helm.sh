@@ -69,7 +69,13 @@ holds "as often as it should" '^ +interval: 15s$'
 holds "and selects the monitor by its label" '^    release: prometheus$'
 understood "an Ingress without TLS" --set ingress.enabled=true,ingress.host=plain.example
 holds "clients are sent there by http" 'FLOTILLA_PUBLIC_URL, value: "http://plain.example"'
+understood "a size with a fraction and a decimal unit" --set persistence.size=1.5T
+holds "is the capacity, in bytes" 'FLOTILLA_CAPACITY, value: "1500000000000"'
+understood "volumes that were enlarged by hand" --set-string persistence.capacity=0
+holds "are used in full" 'FLOTILLA_CAPACITY, value: "0"'
 understood "the defaults"
+holds "a node uses no more than it has claimed" 'FLOTILLA_CAPACITY, value: "53687091200"'
+holds "and gives way before the kubelet acts" 'FLOTILLA_MIN_FREE, value: "20%"'
 holds "all pods start at once" 'podManagementPolicy: Parallel'
 holds "addresses are published before pods are ready" 'publishNotReadyAddresses: true'
 holds "the first three found the mesh" 'FLOTILLA_EXPECT, value: "release-flotilla-0,release-flotilla-1,release-flotilla-2"'

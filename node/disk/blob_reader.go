@@ -50,10 +50,23 @@ func (b *blobReader) SyscallConn() (syscall.RawConn, error) {
 // Close implements io.Closer. After a sendfile it reads one more byte, to tell a bad sector from the
 // end of the file or a client that disconnected.
 func (b *blobReader) Close() error {
+	if b.store.cfg.VerifyRereads && b.isAtEnd() {
+		b.store.reads.add(b.digest)
+	}
 	if b.usedSendfile.Load() {
 		_, _ = b.Read(make([]byte, 1))
 	}
 	return b.file.Close()
+}
+
+// isAtEnd reports whether the blob was read to its end, by Read or by sendfile.
+func (b *blobReader) isAtEnd() bool {
+	off, err := b.file.Seek(0, io.SeekCurrent)
+	if err != nil || off == 0 {
+		return false
+	}
+	info, err := b.file.Stat()
+	return err == nil && off >= info.Size()
 }
 
 // reportSuspect queues d for verification. If the queue is full the report is dropped; the next

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -25,13 +24,15 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 	if err := s.checkHealthy(); err != nil {
 		return err
 	}
+	s.shardsInUse.RLock()
+	defer s.shardsInUse.RUnlock()
 	shard := filepath.Dir(path)
 	if err := s.ensureShard(shard); err != nil {
 		return err
 	}
 	// The modification time records the last use, and an upload may have been written long before it
 	// is finished.
-	if err := os.Chtimes(f.Name(), time.Time{}, time.Now()); err != nil {
+	if err := s.markUsed(f.Name()); err != nil {
 		return asDiskError(err)
 	}
 	s.sys.beforeStep("sync file")
@@ -46,20 +47,12 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 	defer unlock()
 	// Set the time again under the lock. An existing copy may have been touched during the sync, and
 	// its replacement must not look older to Remove.
-	if err := os.Chtimes(f.Name(), time.Time{}, time.Now()); err != nil {
+	if err := s.markUsed(f.Name()); err != nil {
 		return asDiskError(err)
 	}
 	s.sys.beforeStep("rename")
-	err = s.sys.rename(s.cfg.Dir, f.Name(), path)
-	if errors.Is(err, fs.ErrNotExist) { // the shard directory was removed by hand
-		s.shards.Delete(shard)
-		if err := s.ensureShard(shard); err != nil {
-			return err
-		}
-		err = s.sys.rename(s.cfg.Dir, f.Name(), path)
-	}
-	if err != nil {
-		return asDiskError(err)
+	if err := s.renameToBlob(f.Name(), path); err != nil {
+		return err
 	}
 	s.sys.beforeStep("sync folder")
 	if err := s.dirs.sync(shard); err != nil {
@@ -67,6 +60,25 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 	}
 	s.sys.beforeStep("committed")
 	s.stats.update(func(s *Stats) { s.BlobsStored++ })
+	return nil
+}
+
+// renameToBlob moves the file from to path, where a blob is stored. The caller holds the blob's lock.
+func (s *Store) renameToBlob(from, path string) error {
+	defer s.trackBlobFile(path)()
+	err := s.sys.rename(s.cfg.Dir, from, path)
+	if errors.Is(err, fs.ErrNotExist) { // the shard directory was removed by hand
+		shard := filepath.Dir(path)
+		s.shards.Delete(shard)
+		if err := s.ensureShard(shard); err != nil {
+			return err
+		}
+		err = s.sys.rename(s.cfg.Dir, from, path)
+	}
+	if err != nil {
+		return asDiskError(err)
+	}
+	s.hidden.Delete(path)
 	return nil
 }
 

@@ -2,10 +2,15 @@
 // before it gets its name, and is durable before a write is acknowledged.
 //
 //	store.go         Store: open, close, and whole-blob reads and writes
-//	write.go         the copy loop of all writes, free space, disk failure
+//	write.go         the copy loop of all writes, and disk failure
 //	commit.go        durably renames a verified file to its digest
 //	dirsync.go       group commit for directory syncs
-//	shards.go        creates the shard directories in advance
+//	shards.go        creates the shard directories in advance, and removes empty ones
+//
+//	space.go         free space and inodes: which writes fit
+//	capacity.go      counts the bytes that Config.Capacity limits
+//	evict.go         decides when cached blobs are evicted, and how many
+//	readonly.go      serves from a read-only file system
 //
 //	upload.go        chunked upload sessions
 //	upload_state.go  persistence and expiry of upload sessions
@@ -17,7 +22,9 @@
 //	walk.go          lists the stored blobs
 //	blob_reader.go   reads a stored blob, and reports read errors
 //	remove.go        time of last use, and removal of unused blobs
+//	clock.go         keeps times of use in order while the system clock is behind
 //	scrub.go         verifies stored blobs to find corruption
+//	scrub_reads.go   verifies blobs that are read repeatedly
 //	quarantine.go    takes damaged files out of service
 //
 //	watchdog.go      detects a hung disk
@@ -74,6 +81,13 @@
 // blob directory disappears, or if the disk hangs: a sync or rename takes ten
 // seconds, and a small probe sync takes ten more. A failed read is not fatal.
 //
-// A full disk is not a failure. Writes that would reach the reserve are refused
-// until there is space again, and everything else keeps working.
+// # Space
+//
+// A full or read-only disk is not a failure. Writes are refused until there is space
+// again, and everything else keeps working. A write is refused if it would reach the
+// reserve of bytes or inodes, or exceed the capacity.
+//
+// The Store does not know which blobs are cached copies. It tells an Evictor how
+// much to free: before it refuses a write, when other programs take the space, and
+// to keep the floor and some headroom free.
 package disk

@@ -160,10 +160,19 @@ func (s *Store) confirmDurable(d digest.Digest) error {
 	return fmt.Errorf("obtain blob: %w", oci.ErrUnavailable.Because("the copy here is not durable"))
 }
 
-// joinOrStartFill returns the running or a new download of d, which the caller must unref. If a
+// joinOrStartFill is like tryJoinOrStartFill, but has cached blobs evicted if the disk is full.
+func (s *Store) joinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
+	f, complete, err := s.tryJoinOrStartFill(ctx, d, src)
+	if errors.Is(err, oci.ErrDiskFull) && s.ensureWritable(ctx, -1) == nil {
+		return s.tryJoinOrStartFill(ctx, d, src)
+	}
+	return f, complete, err
+}
+
+// tryJoinOrStartFill returns the running or a new download of d, which the caller must unref. If a
 // download has just completed, it returns the blob's file instead. There is no gap between the two
 // cases, because a fill leaves the table only after its commit.
-func (s *Store) joinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
+func (s *Store) tryJoinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
 	s.fills.mu.Lock()
 	defer s.fills.mu.Unlock()
 	if f := s.fills.byDigest[d]; f != nil {
@@ -303,7 +312,7 @@ func (s *Store) copyFromNextSource(ctx context.Context, f *fill, w *hashingWrite
 	timed := newIdleTimeoutBody(ctx, cancel, body, s.cfg.SourceSilence, src.Held)
 	defer timed.close()
 	if !f.hasFile() {
-		if err := s.prepareFillFile(f, w, size); err != nil {
+		if err := s.prepareFillFile(ctx, f, w, size); err != nil {
 			return err
 		}
 	} else if size != f.size {
@@ -314,11 +323,11 @@ func (s *Store) copyFromNextSource(ctx context.Context, f *fill, w *hashingWrite
 
 // prepareFillFile creates the file of f, or adopts a partial download, once the first source has
 // announced the blob's size.
-func (s *Store) prepareFillFile(f *fill, w *hashingWriter, size int64) error {
+func (s *Store) prepareFillFile(ctx context.Context, f *fill, w *hashingWriter, size int64) error {
 	if size < 0 {
 		return oci.ErrUnavailable.Because("the source does not say how large the blob is")
 	}
-	if err := s.checkWritable(size - w.size); err != nil {
+	if err := s.ensureWritable(ctx, size-w.size); err != nil {
 		return err
 	}
 	if w.file != nil {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,12 +19,21 @@ import (
 // An interrupted download of a large blob stays in fills/ if its Sender can resume, whether the
 // sources failed, the process was killed or the power was cut. The file name holds the digest and
 // the blob's size. The next resumable download of the blob rehashes the file and continues after it.
-// Sweep removes partial files that are never resumed.
+// A partial file is removed after Config.PartialTTL, or when its space is needed and the cache cannot
+// supply it.
 
 // minResumableSize is the smallest blob size, in bytes, for which a partial download is kept.
 const minResumableSize = 1 << 20
 
 const partialPrefix = "part-"
+
+const (
+	// maxIdlePartials is how many partial files Sweep leaves, apart from those of running downloads.
+	maxIdlePartials = 256
+	// partialRetryWindow is how long after its last write a partial file is likely to be resumed, and
+	// is not removed for another write.
+	partialRetryWindow = 10 * time.Minute
+)
 
 // partialPrefixOf returns the file name prefix for partial downloads of d.
 func partialPrefixOf(d digest.Digest) string {
@@ -133,4 +144,67 @@ func (s *Store) removeTempFiles() error {
 		}
 	}
 	return nil
+}
+
+// idlePartial is a partial file that no running download uses.
+type idlePartial struct {
+	fs.FileInfo
+	digest digest.Digest
+}
+
+// listIdlePartials returns the idle partial files, oldest first.
+func (s *Store) listIdlePartials() (list []idlePartial) {
+	entries, _ := os.ReadDir(s.fillsDir) // what cannot be listed stays
+	for _, e := range entries {
+		rest, isPartial := strings.CutPrefix(e.Name(), partialPrefix)
+		info, err := e.Info()
+		if !isPartial || err != nil {
+			continue
+		}
+		alg, rest, _ := strings.Cut(rest, "-")
+		hex, _, _ := strings.Cut(rest, "-")
+		list = append(list, idlePartial{info, digest.NewDigestFromEncoded(digest.Algorithm(alg), hex)})
+	}
+	slices.SortFunc(list, func(a, b idlePartial) int { return a.ModTime().Compare(b.ModTime()) })
+	s.fills.mu.Lock()
+	defer s.fills.mu.Unlock()
+	return slices.DeleteFunc(list, func(p idlePartial) bool { return s.fills.byDigest[p.digest] != nil })
+}
+
+// removePartial removes p, unless a download has started since p was listed.
+func (s *Store) removePartial(p idlePartial) {
+	s.fills.mu.Lock()
+	defer s.fills.mu.Unlock()
+	if s.fills.byDigest[p.digest] == nil {
+		_ = os.Remove(s.fillsDir + p.Name())
+	}
+}
+
+// sweepPartials removes the idle partial files that are too old, too many, or of blobs that are
+// stored. None is too old until the Store has been open for UploadTTL: a download cannot resume while
+// the machine is off, and the clock may be wrong after a boot.
+func (s *Store) sweepPartials(now time.Time) {
+	list := s.listIdlePartials()
+	for i, p := range list {
+		isExpired := now.Sub(p.ModTime()) > s.cfg.PartialTTL && now.Sub(s.openedAt) > s.cfg.UploadTTL
+		if isExpired || len(list)-i > maxIdlePartials || s.Has(p.digest) {
+			s.removePartial(p)
+		}
+	}
+}
+
+// removeIdlePartials frees at least n bytes by removing the oldest idle partial files, and reports
+// whether it did. If they have fewer bytes, all stay.
+func (s *Store) removeIdlePartials(n int64) bool {
+	list := slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool { return time.Since(p.ModTime()).Abs() < partialRetryWindow })
+	for i, p := range list {
+		if n -= p.Size(); n <= 0 {
+			for _, p := range list[:i+1] {
+				s.removePartial(p)
+			}
+			s.recountTempFiles()
+			return true
+		}
+	}
+	return false
 }

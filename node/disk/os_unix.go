@@ -20,18 +20,28 @@ func rename(_, from, to string) error { return os.Rename(from, to) }
 // diskSpace returns the bytes available to an unprivileged user, and the total bytes, of the file
 // system that holds path.
 func diskSpace(path string) (free, total uint64, err error) {
-	var st unix.Statfs_t
+	st, err := statfs(path)
+	return uint64(st.Bavail) * uint64(st.Bsize), uint64(st.Blocks) * uint64(st.Bsize), err
+}
+
+// diskInodes returns the free and total inodes of the file system that holds path. The total is 0 if
+// it is unknown.
+func diskInodes(path string) (free, total uint64) {
+	st, _ := statfs(path)
+	return uint64(st.Ffree), uint64(st.Files)
+}
+
+func statfs(path string) (st unix.Statfs_t, err error) {
 	for {
-		err = unix.Statfs(path, &st)
-		if !errors.Is(err, unix.EINTR) {
-			break
+		if err = unix.Statfs(path, &st); !errors.Is(err, unix.EINTR) {
+			return st, os.NewSyscallError("statfs", err)
 		}
 	}
-	if err != nil {
-		return 0, 0, os.NewSyscallError("statfs", err)
-	}
-	return uint64(st.Bavail) * uint64(st.Bsize), uint64(st.Blocks) * uint64(st.Bsize), nil
 }
+
+func isMountedReadOnly(path string) bool { return isReadOnly(unix.Access(path, unix.W_OK)) }
+
+func isReadOnly(err error) bool { return errors.Is(err, unix.EROFS) }
 
 func isDiskFull(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)

@@ -59,6 +59,14 @@ func diskSpace(path string) (free, total uint64, err error) {
 	return free, total, nil
 }
 
+// diskInodes returns a total of 0: NTFS has no fixed number of files.
+func diskInodes(string) (free, total uint64) { return 0, 0 }
+
+// isMountedReadOnly returns false: on Windows, the first refused write reveals a read-only volume.
+func isMountedReadOnly(string) bool { return false }
+
+func isReadOnly(err error) bool { return errors.Is(err, windows.ERROR_WRITE_PROTECT) }
+
 func isDiskFull(err error) bool {
 	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL)
 }

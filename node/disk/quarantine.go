@@ -48,6 +48,8 @@ func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err e
 	if err != nil {
 		return false, err
 	}
+	s.shardsInUse.RLock()
+	defer s.shardsInUse.RUnlock()
 	unlock := s.locks.lock(d)
 	defer unlock()
 	if err := s.checkHealthy(); err != nil {
@@ -56,9 +58,14 @@ func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err e
 	if same, err := isSameFile(f, path); err != nil || !same {
 		return false, err
 	}
+	defer s.trackBlobFile(path)()
 	target := s.quarantineDir + strings.Replace(string(d), ":", "-", 1)
 	if err := s.sys.rename(s.cfg.Dir, path, target); err != nil {
 		s.log.Warn("cannot keep a damaged file", "digest", d, "error", err)
+		if isReadOnly(err) {
+			s.hidden.Store(path, true)
+			return true, nil
+		}
 		if err := os.Remove(path); err != nil {
 			// The disk accepts no changes, and the damaged file would still be served.
 			return false, s.markFailed(fmt.Errorf("take a damaged file away: %w", err))

@@ -32,11 +32,35 @@ func lastUse(info fs.FileInfo) time.Time {
 // touchOnRead updates the last use of the blob at path, at most once per readTouchInterval. It needs
 // no lock: if Remove wins the race, the reader still has the file open. It also corrects a future
 // time left by a wrong clock.
-func touchOnRead(path string, info fs.FileInfo) {
-	now := time.Now()
-	if now.Sub(info.ModTime()).Abs() >= readTouchInterval {
-		_ = os.Chtimes(path, time.Time{}, now)
+func (s *Store) touchOnRead(path string, info fs.FileInfo) {
+	s.clock.observe(info.ModTime())
+	if s.Now().Sub(info.ModTime()).Abs() >= readTouchInterval {
+		_ = s.markUsed(path)
 	}
+}
+
+// markUsed sets the last use of the file at path to now.
+func (s *Store) markUsed(path string) error {
+	return s.noteWriteResult(os.Chtimes(path, time.Time{}, s.Now()))
+}
+
+// Backdate corrects a last use of d that a wrong clock has put more than margin into the future. It
+// sets it to margin before now, so that d does not outrank the blobs that are in use, and returns
+// that time. ok is false if nothing was changed.
+func (s *Store) Backdate(d digest.Digest, margin time.Duration) (used time.Time, ok bool) {
+	path, err := s.blobPath(d)
+	if err != nil {
+		return used, false
+	}
+	unlock := s.locks.lock(d)
+	defer unlock()
+	info, err := s.statDurableLocked(path)
+	now := s.Now()
+	if err != nil || info.ModTime().Sub(now) <= margin {
+		return used, false
+	}
+	used = now.Add(-margin)
+	return used, os.Chtimes(path, time.Time{}, used) == nil
 }
 
 // Renew updates the last use of d, which Put stored earlier. It returns ErrOverdue if d has been
@@ -79,7 +103,8 @@ func (s *Store) removeIfUnused(d digest.Digest, cutoff time.Time) (bool, error) 
 	if err != nil || !lastUse(info).Before(cutoff) {
 		return false, err
 	}
-	if err := os.Remove(path); err != nil {
+	defer s.trackBlobFile(path)()
+	if err := s.noteWriteResult(os.Remove(path)); err != nil {
 		return false, oci.ErrUnavailable.Wrap(err)
 	}
 	return true, nil

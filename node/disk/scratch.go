@@ -23,8 +23,9 @@ type Scratch = interface {
 	Map() ([]byte, error)
 }
 
-// Scratch copies r to a private temporary file that does not outlive the process. The free space
-// rules of all other writes apply. It returns ErrSizeInvalid if r has more than limit bytes.
+// Scratch copies r to a private temporary file that does not outlive the process. The limits of
+// all other writes apply, but nothing is evicted to make the file fit. It returns ErrSizeInvalid if r
+// has more than limit bytes.
 func (s *Store) Scratch(ctx context.Context, r io.Reader, limit int64) (Scratch, error) {
 	f, err := s.writeScratchFile(ctx, r, limit)
 	if err != nil {
@@ -43,21 +44,23 @@ func (s *Store) writeScratchFile(ctx context.Context, r io.Reader, limit int64) 
 	}
 	// On systems that cannot unlink an open file, the next Open removes it.
 	_ = os.Remove(f.Name())
-	w := &hashingWriter{file: f}
+	w := &hashingWriter{file: f, isScratch: true}
 	err = s.copyToFile(ctx, w, io.LimitReader(r, limit+1))
 	if err == nil && w.size > limit {
 		err = oci.ErrSizeInvalid.Because("there are more than %d bytes", limit)
 	}
 	if err != nil {
 		_ = f.Close()
+		s.budget.releaseScratch(w.size)
 		return nil, err
 	}
-	return &scratchFile{File: f, size: w.size}, nil
+	return &scratchFile{File: f, size: w.size, release: sync.OnceFunc(func() { s.budget.releaseScratch(w.size) })}, nil
 }
 
 type scratchFile struct {
 	*os.File
-	size int64
+	size    int64
+	release func() // takes the file off the usage
 
 	mu     sync.Mutex
 	mapped []byte
@@ -80,6 +83,7 @@ func (f *scratchFile) Map() ([]byte, error) {
 func (f *scratchFile) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	defer f.release()
 	var err error
 	if f.mapped != nil {
 		err = unmapFile(f.mapped)

@@ -19,8 +19,9 @@ const (
 	// maxConsecutiveDamaged is the number of damaged files in a row that aborts a scrub. So many
 	// point to a failing disk or failing memory, and quarantining every file would not help.
 	maxConsecutiveDamaged = 8
-	// cursorSaveInterval is how often a scrub saves its position.
-	cursorSaveInterval = time.Minute
+	// cursorSaveInterval is how often a scrub saves its position. A machine that loses power
+	// repeats at most this much.
+	cursorSaveInterval = 15 * time.Second
 )
 
 var (
@@ -223,7 +224,7 @@ func (s *Store) writeCursor(d digest.Digest) {
 		_ = os.Remove(s.cursorPath())
 		return
 	}
-	if err := os.WriteFile(s.cursorPath(), []byte(d+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(s.cursorPath(), []byte(d+"\n"), 0o600); ignoreReadOnly(err) != nil {
 		s.log.Warn("cannot note how far the scrub is", "error", err)
 	}
 }

@@ -27,6 +27,12 @@ import (
 type Config struct {
 	Dir     string // created if missing; only one Store may use it at a time
 	Reserve int64  // bytes of the file system that the Store leaves free
+	// Capacity limits the bytes in Dir; 0 means no limit. Blobs leave Reserve of it free, or a quarter
+	// if that is less. Open must then list all blobs.
+	Capacity int64
+	// MinFree is the floor: the bytes of the file system that eviction keeps free. Unlike Reserve, it
+	// refuses no write.
+	MinFree int64
 
 	MaxUploads    int           // limit for open uploads, and separately for finished ones; 0 means 10,000
 	MaxFills      int           // limit for concurrent downloads; 0 means 1024
@@ -34,7 +40,12 @@ type Config struct {
 	SourceSilence time.Duration // idle timeout for the body of a download; 0 means 5 s
 	SessionWait   time.Duration // how long a request waits for another on the same upload; 0 means 3 s
 	ScrubRate     int64         // bytes per second that Scrub reads; 0 means 8 MiB
+	PartialTTL    time.Duration // how long an idle partial download is kept; 0 means UploadTTL
+	VerifyRereads bool          // verifies a blob that is read repeatedly, as a damaged one is
 
+	// EarliestTime, if set, returns a time that is known to have passed. While the system clock is
+	// behind it, times of last use continue from it. It is called on every read, and must be fast.
+	EarliestTime func() time.Time
 	// Fatal, if set, is called once when a sync fails or the disk hangs. It may run inside the
 	// failing write, so it must return quickly and must not call the Store.
 	Fatal func(error)
@@ -44,7 +55,10 @@ type Config struct {
 	// Bad, if set, is called for each blob that is found corrupt and taken out of service. It runs
 	// inside the Scrub or Check that found the blob.
 	Bad func(digest.Digest)
-	Log *slog.Logger // nil discards the log
+	// FreeInodes, if set, is called before blobs are evicted for their inodes. It should remove the
+	// files that others keep about blobs that are no longer stored.
+	FreeInodes func()
+	Log        *slog.Logger // nil discards the log
 
 	sys osHooks // nil fields use the real system calls; tests replace some of them
 }
@@ -58,6 +72,9 @@ type osHooks struct {
 	diskSpace  func(path string) (free, total uint64, err error)
 	bootID     func() string
 	beforeStep func(name string) // called before each step of a commit, and before an upload's state is saved
+
+	diskInodes        func(path string) (free, total uint64)
+	isMountedReadOnly func(path string) bool
 }
 
 func (hooks osHooks) withDefaults() osHooks {
@@ -75,6 +92,12 @@ func (hooks osHooks) withDefaults() osHooks {
 	}
 	if hooks.diskSpace == nil {
 		hooks.diskSpace = diskSpace
+	}
+	if hooks.diskInodes == nil {
+		hooks.diskInodes = diskInodes
+	}
+	if hooks.isMountedReadOnly == nil {
+		hooks.isMountedReadOnly = isMountedReadOnly
 	}
 	if hooks.bootID == nil {
 		hooks.bootID = bootID
@@ -95,13 +118,22 @@ type Store struct {
 
 	blobsDir, uploadsDir, fillsDir, quarantineDir string // each path ends in a separator
 
-	bootID string // identifies the current boot of the operating system
+	bootID        string    // identifies the current boot of the operating system
+	openedAt      time.Time // when Open ran
+	hasInodeLimit bool      // result of detectInodeLimit
+
+	clock     useClock
+	evictions evictionQueue
+	reads     readCounter
+
+	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
+	hidden      sync.Map    // set of paths, see isHidden
 
 	watchdog watchdog
 	suspects chan digest.Digest // blobs that had a read error, queued for verification
 
-	stop    context.CancelFunc // stops the watchdog and verifySuspects
-	running sync.WaitGroup     // waits for verifySuspects
+	stop    context.CancelFunc // stops the watchdog and the goroutines in running
+	running sync.WaitGroup     // waits for verifySuspects and verifyRereads
 
 	failure atomic.Pointer[error] // the first disk failure; once it is set, all writes are refused
 	closed  atomic.Bool
@@ -113,11 +145,12 @@ type Store struct {
 	uploads uploadTable // open and finished upload sessions
 	fills   fillTable   // running downloads
 
-	quarantineMu sync.Mutex // serializes trimQuarantine
+	shardsInUse  sync.RWMutex // held for reading by whoever needs a shard directory to stay, even if it is empty
+	quarantineMu sync.Mutex   // serializes trimQuarantine
 }
 
 // Open creates or reopens the Store in cfg.Dir. Upload sessions and partial downloads of large blobs
-// survive from the previous process.
+// survive from the previous process. An existing Store also opens on a full or read-only disk.
 func Open(cfg Config) (*Store, error) {
 	s := &Store{cfg: cfg, log: cfg.Log, buffers: newBufferPool(), suspects: make(chan digest.Digest, 1)}
 	s.sys = s.watchdog.instrument(cfg.sys.withDefaults())
@@ -127,6 +160,8 @@ func Open(cfg Config) (*Store, error) {
 	s.cfg.SourceSilence = orDefault(cfg.SourceSilence, 5*time.Second)
 	s.cfg.SessionWait = orDefault(cfg.SessionWait, 3*time.Second)
 	s.cfg.ScrubRate = orDefault(cfg.ScrubRate, 8<<20)
+	s.cfg.PartialTTL = orDefault(cfg.PartialTTL, s.cfg.UploadTTL)
+	s.openedAt, s.clock.earliest = time.Now(), cfg.EarliestTime
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
@@ -143,17 +178,25 @@ func Open(cfg Config) (*Store, error) {
 	if err := s.createLayout(); err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	if err := s.removeTempFiles(); err != nil {
+	if err := ignoreReadOnly(s.removeTempFiles()); err != nil {
 		return nil, fmt.Errorf("open store: remove what was left of fills: %w", err)
 	}
 	if err := s.loadUploads(); err != nil {
 		return nil, fmt.Errorf("open store: read uploads: %w", err)
 	}
 	s.trimQuarantine()
+	s.hasInodeLimit = s.detectInodeLimit()
+	if err := s.countFiles(); err != nil {
+		return nil, fmt.Errorf("open store: measure the blobs: %w", err)
+	}
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
 	s.startWatchdog(ctx)
 	s.running.Go(func() { s.verifySuspects(ctx) })
+	if cfg.VerifyRereads {
+		s.reads.due = make(chan digest.Digest, maxQueuedChecks)
+		s.running.Go(func() { s.verifyRereads(ctx) })
+	}
 	return s, nil
 }
 
@@ -174,7 +217,7 @@ func (s *Store) createLayout() error {
 		}
 	}
 	for _, dir := range []string{s.cfg.Dir, s.blobsDir} {
-		if err := s.sys.syncDir(filepath.Clean(dir)); err != nil {
+		if err := ignoreReadOnly(s.sys.syncDir(filepath.Clean(dir))); err != nil {
 			return err
 		}
 	}
@@ -184,7 +227,7 @@ func (s *Store) createLayout() error {
 		if err != nil {
 			return err
 		}
-		if err := s.sys.syncDir(dir); err != nil {
+		if err := ignoreReadOnly(s.sys.syncDir(dir)); err != nil {
 			return err
 		}
 		for _, entry := range shards {
@@ -266,11 +309,11 @@ func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	f, info, err := openRegularFile(path)
+	f, info, err := s.openBlobFile(path)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	touchOnRead(path, info)
+	s.touchOnRead(path, info)
 	return s.newBlobReader(d, f), info.Size(), nil
 }
 
@@ -280,14 +323,17 @@ func (s *Store) openBlob(d digest.Digest) (*os.File, int64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	f, info, err := openRegularFile(path)
+	f, info, err := s.openBlobFile(path)
 	if err != nil {
 		return nil, 0, err
 	}
 	return f, info.Size(), nil
 }
 
-func openRegularFile(path string) (*os.File, fs.FileInfo, error) {
+func (s *Store) openBlobFile(path string) (*os.File, fs.FileInfo, error) {
+	if s.isHidden(path) {
+		return nil, nil, oci.ErrBlobUnknown
+	}
 	f, err := openFile(path, os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, oci.ErrBlobUnknown
@@ -322,7 +368,7 @@ func (s *Store) Touch(d digest.Digest) (size int64, held bool) {
 	if err != nil {
 		return 0, false
 	}
-	if err := os.Chtimes(path, time.Time{}, time.Now()); err != nil {
+	if err := s.markUsed(path); err != nil {
 		return 0, false
 	}
 	return info.Size(), true
@@ -342,7 +388,7 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	if _, err := s.blobPath(d); err != nil {
 		return err
 	}
-	if err := s.checkWritable(size); err != nil {
+	if err := s.ensureWritable(ctx, size); err != nil {
 		return err
 	}
 	h, err := newHash(d.Algorithm())
@@ -379,7 +425,7 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 // is a partial download.
 func (s *Store) createTemp(prefix string) (*os.File, error) {
 	f, err := openFile(s.fillsDir+prefix+randomID(), os.O_RDWR|os.O_CREATE|os.O_EXCL)
-	if err != nil {
+	if s.noteWriteResult(err) != nil {
 		return nil, asDiskError(err)
 	}
 	return f, nil

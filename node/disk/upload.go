@@ -64,15 +64,15 @@ func isValidID(id string) bool {
 
 // Start opens an upload session in repo. Its bytes are hashed with alg as they arrive; "" means
 // sha256.
-func (s *Store) Start(_ context.Context, repo string, alg digest.Algorithm) (string, error) {
-	up, err := s.startUpload(repo, alg)
+func (s *Store) Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
+	up, err := s.startUpload(ctx, repo, alg)
 	if err != nil {
 		return "", fmt.Errorf("start upload: %w", err)
 	}
 	return up.id, nil
 }
 
-func (s *Store) startUpload(repo string, alg digest.Algorithm) (*upload, error) {
+func (s *Store) startUpload(ctx context.Context, repo string, alg digest.Algorithm) (*upload, error) {
 	if alg == "" {
 		alg = digest.SHA256
 	}
@@ -80,7 +80,7 @@ func (s *Store) startUpload(repo string, alg digest.Algorithm) (*upload, error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkWritable(-1); err != nil {
+	if err := s.ensureWritable(ctx, -1); err != nil {
 		return nil, err
 	}
 	up := &upload{id: randomID(), repo: repo, algorithm: alg, hash: h, busy: make(chan struct{})}
@@ -219,7 +219,7 @@ func (s *Store) openUploadWriter(ctx context.Context, up *upload, off int64) (*h
 	if off >= 0 && off != up.size.Load() {
 		return nil, oci.ErrUploadOutOfOrder
 	}
-	if err := s.checkWritable(-1); err != nil {
+	if err := s.ensureWritable(ctx, -1); err != nil {
 		return nil, err
 	}
 	f, err := openFile(s.uploadPath(up), os.O_RDWR|os.O_CREATE)

@@ -196,16 +196,18 @@ func (s *Store) Sweep(now time.Time) (expired int) {
 	}
 	// A file that is still being written has a recent modification time, because of SourceSilence
 	// and the deadlines of Put's callers.
-	fillsDeadline := deadline
-	if errors.Is(s.Full(), oci.ErrDiskFull) {
+	fillsDeadline, isFull := deadline, errors.Is(s.Full(), oci.ErrDiskFull)
+	if isFull {
 		fillsDeadline = now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))
 	}
-	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(string) bool { return true })
+	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(name string) bool { return isFull || !strings.HasPrefix(name, partialPrefix) })
+	s.sweepPartials(now)
 	s.removeStaleFiles(s.uploadsDir, deadline, func(name string) bool {
 		s.uploads.mu.Lock()
 		defer s.uploads.mu.Unlock()
 		return s.uploads.byID[strings.TrimSuffix(name, stateFileSuffix)] == nil
 	})
+	s.recountTempFiles()
 	return expired
 }
 

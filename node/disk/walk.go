@@ -120,12 +120,13 @@ func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
 func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
 	info, err := os.Lstat(path)
 	switch {
-	case errors.Is(err, fs.ErrNotExist), err == nil && !info.Mode().IsRegular():
+	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isHidden(path)):
 		return nil, oci.ErrBlobUnknown
 	case err != nil:
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
-	if err := s.dirs.syncOnce(filepath.Dir(path)); err != nil {
+	s.clock.observe(info.ModTime())
+	if err := ignoreReadOnly(s.dirs.syncOnce(filepath.Dir(path))); err != nil {
 		return nil, s.markFailed(err)
 	}
 	return info, s.checkHealthy()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"math"
 	"os"
 	"sync"
 
@@ -14,9 +13,6 @@ import (
 )
 
 const (
-	// maxSpaceGrant is how many bytes all writers together may write before free space is measured
-	// again.
-	maxSpaceGrant = 16 << 20
 	// writebackSize is how many dirty bytes accumulate before the kernel is asked to start
 	// writeback. That leaves little work for the final fsync, and makes a 64 MiB write a quarter
 	// faster.
@@ -42,6 +38,8 @@ type hashingWriter struct {
 	// It returns true if a reader is waiting: the buffer is then written at once instead of being
 	// filled first.
 	onRead func(size int64) bool
+	// isScratch marks a file that only saves work, and is therefore not worth an eviction.
+	isScratch bool
 
 	hashDone chan struct{} // closed when the background hash of the last buffer is done; nil if there is none
 }
@@ -64,9 +62,12 @@ func convertBodyReadError(err error) error {
 	return err
 }
 
-// asDiskError maps out-of-space errors to ErrDiskFull, and all other disk errors to ErrUnavailable,
-// because another node may be able to serve the request.
+// asDiskError maps out-of-space and read-only errors to ErrDiskFull, and all other disk errors to
+// ErrUnavailable, because another node may be able to serve the request.
 func asDiskError(err error) error {
+	if isReadOnly(err) {
+		return readOnlyError()
+	}
 	if isDiskFull(err) {
 		return oci.ErrDiskFull.Wrap(err)
 	}
@@ -85,7 +86,7 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 		}
 		n, readErr := w.fillBuffer(r, buf)
 		if n > 0 {
-			if err := s.writeChunk(w, buf[:n]); err != nil {
+			if err := s.writeChunk(ctx, w, buf[:n]); err != nil {
 				return err
 			}
 		}
@@ -149,15 +150,19 @@ func (w *hashingWriter) waitForHash() {
 
 // writeChunk appends p to w's file and hash. The caller must call waitForHash before it uses the
 // hash.
-func (s *Store) writeChunk(w *hashingWriter, p []byte) error {
-	if err := s.claimSpace(int64(len(p))); err != nil {
+func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) error {
+	if err := s.claimSpace(ctx, w, int64(len(p))); err != nil {
 		return err
 	}
 	w.startHash(p)
 	n, err := w.file.WriteAt(p, w.size)
+	if isDiskFull(err) && !w.isScratch { // a quota, or another program was faster than the last measurement
+		s.requestRoom(ctx, roomRequest{bytes: int64(len(p)), wasRefused: true})
+		n, err = w.file.WriteAt(p, w.size)
+	}
 	w.size += int64(n)
 	s.stats.update(func(s *Stats) { s.BytesWritten += int64(n) })
-	s.budget.finishWrite(int64(len(p)))
+	s.budget.finishWrite(w, int64(len(p)), int64(n))
 	if w.size-w.writebackOffset >= writebackSize {
 		startWriteback(w.file, w.writebackOffset, w.size-w.writebackOffset)
 		w.writebackOffset = w.size
@@ -167,104 +172,6 @@ func (s *Store) writeChunk(w *hashingWriter, p []byte) error {
 	}
 	if err != nil {
 		return asDiskError(err)
-	}
-	return nil
-}
-
-// spaceBudget tracks the free space above the reserve. Writers claim space one chunk at a time, so
-// none blocks space that it may never use, and together they cannot write into the reserve. Writes
-// by other programs are noticed at most one grant late.
-type spaceBudget struct {
-	mu       sync.Mutex
-	grant    int64 // bytes that may be claimed before free space is measured again
-	inFlight int64 // bytes that are claimed but may not be in a file yet
-}
-
-// claimSpace claims n bytes for a write that is about to start. The caller must call finishWrite
-// after the write.
-func (s *Store) claimSpace(n int64) error {
-	budget := &s.budget
-	budget.mu.Lock()
-	defer budget.mu.Unlock()
-	if budget.grant < n {
-		above, err := s.spaceAboveReserve()
-		if err != nil {
-			return err
-		}
-		budget.grant = min(above, maxSpaceGrant)
-	}
-	if budget.grant < n {
-		return oci.ErrDiskFull
-	}
-	budget.grant -= n
-	budget.inFlight += n
-	return nil
-}
-
-// finishWrite ends a claim of n bytes. They now show in the file system's free space, or were never
-// written.
-func (b *spaceBudget) finishWrite(n int64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.inFlight -= n
-}
-
-// spaceAboveReserve returns the free bytes above the reserve, negative if the reserve is in use. The
-// caller holds s.budget.mu, so no claim starts or ends meanwhile. A write in flight may be counted
-// twice, but is never missed.
-func (s *Store) spaceAboveReserve() (int64, error) {
-	free, _, err := s.sys.diskSpace(s.cfg.Dir)
-	if err != nil {
-		return 0, oci.ErrUnavailable.Wrap(err)
-	}
-	return int64(min(free, math.MaxInt64)) - s.cfg.Reserve - s.budget.inFlight, nil
-}
-
-// checkWritable returns an error if the Store has failed or is closed, or if n more bytes would
-// reach the reserve. A negative n means an unknown size, which needs room for one small buffer.
-func (s *Store) checkWritable(n int64) error {
-	if err := s.checkHealthy(); err != nil {
-		return err
-	}
-	if s.closed.Load() {
-		return oci.ErrUnavailable.Because("shutting down")
-	}
-	if s.watchdog.isStalled.Load() {
-		return errStalled
-	}
-	if n < 0 {
-		n = smallBufferSize
-	}
-	s.budget.mu.Lock()
-	defer s.budget.mu.Unlock()
-	above, err := s.spaceAboveReserve()
-	if err != nil {
-		return err
-	}
-	if above < n {
-		return oci.ErrDiskFull
-	}
-	return nil
-}
-
-// Free returns the free and total bytes of the Store's file system. The free bytes include the
-// reserve.
-func (s *Store) Free() (free, total uint64, err error) {
-	free, total, err = s.sys.diskSpace(s.cfg.Dir)
-	if err != nil {
-		return 0, 0, fmt.Errorf("ask for free space: %w", err)
-	}
-	return free, total, nil
-}
-
-// Fits reports whether a write of n bytes would be accepted now.
-func (s *Store) Fits(n int64) bool { return s.checkWritable(n) == nil }
-
-// Full returns ErrDiskFull while writes of unknown size are refused for lack of space. It also
-// returns an error after a failed sync.
-func (s *Store) Full() error {
-	if err := s.checkWritable(-1); err != nil {
-		return fmt.Errorf("check disk: %w", err)
 	}
 	return nil
 }

@@ -147,12 +147,13 @@ func (s *provenanceStore) prune(ctx context.Context, minAge time.Duration, isInU
 		if ctx.Err() != nil {
 			return nil
 		}
-		if info, err := file.Info(); err != nil || time.Since(info.ModTime()) < minAge {
+		info, err := file.Info()
+		if err != nil || time.Since(info.ModTime()) < minAge {
 			continue
 		}
 		d := digest.Digest(strings.Replace(file.Name(), "-", ":", 1))
-		if d.Validate() == nil && isInUse(d) {
-			continue
+		if isRecord := d.Validate() == nil; isRecord && isInUse(d) || !isRecord && time.Since(info.ModTime()) < time.Minute {
+			continue // a young temporary file belongs to a running flush
 		}
 		if err := os.Remove(filepath.Join(s.dir, file.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -181,4 +182,13 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 			m.Log.Warn("old records of mirrored blobs cannot be deleted", "error", err)
 		}
 	})
+}
+
+// DropUnheldProvenance deletes the records of the blobs that this node does not hold. It is for a disk
+// that is out of inodes: a record otherwise outlives its evicted blob for as long as a manifest names
+// the blob.
+func (m *Mirror) DropUnheldProvenance() {
+	if err := m.provenance.prune(context.Background(), 0, m.Held); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		m.Log.Warn("the records of evicted blobs cannot be deleted", "error", err)
+	}
 }

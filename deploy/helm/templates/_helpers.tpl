@@ -34,3 +34,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{ join "," $names }}
 {{- end -}}
+
+{{/* persistence.size in bytes. flotilla reads neither the fractions nor the decimal units of Kubernetes. */}}
+{{- define "flotilla.volumeBytes" -}}
+{{- $size := .Values.persistence.size -}}
+{{- $bytes := regexFind "^[0-9.]+" $size | float64 -}}
+{{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (regexFind "[KMGTPE]" $size) | int) -}}
+{{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $size)) -}}
+{{- end -}}
+{{- printf "%.0f" $bytes -}}
+{{- end -}}

@@ -83,6 +83,12 @@ spec:
             - { name: FLOTILLA_REPLICAS, value: {{ .Values.replicas | quote }} }
             - { name: FLOTILLA_EXPECT, value: {{ include "flotilla.founders" . | quote }} }
             - { name: FLOTILLA_JOIN, value: {{ join "," (prepend .Values.join (printf "%s:5002" (include "flotilla.peers" .))) | quote }} }
+            {{- if not (hasKey .Values.env "FLOTILLA_CAPACITY") }}
+            - { name: FLOTILLA_CAPACITY, value: {{ .Values.persistence.capacity | default (include "flotilla.volumeBytes" .) | quote }} }
+            {{- end }}
+            {{- if and .Values.persistence.minFree (not (hasKey .Values.env "FLOTILLA_MIN_FREE")) }}
+            - { name: FLOTILLA_MIN_FREE, value: {{ .Values.persistence.minFree | quote }} }
+            {{- end }}
             {{- with .Values.featureLevel }}
             - { name: FLOTILLA_FEATURE_LEVEL, value: {{ . | quote }} }
             {{- end }}

@@ -1,0 +1,153 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// A disk that runs out of room cannot wait for the next reconcile pass, which may be busy with
+// repairs. It calls evictForRoom, which runs only the scan and the eviction of a pass.
+//
+// Unlike garbage collection, this needs neither a leader nor the settle delay, because it relies on
+// no mark of use from before a restart. A copy goes only if an upstream has the blob, or if the owners
+// confirm theirs under the same membership. With stale metadata, at worst a blob that was just pinned
+// or pushed loses one of its copies, which a pass restores.
+
+const (
+	// roomSyncTimeout is how long an eviction waits for the leader to confirm the metadata.
+	roomSyncTimeout = 2 * time.Second
+	// replayDelay is how long after startup an eviction requires that confirmation. The only member
+	// of a mesh may have the only copy of a blob, and needs this time to apply its log.
+	replayDelay = 10 * time.Second
+	// headroomShare limits the headroom to one part in this many of the cache, so that a small cache
+	// is not emptied for it.
+	headroomShare = 10
+)
+
+// evictionGoal says how much to evict. Package disk declares the same type, and describes its fields.
+type evictionGoal = struct {
+	Bytes          int64
+	Files          int64
+	Headroom       int64
+	IsAllOrNothing bool
+}
+
+// evictingStore is a Local that asks for evictions when it runs out of room. disk.Store implements
+// it.
+type evictingStore interface {
+	// AttachEvictor registers evictor. run calls it, one call at a time, until ctx ends.
+	AttachEvictor(evictor func(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error)) (run func(ctx context.Context))
+}
+
+var errReplaying = errors.New("the metadata may not be replayed yet")
+
+// evictForRoom evicts surplus copies until goal is met, and returns the bytes freed. If an
+// all-or-nothing goal is out of reach, it evicts nothing and returns the size of the copies.
+func (b *Blobs) evictForRoom(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error) {
+	p, err := b.newRoomPass(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	if evictable, err = p.scanSurplus(ctx); err != nil {
+		return 0, 0, err
+	}
+	if goal.IsAllOrNothing && evictable < goal.Bytes {
+		return 0, evictable, nil
+	}
+	headroom := min(goal.Headroom, evictable/headroomShare)
+	list := p.surplus.sorted()
+	if !goal.IsAllOrNothing && goal.Files == 0 {
+		list = slices.DeleteFunc(list, p.mayAwaitReader)
+	}
+	for err == nil {
+		n := countVictims(list, goal.Bytes-freed, goal.Files-p.health.Evicted, headroom, evictable/headroomShare)
+		if n == 0 {
+			break
+		}
+		var batchBytes int64
+		batchBytes, err = p.evictBatch(ctx, list[:n])
+		freed, list = freed+batchBytes, list[n:]
+	}
+	if p.health.Evicted > 0 {
+		b.log.Debug("cached blobs were evicted to make room", "blobs", p.health.Evicted, "bytes", freed)
+		b.wakeRateLimited(&b.lastRoomWake) // a pass updates Health, and deletes garbage
+	}
+	return freed, 0, err
+}
+
+// mayAwaitReader reports whether the client for which v was downloaded may not have opened it yet.
+// A larger blob is opened while it grows. Evicting v would fail that pull, and gain little.
+func (p *reconcilePass) mayAwaitReader(v blobState) bool {
+	return v.size <= 1<<20 && p.startedAt.Sub(v.lastUsed).Abs() < 10*time.Second
+}
+
+// countVictims returns how many copies from the start of list to evict in one batch: enough for the
+// missing bytes and files, and then for the headroom. The headroom is not worth a copy that is
+// irreplaceable or larger than maxOptionalSize.
+func countVictims(list []blobState, bytes, files, headroom, maxOptionalSize int64) (n int) {
+	for ; n < min(len(list), maxHoldingsDigests); n++ {
+		v := &list[n]
+		isRequired := bytes > 0 || files > 0
+		if !isRequired && (bytes+headroom <= 0 || v.isIrreplaceable || v.size > maxOptionalSize) {
+			break
+		}
+		bytes, files = bytes-v.size, files-1
+	}
+	return n
+}
+
+// newRoomPass returns a pass that may evict, with metadata that is as current as it can be made
+// quickly.
+func (b *Blobs) newRoomPass(ctx context.Context) (*reconcilePass, error) {
+	syncing, cancel := context.WithTimeout(ctx, roomSyncTimeout)
+	defer cancel()
+	logTime, syncErr := b.names.Sync(syncing)
+	if syncErr != nil && time.Since(b.started) < min(replayDelay, b.settleDelay) {
+		return nil, errors.Join(errReplaying, syncErr)
+	}
+	p, err := b.newUnsyncedPass()
+	if err != nil {
+		return nil, err
+	}
+	p.synced, p.logTime, p.mayDelete = syncErr == nil, logTime, true
+	return p, nil
+}
+
+// scanSurplus queues the surplus copies whose eviction may succeed, and returns their size. It asks no
+// other member.
+func (p *reconcilePass) scanSurplus(ctx context.Context) (bytes int64, err error) {
+	for batch, err := range p.b.blobBatches(ctx) {
+		if err != nil {
+			return 0, err
+		}
+		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.held })
+		if err := errors.Join(p.resolveRefStates(batch), p.findOwners(batch)); err != nil {
+			return 0, err
+		}
+		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.isSurplus() || !p.hasLiveConfirmers(&v) })
+		for i := range batch {
+			p.resetFutureUseTime(&batch[i])
+			bytes += batch[i].size
+		}
+		if err := p.queueSurplus(batch); err != nil {
+			return 0, err
+		}
+	}
+	return bytes, nil
+}
+
+// hasLiveConfirmers reports whether the members that must confirm their copies before v is evicted
+// are up.
+func (p *reconcilePass) hasLiveConfirmers(v *blobState) bool {
+	switch v.refState {
+	case refCached:
+		return true
+	case refOrphaned:
+		return slices.ContainsFunc(v.owners, func(n ring.Node) bool { return !n.Down && n.ID != p.b.id })
+	}
+	return !slices.ContainsFunc(v.owners, func(n ring.Node) bool { return n.Down })
+}

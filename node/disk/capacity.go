@@ -1,0 +1,95 @@
+package disk
+
+import (
+	"os"
+	"strings"
+)
+
+// blockSize is the unit, in bytes, in which a file is assumed to take space.
+const blockSize = 4096
+
+// fileUsage is the size of the Store's files, in bytes. It is meaningful only if Config.Capacity is
+// set.
+type fileUsage struct {
+	blobs   int64
+	scratch int64
+	// temp is the size of uploads, downloads and quarantined files. Each write adds to it, but a
+	// discarded file stays counted until recountTempFiles.
+	temp int64
+}
+
+func (u fileUsage) total() int64 { return u.blobs + u.scratch + u.temp }
+
+// allocatedSize returns the size of the file at path in whole blocks, or 0 if there is none.
+func allocatedSize(path string) int64 {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return 0
+	}
+	return (info.Size() + blockSize - 1) / blockSize * blockSize
+}
+
+// countFiles measures the usage of a Store that is being opened.
+func (s *Store) countFiles() error {
+	if s.cfg.Capacity <= 0 {
+		return nil
+	}
+	for d, err := range s.listDigests("") {
+		if err != nil {
+			return err
+		}
+		path, _ := s.blobPath(d) // listDigests yields only valid digests
+		s.budget.usage.blobs += allocatedSize(path)
+	}
+	s.recountTempFiles()
+	return nil
+}
+
+// recountTempFiles measures fileUsage.temp again. It skips the state files of uploads, which are
+// many and small.
+func (s *Store) recountTempFiles() {
+	if s.cfg.Capacity <= 0 {
+		return
+	}
+	s.budget.mu.Lock()
+	defer s.budget.mu.Unlock()
+	var sum int64
+	for _, dir := range []string{s.fillsDir, s.uploadsDir, s.quarantineDir} {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return // the previous figure is an upper bound
+		}
+		for _, e := range entries {
+			if !strings.HasSuffix(e.Name(), stateFileSuffix) {
+				sum += allocatedSize(dir + e.Name())
+			}
+		}
+	}
+	s.budget.usage.temp = sum
+}
+
+// trackBlobFile returns a function that adds to the usage whatever has happened to the blob at path
+// since this call. The caller holds the blob's lock until it has called that function.
+func (s *Store) trackBlobFile(path string) (done func()) {
+	if s.cfg.Capacity <= 0 {
+		return func() {}
+	}
+	before := allocatedSize(path)
+	return func() {
+		growth := allocatedSize(path) - before
+		s.budget.mu.Lock()
+		defer s.budget.mu.Unlock()
+		usage := &s.budget.usage
+		usage.blobs += growth
+		if growth > 0 { // a commit has renamed a temporary file
+			usage.temp = max(usage.temp-growth, 0)
+		}
+	}
+}
+
+// releaseScratch takes a closed scratch file of n bytes off the usage.
+func (b *spaceBudget) releaseScratch(n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.usage.scratch -= n
+}

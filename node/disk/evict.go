@@ -1,0 +1,352 @@
+package disk
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// roomCheckInterval is how often the Store looks for space that other programs have taken.
+	roomCheckInterval = time.Second
+	// evictionTimeout is how long a write that does not fit waits for an eviction.
+	evictionTimeout = 30 * time.Second
+	// briefEvictionTimeout is how long Full waits, and a write that would only reach the floor.
+	briefEvictionTimeout = 3 * time.Second
+	// maxEvictionRounds limits the evictions for one write, whose room concurrent writes may take.
+	maxEvictionRounds = 3
+	// The headroom is a twentieth of the disk, and at most maxHeadroom bytes.
+	maxHeadroom = 1 << 30
+	// minMetadataRoom is the part of the reserve, in bytes, with which the metadata can be written.
+	minMetadataRoom = 128 << 20
+	// extraInodes is how many more blobs than necessary are evicted for inodes, so that the next
+	// writes need no eviction.
+	extraInodes = 16
+	// futileRetryInterval is how long the periodic check does not repeat an eviction that found
+	// nothing, unless the Store has written since.
+	futileRetryInterval = 30 * time.Second
+	// releaseDelay is the pause in periodic evictions after one whose space did not become free.
+	releaseDelay = 10 * time.Second
+	// refusalTTL is how long Pressure reports a refused write.
+	refusalTTL = 10 * time.Minute
+)
+
+// EvictionGoal says how much an Evictor should free. Package mesh declares an identical type, so
+// that neither package imports the other.
+type EvictionGoal = struct {
+	Bytes int64 // bytes that are missing; if negative, the room that is left
+	Files int64 // inodes that are missing
+	// Headroom is how many bytes should be free beyond Bytes, if that costs only a small part of
+	// the cache.
+	Headroom int64
+	// IsAllOrNothing means that fewer than Bytes are of no use, so the cache stays if it is smaller.
+	IsAllOrNothing bool
+}
+
+// Evictor removes cached blobs with Store.Remove, and returns the bytes that it freed. If it leaves
+// the cache alone because of IsAllOrNothing, evictable is the most that it could free. After an
+// error it is called again soon. It must not write to the Store or call Full.
+type Evictor = func(ctx context.Context, goal EvictionGoal) (freed, evictable int64, err error)
+
+// evictionQueue connects writers with the goroutine that evicts.
+type evictionQueue struct {
+	loop         atomic.Pointer[evictionLoop] // nil without an Evictor
+	isBelowFloor atomic.Bool                  // the last periodic check could not free Config.MinFree
+	lastRefusal  atomic.Pointer[refusal]
+}
+
+// refusal records a write that did not fit even after eviction.
+type refusal struct {
+	bytes int64
+	at    time.Time
+}
+
+func (q *evictionQueue) recordRefusal(bytes int64) {
+	q.lastRefusal.Store(&refusal{bytes: bytes, at: time.Now()})
+}
+
+// roomRequest asks the evictionLoop for room for one write.
+type roomRequest struct {
+	bytes int64
+	// wasRefused means that the file system has refused the write although it reports free space, as
+	// it does under a quota.
+	wasRefused bool
+	done       chan struct{} // closed when the loop has done what it can
+}
+
+// evictionLoop runs the evictions of a Store, one at a time. Each one lists all blobs, so the loop
+// remembers those that found nothing. Only run's goroutine uses the fields below stopped.
+type evictionLoop struct {
+	store    *Store
+	evictor  Evictor
+	requests chan roomRequest
+	stopped  chan struct{} // closed when run returns
+
+	futile      [evictionReasons]futileEviction
+	pausedUntil time.Time // see releaseDelay
+	reclaimedAt time.Time // when reclaimInodes last ran; zero if blobs were evicted since
+}
+
+// evictionReason is the purpose of an eviction. One that is futile for one purpose may not be for
+// another.
+type evictionReason int
+
+const (
+	forWrite    evictionReason = iota // a write does not fit
+	forLimits                         // the floor or the capacity is violated, or inodes are short
+	forReserve                        // other programs have written into the reserve
+	forMetadata                       // they have left less than minMetadataRoom
+	forHeadroom                       // little room is left
+	evictionReasons
+)
+
+// futileEviction records an eviction that freed nothing.
+type futileEviction struct {
+	at        time.Time
+	took      time.Duration
+	evictable int64 // as the Evictor returned it
+	written   int64 // Stats.BytesWritten before the eviction
+}
+
+// AttachEvictor makes the Store call evictor when a write does not fit, and ahead of that. The caller
+// must call run once, which performs the evictions until ctx ends.
+func (s *Store) AttachEvictor(evictor Evictor) (run func(ctx context.Context)) {
+	l := &evictionLoop{store: s, evictor: evictor, requests: make(chan roomRequest), stopped: make(chan struct{})}
+	s.evictions.loop.Store(l)
+	return l.run
+}
+
+// requestRoom waits until the evictionLoop has handled req, or gives up. The caller then checks
+// whether its write fits.
+func (s *Store) requestRoom(ctx context.Context, req roomRequest) {
+	l := s.evictions.loop.Load()
+	if l == nil {
+		return
+	}
+	timeout := evictionTimeout
+	if !req.wasRefused && s.Fits(req.bytes) {
+		timeout = briefEvictionTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	req.done = make(chan struct{})
+	select {
+	case l.requests <- req:
+	case <-l.stopped:
+		return
+	case <-ctx.Done():
+		return
+	}
+	select {
+	case <-req.done:
+	case <-ctx.Done():
+	}
+}
+
+func (l *evictionLoop) run(ctx context.Context) {
+	defer close(l.stopped)
+	ticker := time.NewTicker(roomCheckInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case req := <-l.requests:
+			l.makeRoom(ctx, req)
+			close(req.done)
+		case <-ticker.C:
+			l.keepRoom(ctx)
+		}
+	}
+}
+
+// makeRoom evicts until the write of req fits, and then as far as possible until it stays above the
+// floor. A write that cannot fit evicts nothing.
+func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
+	if req.wasRefused {
+		l.callEvictor(ctx, forWrite, EvictionGoal{Bytes: req.bytes, Headroom: maxHeadroom})
+		return
+	}
+	fit := func(r room) (EvictionGoal, bool) {
+		return EvictionGoal{Bytes: req.bytes - r.writable(), Files: r.missingInodes(), IsAllOrNothing: true}, r.check(req.bytes) != nil
+	}
+	for range maxEvictionRounds {
+		if !l.evict(ctx, forWrite, fit) && !l.removePartialsFor(req.bytes) {
+			break
+		}
+	}
+	l.evict(ctx, forLimits, func(r room) (EvictionGoal, bool) {
+		return EvictionGoal{Bytes: req.bytes - r.aboveFloor}, r.check(req.bytes) == nil && r.aboveFloor < req.bytes
+	})
+}
+
+// removePartialsFor removes idle partial downloads if n bytes do not fit, but would without them and
+// the cache. It reports whether it removed any.
+func (l *evictionLoop) removePartialsFor(n int64) bool {
+	r, err := l.store.measureRoom()
+	missing := n - r.writable() - l.futile[forWrite].evictable
+	if err != nil || missing <= 0 || !l.store.removeIdlePartials(missing) {
+		return false
+	}
+	l.futile[forWrite] = futileEviction{}
+	return true
+}
+
+// keepRoom gives way to other programs, and keeps the headroom free. If the whole cache is too small
+// to free the reserve, only minMetadataRoom is freed, and if it is too small for that, nothing: writes
+// would be refused in any case, and the cache can still serve pulls.
+func (l *evictionLoop) keepRoom(ctx context.Context) {
+	s := l.store
+	isTight := func(r room) bool { return r.spare() < r.headroom()/2 || r.inodes < 1 }
+	if r, err := s.measureRoom(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
+		s.evictions.isBelowFloor.Store(false)
+		return
+	}
+	s.recountTempFiles()
+	evict := func(reason evictionReason, plan func(room) (EvictionGoal, bool)) {
+		if time.Now().After(l.pausedUntil) {
+			l.evict(ctx, reason, plan)
+		}
+	}
+	evict(forReserve, func(r room) (EvictionGoal, bool) {
+		return EvictionGoal{Bytes: smallBufferSize - r.aboveReserve, IsAllOrNothing: true}, r.aboveReserve < smallBufferSize
+	})
+	evict(forMetadata, func(r room) (EvictionGoal, bool) {
+		missing := minMetadataRoom - r.free
+		return EvictionGoal{Bytes: missing, IsAllOrNothing: true}, missing > 0 && s.cfg.Reserve > minMetadataRoom
+	})
+	evict(forLimits, func(r room) (EvictionGoal, bool) {
+		missing := -min(r.aboveFloor, r.belowCapacity)
+		return EvictionGoal{Bytes: max(missing, 0), Files: r.missingInodes()}, missing > 0 || r.inodes < 1
+	})
+	evict(forHeadroom, func(r room) (EvictionGoal, bool) {
+		return EvictionGoal{Bytes: -r.spare()}, r.spare() >= 0 && r.spare() < r.headroom()/2
+	})
+	r, err := s.measureRoom()
+	s.evictions.isBelowFloor.Store(err == nil && r.aboveFloor < 0)
+}
+
+// spare returns the bytes that can be written before the first limit is reached, the floor included.
+func (r room) spare() int64 { return min(r.writable(), r.aboveFloor) }
+
+// headroom returns how many bytes eviction keeps free ahead of writes.
+func (r room) headroom() int64 { return min(r.size/20, maxHeadroom) }
+
+// missingInodes returns how many blobs to evict for their inodes.
+func (r room) missingInodes() int64 {
+	if r.inodes >= 1 {
+		return 0
+	}
+	return 1 - r.inodes + extraInodes
+}
+
+// evict calls the Evictor if plan, given the current room, says that this is needed, and reports
+// whether anything was freed.
+func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan func(room) (goal EvictionGoal, isNeeded bool)) bool {
+	before, err := l.store.measureRoom()
+	if err == nil && before.inodes < 1 {
+		l.reclaimInodes()
+		before, err = l.store.measureRoom()
+	}
+	if err != nil {
+		return false
+	}
+	goal, isNeeded := plan(before)
+	if !isNeeded {
+		return false
+	}
+	goal.Headroom = before.headroom()
+	freed := l.callEvictor(ctx, reason, goal)
+	if freed > 0 {
+		l.reclaimedAt = time.Time{}
+	}
+	if !l.awaitRelease(ctx, before, freed, plan) {
+		l.pausedUntil = time.Now().Add(releaseDelay)
+	}
+	return freed > 0
+}
+
+// reclaimInodes removes the files and directories that evicted blobs have left behind.
+func (l *evictionLoop) reclaimInodes() {
+	l.store.removeEmptyShards()
+	if free := l.store.cfg.FreeInodes; free != nil && time.Since(l.reclaimedAt) >= futileRetryInterval {
+		free()
+		l.reclaimedAt = time.Now()
+	}
+}
+
+// callEvictor returns the bytes that the Evictor freed for goal. It skips the call if a recent one was
+// futile.
+func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, goal EvictionGoal) int64 {
+	written, began := l.store.stats.snapshot().BytesWritten, time.Now()
+	if l.futile[reason].rulesOut(reason, goal, written) {
+		return 0
+	}
+	freed, evictable, err := l.evictor(ctx, goal)
+	l.futile[reason] = futileEviction{}
+	if err != nil {
+		l.store.log.Debug("cached blobs cannot be evicted yet", "error", err)
+	} else if freed == 0 {
+		l.futile[reason] = futileEviction{at: time.Now(), took: time.Since(began), evictable: evictable, written: written}
+	}
+	return freed
+}
+
+// rulesOut reports whether f is so recent that an eviction for goal is pointless. written is the
+// current Stats.BytesWritten. Futile evictions then take about a tenth of the time at most.
+func (f futileEviction) rulesOut(reason evictionReason, goal EvictionGoal, written int64) bool {
+	age, pause := time.Since(f.at), 10*f.took
+	needed := int64(1)
+	if goal.IsAllOrNothing {
+		needed = max(goal.Bytes, 1)
+	}
+	isTooSmall := f.evictable+written-f.written < needed
+	if reason == forWrite {
+		return isTooSmall && age < max(pause, roomCheckInterval)
+	}
+	return age < pause || isTooSmall && age < futileRetryInterval
+}
+
+// awaitRelease waits briefly for the space of evicted blobs to become free, and returns false if it
+// does not. Btrfs and ZFS release space seconds later, a snapshot never does, and an open reader
+// holds it. Evicting again at once would then empty the cache.
+func (l *evictionLoop) awaitRelease(ctx context.Context, before room, freed int64, plan func(room) (EvictionGoal, bool)) bool {
+	const tolerance = 256 << 10 // bytes by which other writes may move the free space
+	deadline := time.Now().Add(roomCheckInterval)
+	for freed > 2*tolerance {
+		r, err := l.store.measureRoom()
+		if _, isNeeded := plan(r); err != nil || !isNeeded || max(r.free-before.free, before.free-r.free) > tolerance {
+			break
+		}
+		if time.Now().After(deadline) {
+			return false
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(roomCheckInterval / 20):
+		}
+	}
+	return true
+}
+
+// Pressure describes a lack of space that eviction could not relieve, and that Full does not report.
+type Pressure struct {
+	BelowFloor int64 // bytes by which the free space is below Config.MinFree
+	Refused    int64 // size of a write that was refused recently and still does not fit, or 0
+}
+
+// Pressure returns the current lack of space. The zero value means that there is none.
+func (s *Store) Pressure() (p Pressure) {
+	r, err := s.measureRoom()
+	if err != nil {
+		return p
+	}
+	if s.evictions.isBelowFloor.Load() {
+		p.BelowFloor = max(-r.aboveFloor, 0)
+	}
+	if last := s.evictions.lastRefusal.Load(); last != nil && time.Since(last.at) < refusalTTL && r.writable() < last.bytes {
+		p.Refused = last.bytes
+	}
+	return p
+}

@@ -1,0 +1,61 @@
+package disk
+
+import (
+	"errors"
+	"os"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// ErrReadOnly is the cause of every write error on a read-only file system. Such errors are also
+// ErrDiskFull, so that callers treat both alike: they refuse pushes, and pass pulls through.
+var ErrReadOnly = errors.New("repair its file system or replace it")
+
+func readOnlyError() error {
+	return oci.ErrDiskFull.Because("the registry's disk is read-only").Wrap(ErrReadOnly)
+}
+
+// checkReadOnly returns an error if the file system is read-only. Ext4 may refuse writes after an
+// error without changing its mount flags, so a refused write counts too, until one succeeds.
+func (s *Store) checkReadOnly() error {
+	if s.sys.isMountedReadOnly(s.cfg.Dir) || s.sawReadOnly.Load() && errors.Is(s.probeCreate(), ErrReadOnly) {
+		return readOnlyError()
+	}
+	return nil
+}
+
+// probeCreate creates and removes an empty file.
+func (s *Store) probeCreate() error {
+	f, err := s.createTemp("probe-")
+	if err != nil {
+		return err
+	}
+	_ = f.Close()
+	_ = os.Remove(f.Name())
+	return nil
+}
+
+// noteWriteResult records for checkReadOnly whether a change to the file system was refused, and
+// returns err.
+func (s *Store) noteWriteResult(err error) error {
+	if err == nil || isReadOnly(err) {
+		s.sawReadOnly.Store(err != nil)
+	}
+	return err
+}
+
+// ignoreReadOnly returns err, or nil if it only says that the file system is read-only. There,
+// nothing is left to sync, and nothing can be cleaned up.
+func ignoreReadOnly(err error) error {
+	if isReadOnly(err) {
+		return nil
+	}
+	return err
+}
+
+// isHidden reports whether the blob at path is damaged, and could not be removed because the file
+// system is read-only. It then counts as absent.
+func (s *Store) isHidden(path string) bool {
+	_, hidden := s.hidden.Load(path)
+	return hidden
+}

@@ -1,0 +1,245 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// maxSpaceGrant is how many bytes all writers together may write before free space is measured
+	// again.
+	maxSpaceGrant = 16 << 20
+	// The Store leaves a sixteenth of the inodes free for the metadata, within these bounds.
+	minInodeReserve, maxInodeReserve = 16, 1024
+	// unlimited stands for the room under a limit that does not apply. Sums with it do not overflow.
+	unlimited = math.MaxInt64 / 4
+)
+
+// spaceBudget tracks the space that writes may use. Writers claim space one chunk at a time, so none
+// blocks space that it may never use, and together they cannot write into the reserve or exceed the
+// capacity. Writes by other programs are noticed at most one grant late.
+type spaceBudget struct {
+	mu       sync.Mutex
+	grant    int64     // bytes that may be claimed before free space is measured again
+	inFlight int64     // bytes that are claimed but may not be in a file yet
+	usage    fileUsage // what counts towards Config.Capacity
+}
+
+// room is one measurement of what is left under each limit. A negative value means that the limit is
+// exceeded by that much.
+type room struct {
+	free          int64 // free bytes of the file system
+	size          int64 // bytes of the file system, or the capacity if that is less
+	aboveReserve  int64
+	aboveFloor    int64
+	belowCapacity int64
+	inodes        int64 // files that may still be created
+}
+
+// writable returns the bytes that can be written without eviction.
+func (r room) writable() int64 { return min(r.aboveReserve, r.belowCapacity) }
+
+// check returns ErrDiskFull, with the limit as its message, unless a new file of n bytes fits.
+func (r room) check(n int64) error {
+	switch {
+	case r.aboveReserve < n:
+		return oci.ErrDiskFull
+	case r.belowCapacity < n:
+		return oci.ErrDiskFull.Because("%s: the node has reached its --capacity", oci.ErrDiskFull.Message)
+	case r.inodes < 1:
+		return oci.ErrDiskFull.Because("%s: the file system has run out of inodes", oci.ErrDiskFull.Message)
+	}
+	return nil
+}
+
+// measureRoom returns the room that is left now.
+func (s *Store) measureRoom() (room, error) {
+	s.budget.mu.Lock()
+	defer s.budget.mu.Unlock()
+	return s.measureRoomLocked()
+}
+
+// measureRoomLocked is measureRoom for a caller that holds s.budget.mu, so that no claim starts or
+// ends meanwhile. A write in flight may be counted twice, but is never missed.
+func (s *Store) measureRoomLocked() (room, error) {
+	free, total, err := s.sys.diskSpace(s.cfg.Dir)
+	if err != nil {
+		return room{}, oci.ErrUnavailable.Wrap(err)
+	}
+	r := room{free: int64(min(free, unlimited)), size: int64(min(total, unlimited)), aboveFloor: unlimited, belowCapacity: unlimited, inodes: unlimited}
+	r.aboveReserve = r.free - s.cfg.Reserve - s.budget.inFlight
+	if s.cfg.MinFree > 0 {
+		r.aboveFloor = r.free - s.cfg.MinFree - s.budget.inFlight
+	}
+	if capacity := s.cfg.Capacity; capacity > 0 {
+		r.size = min(r.size, capacity)
+		r.belowCapacity = capacity - min(s.cfg.Reserve, capacity/4) - s.budget.usage.total() - s.budget.inFlight
+	}
+	if s.hasInodeLimit {
+		free, total := s.sys.diskInodes(s.cfg.Dir)
+		if total > 0 {
+			r.inodes = int64(min(free, unlimited)) - int64(min(max(total/16, minInodeReserve), maxInodeReserve))
+		}
+	}
+	return r, nil
+}
+
+// detectInodeLimit reports whether the file system's inode counts can be trusted. Btrfs and FAT
+// report a total of 0. Some network file systems report that no inode is free, and create files
+// nevertheless.
+func (s *Store) detectInodeLimit() bool {
+	free, total := s.sys.diskInodes(s.cfg.Dir)
+	return total > 0 && (free > 0 || s.probeCreate() != nil)
+}
+
+// claimSpace claims n bytes for w's next write, and has cached blobs evicted if they do not fit or
+// would reach the floor. The caller must call finishWrite after the write.
+func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error {
+	err := s.tryClaimSpace(n, true)
+	if !errors.Is(err, oci.ErrDiskFull) {
+		return err
+	}
+	s.recountTempFiles()
+	if !w.isScratch {
+		s.requestRoom(ctx, roomRequest{bytes: n})
+	}
+	err = s.tryClaimSpace(n, false)
+	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
+		s.evictions.recordRefusal(w.size + n)
+	}
+	return err
+}
+
+// tryClaimSpace claims n bytes without eviction. With keepFloor, it also refuses bytes that would
+// reach the floor.
+func (s *Store) tryClaimSpace(n int64, keepFloor bool) error {
+	budget := &s.budget
+	budget.mu.Lock()
+	defer budget.mu.Unlock()
+	if budget.grant < n {
+		r, err := s.measureRoomLocked()
+		if err != nil {
+			return err
+		}
+		r.inodes = unlimited // the file exists already
+		if err := r.check(n); err != nil {
+			return err
+		}
+		grant := min(r.writable(), maxSpaceGrant)
+		if r.aboveFloor >= n {
+			grant = min(grant, r.aboveFloor)
+		} else if keepFloor {
+			return oci.ErrDiskFull
+		}
+		budget.grant = grant
+	}
+	budget.grant -= n
+	budget.inFlight += n
+	return nil
+}
+
+// finishWrite ends w's claim of claimed bytes, of which written now show in the file system's free
+// space.
+func (b *spaceBudget) finishWrite(w *hashingWriter, claimed, written int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.inFlight -= claimed
+	if w.isScratch {
+		b.usage.scratch += written
+	} else {
+		b.usage.temp += written
+	}
+}
+
+// sizeOrMinimum returns n, or for an unknown size, which is negative, that of one small buffer.
+func sizeOrMinimum(n int64) int64 {
+	if n < 0 {
+		return smallBufferSize
+	}
+	return min(n, unlimited)
+}
+
+// checkAcceptsWrites returns an error if no amount of free space would allow a write.
+func (s *Store) checkAcceptsWrites() error {
+	if err := s.checkHealthy(); err != nil {
+		return err
+	}
+	if s.closed.Load() {
+		return oci.ErrUnavailable.Because("shutting down")
+	}
+	if s.watchdog.isStalled.Load() {
+		return errStalled
+	}
+	return s.checkReadOnly()
+}
+
+// checkWritable returns an error unless a new file of n bytes can be written without eviction. A
+// negative n means an unknown size.
+func (s *Store) checkWritable(n int64) error {
+	if err := s.checkAcceptsWrites(); err != nil {
+		return err
+	}
+	r, err := s.measureRoom()
+	if err != nil {
+		return err
+	}
+	return r.check(sizeOrMinimum(n))
+}
+
+// ensureWritable is like checkWritable, but first has cached blobs evicted if the file does not fit,
+// or if its size is known and would reach the floor. The caller must hold none of the Store's
+// mutexes.
+func (s *Store) ensureWritable(ctx context.Context, n int64) error {
+	if err := s.checkAcceptsWrites(); err != nil {
+		return err
+	}
+	r, err := s.measureRoom()
+	if err != nil {
+		return err
+	}
+	if r.check(sizeOrMinimum(n)) == nil && (n < 0 || r.aboveFloor >= n) {
+		return nil
+	}
+	s.recountTempFiles()
+	s.requestRoom(ctx, roomRequest{bytes: sizeOrMinimum(n)})
+	err = s.checkWritable(n)
+	if errors.Is(err, oci.ErrDiskFull) && n > 0 {
+		s.evictions.recordRefusal(n)
+	}
+	return err
+}
+
+// Free returns the free and total bytes of the Store's file system, or of Config.Capacity where that
+// leaves less. The free bytes include the reserve.
+func (s *Store) Free() (free, total uint64, err error) {
+	free, total, err = s.sys.diskSpace(s.cfg.Dir)
+	if err != nil {
+		return 0, 0, fmt.Errorf("ask for free space: %w", err)
+	}
+	if capacity := s.cfg.Capacity; capacity > 0 {
+		s.budget.mu.Lock()
+		defer s.budget.mu.Unlock()
+		return min(free, uint64(max(capacity-s.budget.usage.total(), 0))), min(total, uint64(capacity)), nil
+	}
+	return free, total, nil
+}
+
+// Fits reports whether a write of n bytes would be accepted now, without eviction.
+func (s *Store) Fits(n int64) bool { return s.checkWritable(n) == nil }
+
+// Full returns ErrDiskFull while writes of unknown size are refused: for lack of space or inodes that
+// eviction cannot free, or because the disk is read-only. It also returns an error after a failed
+// sync. It waits for an eviction for at most briefEvictionTimeout.
+func (s *Store) Full() error {
+	ctx, cancel := context.WithTimeout(context.Background(), briefEvictionTimeout)
+	defer cancel()
+	if err := s.ensureWritable(ctx, -1); err != nil {
+		return fmt.Errorf("check disk: %w", err)
+	}
+	return nil
+}

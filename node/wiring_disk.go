@@ -1,0 +1,69 @@
+package node
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node/disk"
+)
+
+// metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
+// snapshots need space even while pushes are refused.
+const metadataReserve = 1 << 30
+
+// partialDownloadTTL is how long an interrupted download waits for its link to return, if there is
+// room for it.
+const partialDownloadTTL = 30 * 24 * time.Hour
+
+// openDisk opens the blob store, also on a full disk: the store then has cached blobs evicted as soon
+// as the metadata says which they are.
+func (n *Node) openDisk() (*disk.Store, error) {
+	size, err := disk.Size(n.cfg.Data)
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	sizes := &n.cfg.sizes
+	store, err := disk.Open(disk.Config{
+		Dir:             n.cfg.Data,
+		Reserve:         int64(min(metadataReserve, size/4)),
+		Capacity:        sizes.capacity.bytesFor(size),
+		MinFree:         sizes.minFree.bytesFor(size),
+		ScrubRate:       sizes.scrubRate,
+		PartialTTL:      partialDownloadTTL,
+		VerifyRereads:   true,
+		EarliestTime:    func() time.Time { return n.catalog.LogTime() }, // no blob is used before n.catalog is set
+		FreeInodes:      func() { n.mirror.DropUnheldProvenance() },      // evictions begin after n.mirror is set
+		Log:             n.log,
+		Fatal:           n.failUnlessReadOnly,
+		ToleratesStalls: n.toleratesDiskStalls,
+		Bad:             n.onDamagedBlob,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	if n.cfg.Weight == OfDisk {
+		_, usable, err := store.Free()
+		if err != nil {
+			return store, fmt.Errorf("data folder: %w", err)
+		}
+		n.cfg.Weight, sizes.wholeDiskWeight = weightOf(usable), weightOf(size)
+	}
+	return store, nil
+}
+
+// weightOf returns the default weight of a node that may use so many bytes.
+func weightOf(bytes uint64) int64 { return int64(max(1, bytes>>30)) }
+
+// announcedWeight returns the weight for this node's member record. A member whose weight is the size
+// of its whole disk keeps it when it gets a capacity: a new weight would move blobs, and the Helm
+// chart sets a capacity without being asked.
+func (n *Node) announcedWeight() uint32 {
+	if whole := uint32(n.cfg.sizes.wholeDiskWeight); whole > 0 {
+		for _, m := range n.catalog.Members() {
+			if m.ID == n.id() && m.Weight == whole {
+				return whole
+			}
+		}
+	}
+	return uint32(n.cfg.Weight)
+}
