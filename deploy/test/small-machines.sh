@@ -9,7 +9,7 @@ fi
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-cases=(cache_fills full_card no_inodes shared_disk damaged_copy)
+cases=(cache_fills full_card no_inodes shared_disk damaged_copy read_only_boot)
 (($# == 0)) || cases=("$@")
 upstreams=${UPSTREAMS:-$root/bin/upstreams} # UPSTREAMS names the program that was built from cmd/upstreams
 [[ -n ${FLOTILLA:-} && -n ${UPSTREAMS:-} ]] || build_all
@@ -141,6 +141,28 @@ case_damaged_copy() {
   boot
   await 60 test ! -e "$file"
   say "a damaged layer is replaced after repeated pulls, and found by a scrub soon after a start" >"$work/summary"
+}
+
+case_read_only_boot() {
+  insert_card size=256m
+  mirror_start 2 $((2 << 20))
+  pull 1
+  cut_power
+  mount -o remount,ro "$card"
+  boot
+  pull 1 2
+  end upstream
+  pull 1
+  ask -sf -D "$work/headers" -o /dev/null "http://${public[1]}/v2/_catalog"
+  grep -qi '^warning:' "$work/headers"
+  status_says "read-only"
+  ask -s "http://${public[1]}/readyz?write" | grep -q "read-only"
+  [[ $(push_blob 1) == 50[37] ]] && grep -q "read-only" "$work/answer" || return 1
+  mount -o remount,rw "$card"
+  await 30 is_writable
+  equal "$(push_blob 1)" 201
+  pull 1
+  say "serves from a read-only card, names the cause, and takes pushes once the card is writable" >"$work/summary"
 }
 
 # run_case NAME runs in a subshell of try, so it ends its own processes.
