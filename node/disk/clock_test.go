@@ -2,8 +2,11 @@ package disk
 
 import (
 	"bytes"
+	"os"
 	"testing"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 )
 
 // While the system clock is behind, a use is later than the log's time and than every earlier use.
@@ -31,5 +34,16 @@ func TestUseTimeWithClockBehind(t *testing.T) {
 	wantUsedAfter(cutOff)
 	if _, ok := s.Backdate(d, time.Hour); ok {
 		t.Error("a clock that is behind has corrected a time of use")
+	}
+}
+
+func TestUploadDatedAheadExpires(t *testing.T) {
+	cfg := Config{Dir: t.TempDir()}
+	s := newStore(t, cfg)
+	u := start(t, s, digest.SHA256)
+	must(t, s.Close())
+	must(t, os.Chtimes(s.uploadsDir+u.ID+stateFileSuffix, time.Time{}, time.Now().AddDate(10, 0, 0)))
+	if n := newStore(t, cfg).Sweep(time.Now().Add(25 * time.Hour)); n != 1 {
+		t.Errorf("%d uploads expired, want 1", n)
 	}
 }

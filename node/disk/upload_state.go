@@ -121,6 +121,9 @@ func (s *Store) loadUpload(id string) (*upload, error) {
 	if err != nil {
 		return nil, err
 	}
+	if now := time.Now(); used.After(now) { // a wrong clock must not keep the session for years
+		used = now
+	}
 	up := &upload{id: id, repo: rec.Repo, algorithm: rec.Algorithm, lastUsed: used, finishedAs: rec.Done}
 	up.size.Store(rec.Size)
 	if up.finishedAs != "" {
