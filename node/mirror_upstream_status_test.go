@@ -71,6 +71,21 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 		t.Errorf("%+v", u)
 	}
 
+	// The first page names what the other features find wrong.
+	expired := c.outside(0, registrytest.Harbor, func(u *Upstream) { u.Username, u.Password = "ann", "expired" })
+	expired.Private("library/app")
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/"+expired.Host+"/library/app/manifests/v1", nil)
+	c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: "nothing"})
+	c.await("the warnings on the first page", func() error {
+		page := string(c.do(0, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body)
+		for _, want := range []string{"1 pin is incomplete", "has expired or is wrong", "certificate for docker.io expires"} {
+			if !strings.Contains(page, want) {
+				return fmt.Errorf("it lacks %q", want)
+			}
+		}
+		return nil
+	})
+
 	// The first account closes all upstreams to anonymous clients.
 	const closed = "lients without a login cannot pull images of "
 	if notes := fmt.Sprint(c.nodes[0].Status(t.Context()).Notes); strings.Contains(notes, closed) {
