@@ -15,8 +15,15 @@ import (
 
 // admin runs one of flotilla's own commands against a node.
 func (w *world) admin(ctx context.Context, n *rig.Node, args ...string) error {
+	return w.adminWithInput(ctx, n, "", args...)
+}
+
+// adminWithInput is like admin, and passes input on standard input.
+func (w *world) adminWithInput(ctx context.Context, n *rig.Node, input string, args ...string) error {
 	args = append(args, "--server", n.URL(), "--secret-file", w.rig.Secret(), "--plaintext")
-	out, err := exec.CommandContext(ctx, w.rig.Binary(), args...).CombinedOutput()
+	command := exec.CommandContext(ctx, w.rig.Binary(), args...)
+	command.Stdin = strings.NewReader(input)
+	out, err := command.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("flotilla %s: %w: %s", strings.Join(args, " "), err, out)
 	}

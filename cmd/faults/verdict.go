@@ -8,25 +8,26 @@ import (
 
 // figures is what the invariants are judged by, beside what was found wrong.
 type figures struct {
-	images    int             // acknowledged pushes
-	pulls     int             // images pulled whole and hashed at the end
-	reads     int             // requests on tags that the checker was given
-	puts      int             // of a tag, to what it names by no other, and that were read
-	files     int             // hashed on the disks
-	collected int             // images that a collection had to leave alone
-	without   int             // pulls with one node gone
-	rolling   int             // pulls while one node restarts
-	cutOff    int             // pulls at a site whose line is cut
-	twoAtOnce int             // faults with a second one
-	histories int             // members that came back with a history of their own
-	unplugged int             // starts on an empty folder
-	damaged   int             // databases of names that were damaged
-	snapshots int             // starts with a damaged snapshot
-	mirrored  int             // pulls of images of a registry outside
-	night     int             // pushes at the head office while all shops are off
-	gaps      []time.Duration // from the leader's end until every node took a write again
-	states    []sameState     // times that replicas were equal
-	heals     []healing
+	images      int             // acknowledged pushes
+	pulls       int             // images pulled whole and hashed at the end
+	reads       int             // requests on tags that the checker was given
+	puts        int             // of a tag, to what it names by no other, and that were read
+	files       int             // hashed on the disks
+	collected   int             // images that a collection had to leave alone
+	without     int             // pulls with one node gone
+	rolling     int             // pulls while one node restarts
+	cutOff      int             // pulls at a site whose line is cut
+	twoAtOnce   int             // faults with a second one
+	histories   int             // members that came back with a history of their own
+	unplugged   int             // starts on an empty folder
+	damaged     int             // databases of names that were damaged
+	snapshots   int             // starts with a damaged snapshot
+	mirrored    int             // pulls of images of a registry outside
+	outagePulls int             // pulls of promised images without the upstream
+	night       int             // pushes at the head office while all shops are off
+	gaps        []time.Duration // from the leader's end until every node took a write again
+	states      []sameState     // times that replicas were equal
+	heals       []healing
 
 	zoneLosses []zoneLoss
 	claims     int // losses that were applied because status called them survivable
@@ -106,6 +107,7 @@ func invariants() []invariant {
 		{"names damaged: hangs, wrong answers", []string{"damaged"}, count("of %d databases", func(f figures) int { return f.damaged }), nil},
 		{"snapshot damaged: pushes lost", []string{"snapshot"}, count("after %d starts", func(f figures) int { return f.snapshots }), nil},
 		{"mirrored images denied or lost", []string{"mirrored"}, count("of %d pulls", func(f figures) int { return f.mirrored }), nil},
+		{"no upstream: promised pulls failed", []string{"outage"}, count("of %d", func(f figures) int { return f.outagePulls }), nil},
 		{"shops off: no push at the office", []string{"night"}, count("of %d", func(f figures) int { return f.night }), nil},
 		{"zone lost: confirmed pushes lost", []string{"zone lost"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
 		{"zone lost: pushes or pulls late", []string{"push RTO", "pull delay", "failback"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},

@@ -31,7 +31,8 @@ type world struct {
 	client *client
 	report *report
 
-	topology *topology // nil: the scenario has no shaped links
+	topology  *topology // nil: the scenario has no shaped links
+	isBatched bool      // other scenarios print at the same time
 
 	history *check.History
 	images  ledger
@@ -62,7 +63,7 @@ func newWorld(ctx context.Context, o options, s scenario, network int, report *r
 		return nil, err
 	}
 	w := &world{
-		name: s.name, title: s.title(), topology: s.topology, dir: dir, votes: min(s.nodes, 3), seed: o.seed, client: newClient(), report: report,
+		name: s.name, title: s.title(), topology: s.topology, isBatched: s.batch != "" || s.topology != nil, dir: dir, votes: min(s.nodes, 3), seed: o.seed, client: newClient(), report: report,
 		history: check.NewHistory(), rot: map[damage]bool{},
 	}
 	flags := append([]string{"--replicas", "2"}, o.flags...)
@@ -264,7 +265,7 @@ func (w *world) fail(invariant, format string, args ...any) {
 }
 
 func (w *world) say(format string, args ...any) {
-	if w.topology != nil { // other scenarios print at the same time
+	if w.isBatched {
 		format = w.title + ": " + format
 	}
 	w.report.say("%7.1f  "+format, append([]any{w.history.Now().Seconds()}, args...)...)

@@ -211,3 +211,13 @@ func (n *Node) Rot(digest string, cut bool) (mend func() error, err error) {
 
 // Log is the file that the node's processes write to.
 func (n *Node) Log() string { return filepath.Join(n.rig.cfg.Dir, fmt.Sprintf("n%d.log", n.number)) }
+
+// SetReadOnly kills the node, and mounts its disk read-only or writable again.
+func (n *Node) SetReadOnly(ctx context.Context, isReadOnly bool) error {
+	n.Kill()
+	option := "remount,rw"
+	if isReadOnly {
+		option = "remount,ro"
+	}
+	return command(ctx, "", "mount", "-o", option, n.data)
+}
