@@ -34,21 +34,22 @@ type readIndex struct {
 // readState tracks when this replica was last known to be current.
 type readState struct {
 	sync.Mutex
-	lastConfirmed time.Time // start of the last successful round; zero if none since Open
-	retryAfter    time.Time // after a failed round, reads fail fast until this time
-	lastErr       error     // error of the last failed round
+	lastConfirmed time.Time     // start of the last successful round; zero if none since Open
+	lastRoundTime time.Duration // duration of that round
+	retryAfter    time.Time     // after a failed round, reads fail fast until this time
+	lastErr       error         // error of the last failed round
 }
 
 // catchUpOrFailFast waits until this replica has everything that was committed before the call, or
-// returns ErrUnavailable. For a short time after a failure, it fails without trying.
-func (c *Catalog) catchUpOrFailFast(ctx context.Context) error {
+// returns ErrUnavailable after timeout. For a short time after a failure, it fails without trying.
+func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) error {
 	c.readState.Lock()
 	retryAfter, lastErr := c.readState.retryAfter, c.readState.lastErr
 	c.readState.Unlock()
 	if time.Now().Before(retryAfter) {
 		return unconfirmedReadError(lastErr)
 	}
-	limited, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := c.catchUpWithRetry(limited)
 	if err == nil {
@@ -73,6 +74,25 @@ func (c *Catalog) readIndexTimeout() time.Duration {
 	return c.responseTimeout(voters...)
 }
 
+// tagReadTimeout returns how long a read of a tag waits for the leader.
+func (c *Catalog) tagReadTimeout() time.Duration {
+	limit := c.readIndexTimeout()
+	c.readState.Lock()
+	defer c.readState.Unlock()
+	if c.cfg.TagReads == Strict || c.readState.lastConfirmed.IsZero() {
+		return limit
+	}
+	return staleReadTimeout(limit, c.cfg.Timing.Proof, c.readState.lastRoundTime)
+}
+
+// staleReadTimeout shortens limit, down to three quarters of it, for a read that can fall back on
+// the local replica. The whole limit is meant for a new connection by satellite, so a read gets
+// eight times as long as the last round. More would only prolong the pulls that meet the loss of the
+// leader's zone.
+func staleReadTimeout(limit, least, lastRoundTime time.Duration) time.Duration {
+	return min(limit, max(limit*3/4, least, 8*lastRoundTime))
+}
+
 // responseTimeout returns the time limit for a response from any of the members. It is longer if one
 // is in another zone.
 func (c *Catalog) responseTimeout(ids ...string) time.Duration {
@@ -92,7 +112,7 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	ctx, stop := c.tasks.withShutdown(ctx)
 	defer stop()
 	if c.isLeaderUnreachable() {
-		return c.catchUpOrFailFast(ctx)
+		return c.catchUpOrFailFast(ctx, c.readIndexTimeout())
 	}
 	limited, cancel := context.WithTimeout(ctx, c.leaderWaitTimeout())
 	defer cancel()
@@ -175,7 +195,7 @@ func (c *Catalog) recordCaughtUp(r readIndex) {
 	c.readState.Lock()
 	defer c.readState.Unlock()
 	if r.began.After(c.readState.lastConfirmed) {
-		c.readState.lastConfirmed = r.began
+		c.readState.lastConfirmed, c.readState.lastRoundTime = r.began, time.Since(r.began)
 	}
 	c.readState.retryAfter = time.Time{}
 }

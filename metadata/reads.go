@@ -228,7 +228,7 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 		leader := c.leaderWatchers.lastLeader()
 		defer time.AfterFunc(slowTagReadDelay, func() { report(leader) }).Stop()
 	}
-	err := c.catchUpOrFailFast(ctx)
+	err := c.catchUpOrFailFast(ctx, c.tagReadTimeout())
 	switch {
 	case err == nil:
 		return Freshness{}, nil
