@@ -78,8 +78,10 @@ func (c *Catalog) CheckDisk() error {
 	return nil
 }
 
-// HasRoom reports whether Open would find dir writable now.
-func HasRoom(dir string) bool { return durable.CheckRoom(dir, minFreeBytes) == nil }
+// HasRoom reports whether Open would find dir writable now, with room for a new segment of the log.
+func HasRoom(dir string) bool {
+	return durable.CheckRoom(dir, minFreeBytes+defaultLimits().segmentSize) == nil
+}
 
 // findUnwritableCause returns the error with which the disk refuses writes, or nil if it takes them
 // or fails in another way. failure is a store's error, or nil. It may not tell the cause: pebble
@@ -105,10 +107,10 @@ func (c *Catalog) findUnwritableCause(failure error) error {
 // onStoreFailure handles a fatal error of the log or the state. If the disk merely refuses writes, a
 // running replica becomes read-only. Otherwise the process must end.
 func (c *Catalog) onStoreFailure(err error) {
-	if c.IsReadOnly() {
+	isRunning := c.startedRaft.Load() != nil
+	if isRunning && c.IsReadOnly() {
 		return
 	}
-	isRunning := c.startedRaft.Load() != nil
 	if isRunning && !c.tasks.isClosed() {
 		if cause := c.findUnwritableCause(err); cause != nil {
 			c.becomeReadOnly(cause)

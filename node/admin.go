@@ -155,6 +155,6 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
 	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
-	mux.Handle("/node/mirror/", n.declineWhileReadOnly(n.mirror.Handler(writePeerError)))
+	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

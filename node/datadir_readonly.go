@@ -7,7 +7,6 @@ package node
 import (
 	"context"
 	"errors"
-	"net/http"
 	"os"
 	"syscall"
 
@@ -84,16 +83,4 @@ func (n *Node) restartIfWritableAgain(context.Context) {
 	if err == nil && (n.dataDir.isReadOnly() || free >= needed) && metadata.HasRoom(n.dataDir.path(catalogDir)) {
 		n.fail(errWritableAgain)
 	}
-}
-
-// declineWhileReadOnly wraps the mirror's peer routes. A read-only node cannot store what an upstream
-// sends, so it responds like a node that may not contact upstreams, and the caller asks the next one.
-func (n *Node) declineWhileReadOnly(mirror http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if n.catalog.IsReadOnly() {
-			w.WriteHeader(http.StatusMisdirectedRequest)
-			return
-		}
-		mirror.ServeHTTP(w, r)
-	})
 }

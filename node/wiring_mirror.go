@@ -37,6 +37,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Rate:      n.cfg.sizes.repairRate,
 		Log:       n.log,
 
+		IsReadOnly:         n.catalog.IsReadOnly,
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
 		AnonymousPatterns:  n.anonymousPullPatterns,

@@ -45,13 +45,17 @@ func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
 		return old, false
 	}
 	mark = ExpiryMark{At: now.UTC()}
+	isOldMarkWrong := old.At.Sub(now) > maxClockSetback // it would take effect once the clock comes near it
 	for _, acc := range s.accounts {
+		if now.Add(clockLeeway).Before(acc.createdAt) {
+			isOldMarkWrong = false // the clock itself is wrong
+		}
 		if !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt) {
 			mark.Revision = max(mark.Revision, acc.revision)
-			hasChanged = hasChanged || acc.revision > old.Revision || acc.expiresAt.After(old.At) || old.At.Sub(now) > maxClockSetback
+			hasChanged = hasChanged || acc.revision > old.Revision || acc.expiresAt.After(old.At)
 		}
 	}
-	if !hasChanged {
+	if !hasChanged && (!isOldMarkWrong || len(s.accounts) == 0) {
 		return old, false
 	}
 	a.expiryMark.Store(&mark)

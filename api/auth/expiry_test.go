@@ -61,6 +61,19 @@ func TestRotationUndoesWrongExpiryMark(t *testing.T) {
 	wantErr(t, "the new secret", n.may(basic("ci", secret), "shared/x", auth.Pull), nil)
 }
 
+func TestMarkFromYearsAheadIsDropped(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	n := house(t)
+	_, secret, _, err := n.AddRobot(ctxOf(t), "test", "ci", n.clock.now().Add(18*year/10), false)
+	wantErr(t, "add", err, nil)
+	n.clock.pass(2 * year)
+	n.MarkExpiredAccounts()
+	n.clock.pass(-2 * year)
+	n.MarkExpiredAccounts()
+	n.clock.pass(15 * year / 10)
+	wantErr(t, "before the robot expires", n.may(basic("ci", secret), "shared/x", auth.Pull), nil)
+}
+
 func TestKeyOfTheFutureIsRotated(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	n := house(t)

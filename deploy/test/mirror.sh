@@ -226,13 +226,15 @@ asked() { curl -sf "http://$told/$1" | jq -r "$2"; }
 # pulled HOST: the images there that clients have pulled: at Docker Hub all, elsewhere some.
 pulled() { awk -v h="$1" '$1 == h && (h == "docker.io" || h == "ghcr.io" && $3 ~ /(docker29|skopeo|buildkit)$/ || $3 ~ /all$/) { print $3, $4 }' "$work/images"; }
 
-# counts: the clients cost one token a repository. After two more nodes have served the images whole, for all platforms, each
-# blob and manifest has left its registry once, and no credentials went where they do not belong.
+# counts: the clients cost one token a repository, and with an account a second one, which tells whether it is private.
+# After two more nodes have served the images whole, for all platforms, each blob and manifest has left its registry once, and
+# no credentials went where they do not belong.
 counts() {
-  local host blobs=0
+  local host each blobs=0
   for host in $hosts; do
     say "$host: $(asked "$host" '{Requests, Tokens, Strays} | tostring')"
-    equal "$(asked "$host" ".Tokens <= $(pulled "$host" | wc -l)")" true
+    if [[ " $accounts " == *" $host "* ]]; then each=2; else each=1; fi
+    equal "$(asked "$host" ".Tokens <= $each * $(pulled "$host" | wc -l)")" true
   done
   for host in $hosts; do
     while read -r name index; do
@@ -245,7 +247,7 @@ counts() {
     equal "$(asked "$host" '.Strays | length')" 0
     blobs=$((blobs + $(asked "$host" '.Sent | length')))
   done
-  say "$blobs blobs left their registries once each; one token a repository at most; no stray credentials" >"$work/summary"
+  say "$blobs blobs left their registries once each; one token a repository at most, two with an account; no stray credentials" >"$work/summary"
 }
 
 if [[ -z ${MIRROR_INSIDE:-} ]]; then
@@ -268,11 +270,13 @@ spawn upstreams "$root/bin/upstreams" -listen "$told" "${checks[@]}"
 await 120 curl -sf -o "$work/images" "http://$told/" || die "the fakes do not start; $(tail -n 5 "$work/upstreams.log")"
 hosts=$(cut -d ' ' -f 1 "$work/images" | uniq)
 mesh_start --replicas 2
+accounts=
 for host in $hosts; do
   account=()
   username=$(curl -sf "http://$told/$host/username")
   # Docker Hub is asked without an account, as most do. Google's ends in a line end, which --password-stdin takes off.
   [[ -z $username || $host =~ ^(docker.io|.*pkg.dev)$ ]] || account=(--username "$username" --password-stdin)
+  ((${#account[@]} == 0)) || accounts+=" $host"
   curl -sf -o "$work/password" "http://$told/$host/password"
   url=$(awk -v h="$host" '$1 == h { print $2; exit }' "$work/images")
   manage upstream add "$host" --url "$url" "${account[@]}" <"$work/password" >>"$work/notes" 2>&1 || die "$(tail -n 1 "$work/notes")"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -18,6 +19,7 @@ const maxMarks = 2000
 type markSet struct {
 	table settings.Table[mark]
 	cache settings.Cache[map[reference]bool]
+	added ttlCache[reference, struct{}] // the entries that this node has recently added
 }
 
 // mark is a stored entry of a markSet.
@@ -52,6 +54,14 @@ func (s *markSet) has(m *Mirror, key reference) bool {
 func (s *markSet) set(ctx context.Context, m *Mirror, key reference, isMarked bool) {
 	if s.has(m, key) == isMarked {
 		return
+	}
+	// An entry that a full set has dropped is not added again soon. Each addition would drop another,
+	// and the writes would never end.
+	if marked, _ := s.load(m.settings); isMarked {
+		if _, wasAdded := s.added.get(key); wasAdded && len(marked) >= maxMarks {
+			return
+		}
+		s.added.put(key, struct{}{}, 24*time.Hour)
 	}
 	m.markWrites.start(ctx, m, reference{s.table.Prefix + key.repo, key.name}, func(ctx context.Context) {
 		m.retryAndLog(ctx, "a fact about an upstream cannot be stored", func() error {

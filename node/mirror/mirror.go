@@ -70,6 +70,8 @@ type Config struct {
 	// Seal and Unseal encrypt and decrypt upstream passwords; see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, current bool, err error)
+	// IsReadOnly, if set, reports whether this node's disk takes no writes.
+	IsReadOnly func() bool
 	// CheckUpstreamLevel, MeshLevel and AdviseOnUpstream are optional; see upstreams.Config.
 	CheckUpstreamLevel func() error
 	MeshLevel          func() uint32

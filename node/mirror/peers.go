@@ -328,12 +328,24 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 		}
 		_ = json.NewEncoder(w).Encode(f) // fails only if the peer has disconnected
 	})
-	mux.HandleFunc("POST "+reportPath, m.serveReports)
 	mux.HandleFunc("POST "+syncsPath, m.syncsHandler(refuse))
-	mux.HandleFunc("POST "+provenancePath, m.serveProvenance(refuse))
 	mux.HandleFunc("POST "+fetchPath, m.serveFetch(refuse))
 	mux.HandleFunc("POST "+verifyPath, m.serveFetch(refuse))
-	return mux
+
+	// A read-only node cannot store what an upstream sends, so it responds like one that may not
+	// contact upstreams, and the caller asks the next. It still serves its blobs, so it must also
+	// serve the records that restrict them.
+	all := http.NewServeMux()
+	all.HandleFunc("POST "+reportPath, m.serveReports)
+	all.HandleFunc("POST "+provenancePath, m.serveProvenance(refuse))
+	all.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		if m.IsReadOnly != nil && m.IsReadOnly() {
+			w.WriteHeader(http.StatusMisdirectedRequest)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	})
+	return all
 }
 
 // serveFetch handles fetchPath and verifyPath.

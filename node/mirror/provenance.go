@@ -175,7 +175,7 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 		return proofNone, nil
 	case !isFromUpstream || !slices.Contains(naming, repo):
 		return proofBytes, nil
-	case isConfirmed || !u.IsOnline() || u.Username == "" && u.Helper == "":
+	case isConfirmed || !u.IsOnline() || !hasAccount(u) && u.ClientCert == "":
 		return proofNone, nil
 	}
 	return proofHead, nil
