@@ -80,7 +80,8 @@ type Admin struct {
 	Tuner          // optional
 	ZoneTuner      // optional
 
-	Broken BrokenImages // optional
+	Broken BrokenImages   // optional
+	Switch UpstreamSwitch // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

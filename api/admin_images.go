@@ -122,6 +122,7 @@ func (s *server) getImageOutline(w http.ResponseWriter, r *http.Request, repo, r
 	}
 	info, _ := s.summarizeImage(repo, o.Digest)
 	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutableTags(repo, o.Tags)}
+	out.Final = !s.acceptsTagOn(r.Context(), repo, o.Digest)
 	for _, index := range o.Indexes {
 		out.Indexes = append(out.Indexes, admin.ImageOutline{Digest: index.Digest, Tags: index.Tags})
 	}
@@ -165,6 +166,7 @@ func (s *server) listHistory(w http.ResponseWriter, r *http.Request) error {
 		list.Changes[i] = admin.TagChange{
 			Number: c.Number, Time: c.Time, Account: redactAccountForAnonymous(r, c.By), Change: classifyChange(c), Repository: c.Repository,
 			Tags: c.Tags, Tagged: c.Tagged, Digest: c.Digest, Before: c.Before,
+			Final: c.Before != "" && !s.acceptsTagOn(r.Context(), c.Repository, c.Before),
 		}
 	}
 	return writeJSON(w, http.StatusOK, list)

@@ -11,6 +11,7 @@
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
 //	namespace.go        mapping the requested name and the ns parameter to a repository
+//	namespace_takeover.go  the names of a registry that the mesh has taken over
 //	access.go           authentication and authorization middleware, built on package auth
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log
@@ -40,6 +41,7 @@
 //	admin_pins.go       pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams
+//	admin_takeover.go   taking an upstream over, and setting it offline
 //	admin_zones.go      the survival goal and the main zone
 //	settings.go         the metadata as a store for package settings
 //	compat.go           released names and configurations that moved to other packages

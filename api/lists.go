@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/image-spec/specs-go"
@@ -36,7 +37,7 @@ func (s *server) listTags(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, struct {
 		Name string   `json:"name"`
 		Tags []string `json:"tags"`
-	}{repo, emptyIfNil(tags.Items)})
+	}{strings.TrimPrefix(repo, s.takenOverPrefix(r)), emptyIfNil(tags.Items)})
 }
 
 // listRepositories handles GET _catalog, and lists the repositories that the sender may see. The
@@ -50,9 +51,16 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return s.addAuthChallenge(w, r, err, auth.Scope{})
 	}
-	repos, err := s.Catalog.Repositories(r.Context(), p, isVisible)
+	prefix := s.takenOverPrefix(r)
+	if p.Last != "" {
+		p.Last = prefix + p.Last
+	}
+	repos, err := s.Catalog.Repositories(r.Context(), p, func(repo string) bool { return strings.HasPrefix(repo, prefix) && isVisible(repo) })
 	if err != nil {
 		return err
+	}
+	for i, repo := range repos.Items {
+		repos.Items[i] = repo[len(prefix):]
 	}
 	warnIfStale(w, repos.Freshness)
 	setNextPageLink(w, r, p, repos.More, lastOrEmpty(repos.Items))

@@ -76,6 +76,12 @@ func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
 	return err != nil || link.Stale
 }
 
+// acceptsTagOn reports whether mirroring lets a client point a tag at the stored manifest d, as the
+// undo of a deletion does. That needs a repository that accepts pushes, and links all blobs of d.
+func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest) bool {
+	return !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0
+}
+
 // linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream
 // content. The client did not upload them because HEAD found them. They can be blobs, or whole child
 // images of an index.
@@ -183,7 +189,10 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
 	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
 	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT
-	if !found || !looksLikeHost || strings.Contains(host, "/") || rest != "" && rest[0] != '/' || !s.isMirrored(host+"/any") {
+	if !found || !looksLikeHost || strings.Contains(host, "/") || rest != "" && rest[0] != '/' {
+		return nil, false
+	}
+	if _, isTakenOver := s.takenOverName("", host+"/any"); !isTakenOver && !s.isMirrored(host+"/any") {
 		return nil, false
 	}
 	moved := *u

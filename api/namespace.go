@@ -17,14 +17,15 @@ import (
 //
 // A client that uses this registry as a mirror names the original registry in the ns parameter; see
 // distribution-spec, "Registry Proxying". The same name in another registry is a different
-// repository, and exists here only if that registry is an upstream.
+// repository, and exists here only if that registry is an upstream, or was taken over.
 func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name string) (string, error) {
 	if err := oci.CheckName(name); err != nil {
 		return "", err
 	}
-	registry := ""
-	if r.URL.RawQuery != "" {
-		registry = r.URL.Query().Get("ns")
+	registry := namespaceParam(r)
+	if repo, ok := s.resolveTakenOver(r, name); ok {
+		setNamespaceHeader(w, r, registry)
+		return repo, oci.CheckName(repo) // the host may make it too long
 	}
 	repo, mirrored := s.Mirror.Resolve(registry, name)
 	if !mirrored {
@@ -45,10 +46,15 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 	case oci.CheckName(repo) != nil: // the wildcard upstream accepts any text as a host
 		return "", oci.ErrNameInvalid.Because("ns=%.255q does not form a valid repository name with %s", registry, name)
 	}
-	if r.Method == http.MethodGet || r.Method == http.MethodHead {
+	setNamespaceHeader(w, r, registry)
+	return repo, nil
+}
+
+// setNamespaceHeader confirms the ns parameter of a read, if it has one.
+func setNamespaceHeader(w http.ResponseWriter, r *http.Request, registry string) {
+	if registry != "" && (r.Method == http.MethodGet || r.Method == http.MethodHead) {
 		w.Header().Set("OCI-Namespace", registry)
 	}
-	return repo, nil
 }
 
 // checkHostIsSelf returns nil if host refers to this registry: the Host of the request, the

@@ -118,7 +118,7 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 			Time: c.Time, By: redactAccountForAnonymous(r, c.By), Kind: classifyChange(c), Repository: c.Repository, Tags: c.Tags,
 			MoreTags: c.Tagged - len(c.Tags), Digest: c.Digest.String(), Before: c.Before.String(),
 		}
-		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.checkMirrorAllowsPush(c.Repository, auth.Push) == nil {
+		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.acceptsTagOn(r.Context(), c.Repository, c.Before) {
 			now, err := s.Catalog.TagHere(c.Repository, one.Tag())
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
 			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)

@@ -287,6 +287,12 @@ func (s *server) addTagDetails(view *web.Image, r *http.Request) {
 		view.Set, view.By = tag.Set, redactAccountForAnonymous(r, tag.By)
 	}
 	view.MayDelete = s.Auth.Allow(principal, view.Name, auth.Delete) == nil && s.checkTagsMutable(view.Name, view.Tag) == nil
+	switch {
+	case !s.acceptsTagOn(r.Context(), view.Name, digest.Digest(view.Digest)):
+		view.DeleteRisk = "This tag is mirrored, and cannot be put back. It returns only if the upstream still has it."
+	case s.Auth.Allow(principal, view.Name, auth.Push) != nil:
+		view.DeleteRisk = "Your account may not push here, so it cannot put the tag back."
+	}
 }
 
 // addOtherTagsAndReferrers adds the image's referrers and, if the client may list tags, its other

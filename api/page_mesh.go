@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
@@ -77,6 +76,10 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 		switch {
 		case u.Removed:
 			row.State = "removed; what is here is still served"
+		case u.Adopting:
+			row.State = "being taken over: cached layers get their copies"
+		case u.TakenOver:
+			row.State = "taken over: this registry answers for it"
 		case u.Offline:
 			row.State = "offline: not asked"
 		case !u.Reachable:
@@ -98,7 +101,7 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 	}
 	for _, one := range status.Syncs {
 		row := web.Sync{
-			Repositories: one.Repo, Tags: one.Sync.Tags, Platforms: one.Platforms, State: one.State, Trouble: one.State == admin.SyncBehind,
+			Repositories: one.Repo, Tags: one.DescribeTags(), Platforms: one.Platforms, State: one.State, Trouble: one.IsBehind(),
 			Why: truncateForDisplay(one.Why), Done: one.TagsDone, Of: one.Tags, Succeeded: one.Succeeded, Next: one.Next,
 		}
 		for _, f := range one.Failures[:min(len(one.Failures), maxShownSyncFailures)] {

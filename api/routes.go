@@ -96,6 +96,8 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/pins", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
 		{"status", "/flotilla/v1/pins/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getPinStatus)}},
 		{"admin", "/flotilla/v1/upstreams", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listUpstreams), "POST": s.requireAdmin(s.addUpstream), "DELETE": s.requireAdmin(s.removeUpstream)}},
+		{"admin", "/flotilla/v1/upstreams/offline", methodHandlers{"PUT": s.requireAdmin(s.setUpstreamOffline), "DELETE": s.requireAdmin(s.setUpstreamOffline)}},
+		{"admin", "/flotilla/v1/upstreams/takeover", methodHandlers{"PUT": s.requireAdmin(s.takeOverUpstream), "DELETE": s.requireAdmin(s.undoTakeOver)}},
 		{"admin", "/flotilla/v1/syncs", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listSyncs), "POST": s.requireAdmin(s.addSync), "DELETE": s.requireAdmin(s.removeSync)}},
 		{"admin", "/flotilla/v1/syncs/run", methodHandlers{"POST": s.requireAdmin(s.runSync)}},
 		{"status", "/flotilla/v1/syncs/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getSyncStatus)}},

@@ -54,6 +54,9 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 // if there is none. It reports whether the blob was mounted.
 func (s *server) tryMountBlob(w http.ResponseWriter, r *http.Request, repo string, d digest.Digest) (bool, error) {
 	from := r.URL.Query().Get("from")
+	if local, ok := s.resolveTakenOver(r, from); ok && from != "" {
+		from = local
+	}
 	if from != "" && oci.CheckName(from) != nil {
 		return false, nil
 	}

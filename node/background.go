@@ -31,6 +31,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
+		{"finish take-overs", time.Minute, nil, n.mirror.FinishTakeOvers},
 		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
 	}
 }

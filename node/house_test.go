@@ -105,6 +105,7 @@ var (
 		"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 		"golang.org/x/crypto":                 {"api/auth"},
 		"github.com/prometheus/client_golang": {"node"},
+		"github.com/Masterminds/semver":       {"node/mirror"},
 		"github.com/spf13/cobra":              {"cmd/flotilla"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
 		"github.com/moby/buildkit":            {"cmd/packer", "mesh/recode"},

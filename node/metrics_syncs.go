@@ -32,15 +32,29 @@ func (c syncCollector) Collect(ch chan<- prometheus.Metric) {
 			emit("last_success_timestamp_seconds", "Unix time at which the last run of a sync ended that copied all that matched. Every node knows it of all syncs.", float64(s.Succeeded.Unix()))
 		}
 		emit("failed_tags", "Tags and repositories that the last run of a sync could not copy. Every node knows it of all syncs.", float64(s.Failed))
+		emit("skipped_tags", "Tags among the failed ones of a sync whose format is not supported, such as schema 1.", float64(s.Skipped))
+		if !s.Added.IsZero() {
+			emit("added_timestamp_seconds", "Unix time at which a sync was added or last changed. It is absent if an earlier release stored the sync.", float64(s.Added.Unix()))
+		}
+		emit("interval_seconds", "Time between the end of one run of a sync and the start of the next.", s.Every.Seconds())
+		isBehind := 0.0
+		if s.IsBehind() {
+			isBehind = 1
+		}
+		emit("behind", "1 if the last run of a sync left images uncopied, or if a run has been due for an hour and has not ended.", isBehind)
 	}
 }
 
-// summarizeSyncs returns the oldest success and the total of failures, so that an alert on
+// summarizeSyncs returns the oldest times and the total of failures, so that an alert on
 // the summary fires whenever it would fire for one of the syncs.
 func summarizeSyncs(runs []SyncStatus) SyncStatus {
 	sum := SyncStatus{Sync: Sync{Repo: redactedSyncName}}
 	for _, s := range runs {
-		sum.Failed += s.Failed
+		sum.Failed, sum.Skipped, sum.Every = sum.Failed+s.Failed, sum.Skipped+s.Skipped, max(sum.Every, s.Every)
+		sum.Overdue = sum.Overdue || s.IsBehind()
+		if !s.Added.IsZero() && (sum.Added.IsZero() || s.Added.Before(sum.Added)) {
+			sum.Added = s.Added
+		}
 		if !s.Succeeded.IsZero() && (sum.Succeeded.IsZero() || s.Succeeded.Before(sum.Succeeded)) {
 			sum.Succeeded = s.Succeeded
 		}

@@ -22,6 +22,8 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		LogTime:      n.catalog.LogTime,
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
+
+		TakenOverName: func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)

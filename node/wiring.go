@@ -295,6 +295,7 @@ func (n *Node) servePublic() (err error) {
 			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImages(),
+			Switch:    n.mirror,
 			Sections:  append(n.mirror.Sections(), n.prefetch.Section()),
 		},
 		Auth:       n.auth,

@@ -55,6 +55,8 @@ type ImageOutline struct {
 	Children []digest.Digest `json:"children,omitempty"` // child manifests that the repository holds
 	// Immutable lists the tags in Tags that can be neither moved nor deleted.
 	Immutable []string `json:"immutable,omitempty"`
+	// Final reports that a deleted tag of the manifest cannot be put back, because it is mirrored.
+	Final bool `json:"final,omitempty"`
 }
 
 // HistoryList is the response of GET /flotilla/v1/history.
@@ -74,6 +76,7 @@ type TagChange struct {
 	Tagged     int           `json:"tagged,omitempty"` // number of tags that a deleted manifest had
 	Digest     digest.Digest `json:"digest,omitempty"` // the tag's new target
 	Before     digest.Digest `json:"before,omitempty"` // the tag's previous target, or the deleted manifest
+	Final      bool          `json:"final,omitempty"`  // the change cannot be undone, because the repository is mirrored
 }
 
 // The values of TagChange.Change.

@@ -42,6 +42,9 @@ type Config struct {
 	// PublicURL is the scheme and host that clients use. It is needed only if they cannot be derived
 	// from the request.
 	PublicURL string
+	// TakenOverName returns the mesh's name for a repository of the registry host, if the mesh has
+	// taken that registry over. It is optional.
+	TakenOverName func(host, name string) (repo string, ok bool)
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -59,6 +62,7 @@ type Authority struct {
 	meshID             func() string
 	acceptsClientCerts bool
 	publicURL          string
+	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -102,7 +106,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
+		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),

@@ -36,7 +36,7 @@ func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) strin
 			texts = append(texts, text)
 		}
 	}
-	out := `Bearer realm="` + realm + TokenPath + `",service="` + serviceName + `"`
+	out := `Bearer realm="` + realm + TokenPath + `",service="` + a.serviceFor(r) + `"`
 	if len(texts) > 0 {
 		out += `,scope="` + strings.Join(texts, " ") + `"`
 	}

@@ -22,6 +22,7 @@
 //	token_endpoint.go       the token endpoint
 //	challenge.go            the WWW-Authenticate header
 //	scope.go                token scopes
+//	scope_takeover.go       scopes under the host name of a registry that was taken over
 //	origin.go               the URL with which a client reaches the registry
 //	session.go              sessions for the web pages
 //	session_revocation.go   the list of logged-out sessions

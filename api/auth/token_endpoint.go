@@ -106,6 +106,7 @@ func (a *Authority) parseTokenGet(r *http.Request) (req tokenRequest, err error)
 		return req, err
 	}
 	req.requested, err = parseScopes(query["scope"])
+	req.requested = a.addTakenOverNames(req.requested, r, query.Get("service"))
 	return req, err
 }
 
@@ -119,6 +120,7 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req 
 	if req.requested, err = parseScopes(form["scope"]); err != nil {
 		return req, err
 	}
+	req.requested = a.addTakenOverNames(req.requested, r, form.Get("service"))
 	if a.Open() { // without accounts every client is anonymous, as in Identify
 		return req, nil
 	}

@@ -28,6 +28,30 @@ func (c *Client) RemoveUpstream(ctx context.Context, host string) (admin.Upstrea
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodDelete, path: upstreamsPath, query: url.Values{"host": {host}}})
 }
 
+// SetUpstreamOffline sets an upstream offline or online, and keeps its other settings.
+func (c *Client) SetUpstreamOffline(ctx context.Context, host string, isOffline bool) (admin.UpstreamChange, error) {
+	method := http.MethodDelete
+	if isOffline {
+		method = http.MethodPut
+	}
+	return callJSON[admin.UpstreamChange](ctx, c, request{method: method, path: upstreamsPath + "/offline", query: url.Values{"host": {host}}})
+}
+
+// TakeOver makes the repositories of an upstream the mesh's own, under their old names. Unless
+// isForced is set, it fails if the upstream's syncs have not copied everything.
+func (c *Client) TakeOver(ctx context.Context, host string, isForced bool) (admin.UpstreamChange, error) {
+	query := url.Values{"host": {host}}
+	if isForced {
+		query.Set("force", "")
+	}
+	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPut, path: upstreamsPath + "/takeover", query: query})
+}
+
+// UndoTakeOver makes a registry that was taken over an offline upstream again.
+func (c *Client) UndoTakeOver(ctx context.Context, host string) (admin.UpstreamChange, error) {
+	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodDelete, path: upstreamsPath + "/takeover", query: url.Values{"host": {host}}})
+}
+
 // Syncs returns all syncs.
 func (c *Client) Syncs(ctx context.Context) (admin.SyncList, error) {
 	return callJSON[admin.SyncList](ctx, c, request{method: http.MethodGet, path: syncsPath, tokenOptional: true})

@@ -253,6 +253,7 @@ type Image struct {
 	Set         time.Time // when the tag was set; zero if unknown
 	By          string    // see Tag.By
 	MayDelete   bool      // the client may delete the tag
+	DeleteRisk  string    // why a deleted tag could not be put back; the form then asks first
 	Size        int64     // total size of all parts in bytes
 	Platforms   []Platform
 	Annotations []Annotation

@@ -40,6 +40,7 @@
 //	policy.go             policy and token
 //
 //	upstreams.go          upstream
+//	upstreams_takeover.go upstream take-over, offline and online
 //	syncs.go              sync
 //	mirror_config.go      mirror config; package runtimeconfig writes the files
 //	mirror_nodes.go       the nodes that mirror config names, and their URLs

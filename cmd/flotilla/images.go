@@ -161,7 +161,7 @@ func historyCommand() *cobra.Command {
 		Long: `Show who set, moved or deleted which tag, newest first. IMAGE is a name with or
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
 of changes, and at least the newest 5,000. For tags that were moved or removed, the
-command prints the commands that restore them.`,
+command prints the commands that restore them, unless they are mirrored.`,
 		Args: atMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
@@ -262,7 +262,7 @@ func undoCommands(changes []admin.TagChange) (lines []string) {
 		for _, tag := range c.Tags {
 			name := c.Repository + ":" + tag
 			before := c.Repository + "@" + c.Before.String()
-			undoable := c.Change == admin.ChangeMoved || c.Change == admin.ChangeRemoved
+			undoable := !c.Final && (c.Change == admin.ChangeMoved || c.Change == admin.ChangeRemoved)
 			if undoable && !seen[name] && !deleted[before] && len(lines) < most {
 				lines = append(lines, fmt.Sprintf("flotilla tag %s %s", before, tag))
 			}

@@ -28,8 +28,9 @@ func rmCommand() *cobra.Command {
 		Short: "Remove tags, or delete images with all their tags",
 		Long: `Remove a tag (NAME:TAG), or delete an image with all its tags (NAME@DIGEST). The
 command shows what would be removed, and asks for confirmation. After its last tag is
-removed, an image can still be pulled by digest, and the tag can be restored: see
-flotilla history. flotilla gc --keep-untagged sets how long such images are kept.
+removed, an image can still be pulled by digest, and the tag can be restored unless it
+is mirrored: see flotilla history. flotilla gc --keep-untagged sets how long such images
+are kept.
 
 Deleting an index also deletes the manifests of its platforms, unless they have a tag
 or belong to another index. A manifest cannot be deleted while an index lists it.`,
@@ -222,6 +223,8 @@ func (one removal) describe(confirmed bool) string {
 	}
 	switch {
 	case one.image.ref.Tag == "":
+	case one.outline.Final:
+		return fmt.Sprintf("The tag %s %s be removed. It is mirrored, and cannot be put back: it returns only if the upstream still has it.", one.image, would)
 	case one.survivors > 0:
 		return fmt.Sprintf("The tag %s %s be removed. Its image keeps %s.", one.image, would, pluralize(one.survivors, "other tag"))
 	case len(one.outline.Indexes) > 0:

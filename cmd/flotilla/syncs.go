@@ -2,9 +2,11 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -43,9 +45,16 @@ func syncAddCommand() *cobra.Command {
 		Short: "Add a sync, or replace its settings",
 		Long: `Add a sync and start it, or replace the settings of an existing one. Omitted flags
 return to their defaults. Add the upstream first, with flotilla upstream add. A pattern
-requires an upstream that lists its repositories, which Docker Hub does not.`,
+requires an upstream that lists its repositories, which Docker Hub does not.
+
+A tag is copied if it matches --tag, does not match --exclude-tag, and is in the range
+of --semver. --newest then keeps the highest versions of each repository. Both leave
+out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those that
+--tag names in full. A suffix that --tag asks for, as in '*-alpine', is no pre-release.`,
 		Example: `  flotilla sync add docker.io/library/alpine --tag '3.*' --platform linux/arm64 --every 6h
   flotilla sync add ghcr.io/acme/app:v2
+  flotilla sync add docker.io/library/nginx --tag '*-alpine' --semver '>=1.26' --newest 3
+  flotilla sync add 'apps/**' --exclude-tag 'pr-*' --hours 22:00-06:00
   flotilla sync add --all registry.example`,
 		Args: func(c *cobra.Command, args []string) error {
 			if all != "" {
@@ -54,15 +63,20 @@ requires an upstream that lists its repositories, which Docker Hub does not.`,
 			return oneArgument("image, pattern or --all HOST")(c, args)
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if all != "" {
+			if all == "*" {
+				s.Repo = "**"
+			} else if all != "" {
 				if strings.ContainsAny(all, "/*") {
-					return usageError{fmt.Errorf("--all %q: name the host of an upstream, such as registry.example", all)}
+					return usageError{fmt.Errorf("--all %q: name the host of an upstream, such as registry.example, or '*'", all)}
 				}
 				s.Repo = all + "/**"
 			} else if s.Repo = args[0]; strings.Contains(s.Repo, "@") {
 				return usageError{errors.New("a digest always names the same image: pull it once, or name a tag")}
 			} else if name, tag, found := cutTag(s.Repo); found {
 				s.Repo, s.Tags = name, append(s.Tags, tag)
+			}
+			if err := r.checkSyncSupported(c.Context(), s); err != nil {
+				return err
 			}
 			done, err := r.client().AddSync(c.Context(), s)
 			if err != nil {
@@ -76,10 +90,30 @@ requires an upstream that lists its repositories, which Docker Hub does not.`,
 	addJSONFlag(c, &asJSON)
 	f.StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
+	f.StringArrayVar(&s.ExcludeTags, "exclude-tag", nil, "pattern of tags to leave out; may be repeated")
+	f.StringVar(&s.Semver, "semver", "", "range of versions to copy, such as '>=1.25, <2' (default: any tag)")
+	f.IntVar(&s.Newest, "newest", 0, "copy only this many versions of each repository, the highest (default all)")
+	f.StringVar(&s.Hours, "hours", "", "when the sync may run, in UTC, such as 22:00-06:00 (default: always)")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
 	f.DurationVar(&s.Every, "every", 6*time.Hour, "interval between runs")
 	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
 	return c
+}
+
+// checkSyncSupported refuses a sync with settings that the server may ignore. An older release does
+// not know them, and would copy every tag.
+func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
+	if !s.NeedsLevel7() {
+		return nil
+	}
+	status, err := r.client().Status(ctx)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(status.Members, func(m admin.MemberStatus) bool { return m.Level < 7 }) {
+		return errors.New("tag filters, hours, and patterns that begin with a wildcard can be used only once all members run this release, at feature level 7")
+	}
+	return nil
 }
 
 func reportSyncChange(c *cobra.Command, asJSON bool, done admin.SyncChange) error {
@@ -141,7 +175,11 @@ func printSyncs(out io.Writer, list admin.SyncList) error {
 		if s.Prune {
 			prune = "yes"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Repo, cmp.Or(strings.Join(s.Tags, ","), "all"), cmp.Or(strings.Join(s.Platforms, ","), "all"), s.Every, prune)
+		every := s.Every.String()
+		if s.Hours != "" {
+			every += " in " + s.Hours + " UTC"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Repo, cmp.Or(strings.Join(s.DescribeTags(), ","), "all"), cmp.Or(strings.Join(s.Platforms, ","), "all"), every, prune)
 	}
 	return w.Flush()
 }
@@ -153,7 +191,8 @@ func syncStatusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show the progress and failures of the syncs",
 		Long: `Show the current or last run of each sync, and each tag that it could not copy.
-The command fails (exit code 1) if any sync is behind.`,
+The command fails (exit code 1) if any sync is behind: its last run left images
+uncopied, or a run has been due for an hour and has not ended.`,
 		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			s, err := r.client().SyncStatus(c.Context())
@@ -175,7 +214,7 @@ The command fails (exit code 1) if any sync is behind.`,
 func checkSyncsCurrent(s admin.SyncsStatus) error {
 	n := 0
 	for _, one := range s.Syncs {
-		if one.State == admin.SyncBehind || one.Failed > 0 {
+		if one.IsBehind() || one.Failed > 0 {
 			n++
 		}
 	}
@@ -226,10 +265,25 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 		if f.Tag != "" {
 			name += ":" + f.Tag
 		}
+		if f.Skipped {
+			name += ": skipped"
+		}
 		fmt.Fprintf(out, "%s: %s\n", name, f.Why)
+	}
+	if s.Overdue {
+		fmt.Fprintf(out, "%s: overdue: a run has been due for more than an hour, and has not ended\n", s.Repo)
 	}
 	if more := s.Failed - len(s.Failures); more > 0 {
 		fmt.Fprintf(out, "%s: %d more failed\n", s.Repo, more)
+	}
+	if s.Skipped > 0 {
+		fmt.Fprintf(out, "%s: %s skipped in all; push them to the upstream again in a current format, or leave them out with --exclude-tag\n", s.Repo, pluralize(s.Skipped, "tag"))
+	}
+	if s.Partial > 0 {
+		fmt.Fprintf(out, "%s: %s copied without some platforms, which the upstream lacks too; see the log of %s\n", s.Repo, pluralize(s.Partial, "tag"), cmp.Or(s.Node, "the nodes"))
+	}
+	if s.Shadowed > 0 {
+		fmt.Fprintf(out, "%s: left out %d of the upstream's repositories, because the mesh has its own of the same name\n", s.Repo, s.Shadowed)
 	}
 	if s.OtherPlatforms > 0 {
 		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))

@@ -40,6 +40,19 @@ func TestSyncCommands(t *testing.T) {
 		{"sync remove registry.example:5000/app", 0, "", ""},
 		{"sync remove registry.example_5000/**", 0, "", ""},
 		{"sync list", 0, "no syncs", ""},
+		{"sync add --all *", exitFailed, "", "add the upstream '*'"},
+		{"upstream add * --url http://127.0.0.1:1 --offline", 0, "", ""},
+		{"sync add --all * --exclude-tag pr-* --semver 1.x --newest 2 --hours 22:00-06:00", 0, "", ""},
+		{"sync list", 0, `**    not pr-*,semver "1.x",newest 2  all        6h0m0s in 22:00-06:00 UTC`, ""},
+		{"sync add app --semver new", exitFailed, "", "no range"},
+		{"upstream take-over *", exitFailed, "", "--force"},
+		{"upstream take-over * --force", 0, "took over", ""},
+		{"sync add app", exitFailed, "", "names no repositories"},
+		{"upstream online *", exitFailed, "", "--undo"},
+		{"upstream take-over * --undo", 0, "undid", "offline upstream again"},
+		{"upstream online *", 0, "is online", "--prune"},
+		{"upstream offline *", 0, "accept pushes", ""},
+		{"sync list", 0, "no syncs", ""},
 	} {
 		args := append(strings.Fields(row.args), "--server", p.addr, "--secret-file", filepath.Join(data, "mesh.secret"))
 		cmd := exec.Command(bin, args...)

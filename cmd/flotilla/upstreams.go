@@ -30,7 +30,7 @@ connect to them.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(upstreamAddCommand(), upstreamListCommand(), upstreamRemoveCommand())
+	c.AddCommand(upstreamAddCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand())
 	return c
 }
 
@@ -284,6 +284,10 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		switch {
 		case u.Removed:
 			reachable = "removed"
+		case u.Adopting:
+			reachable = "being taken over"
+		case u.TakenOver:
+			reachable = "taken over"
 		case u.Offline:
 			reachable = "offline"
 		case u.PasswordUnreadable:

@@ -302,6 +302,19 @@ serves() {
 # descriptor TYPE DIGEST SIZE [MORE]
 descriptor() { printf '{"mediaType":"%s","digest":"%s","size":%s%s}' "$1" "$2" "$3" "${4:+,$4}"; }
 
+# authority NAME: makes $work/NAME.crt, which signs others, and its key.
+authority() {
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj "/CN=$1" \
+    -keyout "$work/$1.key" -out "$work/$1.crt" 2>"$work/openssl.log"
+}
+
+# certificate AUTHORITY NAME USAGE [SAN]: makes $work/NAME.crt with that common name, signed by the authority, and its key.
+certificate() {
+  openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$2" -keyout "$work/$2.key" 2>"$work/openssl.log" |
+    openssl x509 -req -CA "$work/$1.crt" -CAkey "$work/$1.key" -CAcreateserial -days 2 -out "$work/$2.crt" 2>>"$work/openssl.log" \
+      -extfile <(printf 'basicConstraints=critical,CA:FALSE\nextendedKeyUsage=%s\n%s' "$3" "${4:+subjectAltName=$4}")
+}
+
 # isolate has the clients neither read nor write the user's own settings, credentials and images; Go keeps its caches.
 isolate() {
   GOPATH=$(go env GOPATH) GOCACHE=$(go env GOCACHE)

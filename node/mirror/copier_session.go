@@ -78,10 +78,18 @@ type copySession struct {
 }
 
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
-	return &copySession{
-		m: client.m, u: u, client: client, limits: client.m.syncs.limitsFor(u.Folder),
-		checkCurrent: func() error { return nil }, abort: func(error) {},
+	s := &copySession{m: client.m, u: u, client: client, limits: client.m.syncs.limitsFor(u.Folder), abort: func(error) {}}
+	s.checkCurrent = s.checkStillOnline
+	return s
+}
+
+// checkStillOnline returns errUpstreamChanged once the upstream is offline or removed. Clients may
+// then push, and a copy that went on would replace their tags.
+func (s *copySession) checkStillOnline() error {
+	if u := s.m.upstreams.Current().ByFolder(s.u.Folder); u == nil || !u.IsOnline() {
+		return errUpstreamChanged
 	}
+	return nil
 }
 
 func isUnavailable(err error) bool { return errors.Is(err, oci.ErrUnavailable) }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -261,31 +262,40 @@ func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Diges
 			}
 			seen[d] = true
 			copied, err := c.copyReferrers(ctx, d)
-			if err == nil {
-				err = c.copyAttachmentTags(ctx, d)
-			}
 			if err != nil {
 				return err
 			}
-			next = append(next, copied...)
+			sboms, err := c.copyAttachmentTags(ctx, d)
+			if err != nil {
+				return err
+			}
+			next = slices.Concat(next, copied, sboms)
 		}
 		subjects = next
 	}
 	return nil
 }
 
-// copyAttachmentTags copies those attachment tags of subject that the upstream lists.
-func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) error {
+// copyAttachmentTags copies those attachment tags of subject that the upstream lists. It returns the
+// SBOMs among them, which cosign signs like images.
+func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) (sboms []digest.Digest, err error) {
 	for _, tag := range oci.AttachmentTags(subject) {
 		mayExist := c.upstreamHasTag(tag) || c.hasNoTagList && tag != oci.ReferrersTag(subject)
 		if !mayExist || c.rule.selectsTag(tag) {
 			continue
 		}
 		if _, err := c.copyTag(ctx, tag); err != nil && !isSkippableAttachment(err) {
-			return fmt.Errorf("%s: %w", tag, err)
+			return nil, fmt.Errorf("%s: %w", tag, err)
+		}
+		if strings.HasSuffix(tag, ".sbom") {
+			if d, err := c.m.storedTagDigest(ctx, reference{c.repo, tag}); err != nil {
+				return nil, err
+			} else if d != "" {
+				sboms = append(sboms, d)
+			}
 		}
 	}
-	return nil
+	return sboms, nil
 }
 
 // copyReferrers copies the artifacts that refer to subject, and returns their manifests.

@@ -27,7 +27,7 @@
 //	sync_settings.go      adding and removing syncs
 //	untagged.go           limits on content that is pulled by digest alone
 //	stats.go              statistics and the status of upstreams
-//	syncs.go              validating a sync, matching its tags, and its stored outcome
+//	syncs.go              validating a sync, and its stored form and outcome
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
@@ -42,6 +42,10 @@
 //	sync_schedule.go      which node runs a sync, when, and its status
 //	sync_run.go           one run of a sync: repositories, tags and pruning
 //	refusal.go            an upstream's denial of a repository that the mesh has never had
+//	sync_filter.go        which tags a sync selects: patterns, ranges of versions, and the newest
+//	sync_hours.go         the hours in which a sync may run
+//	sync_status.go        which syncs are behind, for the status and the metrics
+//	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
 //	singleflight.go       sharing one lookup among concurrent callers; background goroutines
 //	ttlcache.go           a bounded cache with expiry

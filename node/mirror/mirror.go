@@ -237,6 +237,9 @@ type cachedTag struct {
 // coordinator is available, it returns the mesh's copy with a warning.
 func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
+	if !u.IsOnline() {
+		m.tagCache.remove(key) // a client may have pushed the tag since
+	}
 	last, _ := m.tagCache.get(key)
 	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) {
 		return last.lookupResult, nil

@@ -155,11 +155,14 @@ func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) e
 // run has no State if there has been none since the sync last changed.
 func (m *Mirror) CoveringSync(repoPattern, tagPattern string) (last admin.SyncStatus, found bool) {
 	plans, _ := m.syncPlans() // after an error, no sync is found
+	set := m.upstreams.Current()
 	for _, p := range plans {
 		// A wildcard of the pin is matched as text, which only a wildcard of the sync can do.
 		hasRepos := p.repos.Match(oci.Components(repoPattern)) && (!strings.Contains(repoPattern, "**") || strings.Contains(p.Repo, "**"))
 		hasTags := len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(tagPattern, "*")) })
-		if hasRepos && hasTags {
+		isSameUpstream := p.upstreamIn(set) == upstreamOfPattern(set, repoPattern)
+		isFiltered := len(p.ExcludeTags) > 0 || p.tags.versions != nil // it may leave out tags of the pin
+		if hasRepos && hasTags && isSameUpstream && !isFiltered {
 			if p.last.Of == p.revision {
 				last = p.last.SyncStatus
 			}

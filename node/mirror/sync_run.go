@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,14 +11,18 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
 	maxLiveFailures   = 100 // failed tags that the status of a running sync lists
 	maxStoredFailures = 20  // failed tags that the stored outcome of a run lists
+	maxListedSkipped  = 100 // skipped tags that both list in addition
 )
 
 // errRunStopped marks a run that was cancelled on purpose. Its outcome is not stored.
@@ -27,6 +32,9 @@ var errRunStopped = errors.New("stopped")
 type syncRun struct {
 	*copySession
 	plan *syncPlan
+	// isScheduled is false for a run that an operator started outside the sync's hours. Their end does
+	// not stop it.
+	isScheduled bool
 
 	checkedVersion atomic.Uint64 // settings version at which the sync was last found unchanged
 
@@ -38,10 +46,18 @@ type syncRun struct {
 }
 
 func newSyncRun(p *syncPlan, u *upstreamConfig, client *upstreamClient) *syncRun {
-	r := &syncRun{copySession: newCopySession(client, u), plan: p}
+	r := &syncRun{copySession: newCopySession(client, u), plan: p, isScheduled: p.hours.contains(time.Now())}
 	r.status = api.SyncStatus{Sync: p.Sync, Node: r.m.ID, Began: time.Now()}
-	r.abort, r.checkCurrent = r.cancelWith, r.stopIfChanged
+	r.abort, r.checkCurrent = r.abortIfSilent, r.stopIfChanged
 	return r
+}
+
+// abortIfSilent ends the run if err shows that the whole upstream is down. Errors for single images
+// do not, however many follow each other: every run would end there, before the later tags.
+func (r *syncRun) abortIfSilent(err error) {
+	if upstream.IsSilent(err) {
+		r.cancelWith(err)
+	}
 }
 
 // stop cancels the run without an outcome. why is only logged.
@@ -59,11 +75,15 @@ func (r *syncRun) cancelWith(cause error) {
 }
 
 // stopIfChanged stops the run and returns errSyncChanged if this replica knows that the sync was
-// removed or changed.
+// removed or changed, or that its upstream is no longer online.
 func (r *syncRun) stopIfChanged() error {
 	version := r.m.Catalog.SettingsVersion()
 	if version == r.checkedVersion.Load() {
 		return nil
+	}
+	if err := r.checkStillOnline(); err != nil {
+		r.stop(err)
+		return errSyncChanged
 	}
 	plans, err := r.m.syncPlans()
 	if err != nil {
@@ -110,7 +130,13 @@ func (r *syncRun) liveStatus() api.SyncStatus {
 func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	s := r.liveStatus()
 	s.State, s.Why, s.Ended, s.Succeeded = api.SyncCurrent, "", time.Now(), r.plan.last.Succeeded
-	s.Failures = s.Failures[:min(len(s.Failures), maxStoredFailures)]
+	failed := 0
+	s.Failures = slices.DeleteFunc(s.Failures, func(f api.SyncFailure) bool {
+		if !f.Skipped {
+			failed++
+		}
+		return !f.Skipped && failed > maxStoredFailures
+	})
 	switch {
 	case runErr != nil:
 		s.State, s.Why = api.SyncBehind, summarizeError(runErr)
@@ -118,6 +144,9 @@ func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 		s.State = api.SyncBehind
 	default:
 		s.Succeeded = s.Ended
+		if s.Tags == 0 {
+			s.Why = "no tag at the upstream matches"
+		}
 	}
 	r.statusMu.Lock()
 	defer r.statusMu.Unlock()
@@ -130,8 +159,14 @@ func (r *syncRun) recordFailure(repo, tag string, err error) {
 	defer r.statusMu.Unlock()
 	r.retrySoon = r.retrySoon || isUnavailable(err)
 	r.status.Failed++
-	if len(r.status.Failures) < maxLiveFailures {
-		r.status.Failures = append(r.status.Failures, api.SyncFailure{Repo: repo, Tag: tag, Why: summarizeError(err)})
+	failure := api.SyncFailure{Repo: repo, Tag: tag, Why: summarizeError(err)}
+	failure.Skipped = errors.Is(err, oci.ErrManifestInvalid) || errors.Is(err, oci.ErrManifestTooLarge)
+	if failure.Skipped {
+		r.status.Skipped++
+	}
+	// Each kind has its own limit, so that many old tags cannot hide a failure that has a remedy.
+	if failure.Skipped && r.status.Skipped <= maxListedSkipped || !failure.Skipped && r.status.Failed-r.status.Skipped <= maxLiveFailures {
+		r.status.Failures = append(r.status.Failures, failure)
 	}
 }
 
@@ -151,18 +186,75 @@ func (r *syncRun) execute(ctx context.Context) error {
 	}
 	r.updateStatus(func(s *api.SyncStatus) { s.Repositories = len(names) })
 	var workers sync.WaitGroup
+	unlisted := 0 // repositories in a row whose tags the upstream failed to list
 	for _, name := range names {
 		if ctx.Err() != nil {
 			break
 		}
-		c := newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, isRun: true, selectsTag: r.plan.matchesTag})
-		c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
-		if err := r.startRepository(ctx, c, &workers); err != nil && ctx.Err() == nil {
+		c := r.newRepoCopier(name)
+		err := r.startRepository(ctx, c, &workers)
+		if err != nil && ctx.Err() == nil {
 			r.recordFailure(c.repo, "", err)
+		}
+		if unlisted++; !isUnavailable(err) {
+			unlisted = 0
+		} else if unlisted >= maxUnansweredRequests {
+			cancel(err)
 		}
 	}
 	workers.Wait()
 	return context.Cause(ctx)
+}
+
+// repoCopier copies one repository in a run.
+type repoCopier struct {
+	*tagCopier
+	selected       map[string]bool // tags that are copied for their own sake; set before the first copy
+	hasMissingPart atomic.Bool     // the upstream lacked a manifest, so an index may be incomplete
+}
+
+func (r *syncRun) newRepoCopier(name string) *repoCopier {
+	c := &repoCopier{selected: map[string]bool{}}
+	isSelected := func(tag string) bool { return c.selected[tag] }
+	c.tagCopier = newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, isRun: true, selectsTag: isSelected})
+	c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
+	load := c.loadManifest
+	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		parsed, body, err := load(ctx, d)
+		if isManifestUnknown(err) {
+			c.hasMissingPart.Store(true)
+		}
+		return parsed, body, err
+	}
+	return c
+}
+
+// checkAllPlatforms returns an error if the index that was copied for tag names an image that the
+// upstream lacks, for a platform that the sync names. The tag serves the others, but the sync is not
+// current. A sync without platforms asks only for what the upstream has, so there the tag is counted.
+func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag string) error {
+	if !c.hasMissingPart.Load() || isAttachmentTag(tag) {
+		return nil
+	}
+	root, err := c.m.storedTagDigest(ctx, reference{c.repo, tag})
+	if err != nil || root == "" {
+		return err
+	}
+	for v, err := range oci.Walk(ctx, root, c.m.localLoader(c.repo), oci.WalkFilter{Platforms: c.rule.platforms, SkipAttestations: true}) {
+		if err != nil {
+			return err
+		}
+		if v.State == oci.VisitMissing && len(r.plan.platforms) == 0 {
+			r.m.Log.Info("the upstream lacks an image of an index", "repository", c.repo, "tag", tag, "digest", v.Digest)
+			r.updateStatus(func(s *api.SyncStatus) { s.Partial++ })
+			return nil
+		}
+		if v.State == oci.VisitMissing {
+			return oci.ErrManifestUnknown.Because("%s does not have the image for %s, which the index names; the others were copied",
+				c.u.Host, cmp.Or(oci.PlatformName(v.Platform), v.Digest.String()))
+		}
+	}
+	return nil
 }
 
 // listRepositories returns the upstream's names of the repositories that the sync selects. If the
@@ -171,12 +263,13 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 	if r.plan.isSingleRepo() {
 		return []string{r.u.RemoteName(r.plan.Repo)}, nil
 	}
+	set := r.m.upstreams.Current()
 	isSelected := func(name string) bool {
-		repo := r.u.LocalName(name)
-		u := r.m.upstreams.Current().Lookup(repo) // a name at the wildcard upstream may belong to another upstream here
-		return r.plan.repos.Match(oci.Components(repo)) && u != nil && u.Folder == r.u.Folder && u.Allows(name)
+		return r.plan.coversRepo(set, r.u.LocalName(name)) && r.u.Allows(name)
 	}
 	err = r.callUpstream(ctx, func() error {
+		shadowed := 0
+		defer r.updateStatus(func(s *api.SyncStatus) { s.Shadowed = shadowed })
 		names = nil
 		for name, err := range r.client.registry.Repositories(ctx) {
 			if err != nil {
@@ -184,6 +277,8 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 			}
 			if isSelected(name) {
 				names = append(names, name)
+			} else if repo := r.u.LocalName(name); set.Lookup(repo) == nil && r.u.Allows(name) && r.plan.repos.Match(oci.Components(repo)) {
+				shadowed++
 			}
 		}
 		return nil
@@ -216,7 +311,7 @@ func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(nam
 
 // startRepository starts the copies of a repository's tags in workers, followed by its pruning.
 // It keeps the registry's order of tags, which tends to put the newest ones together.
-func (r *syncRun) startRepository(ctx context.Context, c *tagCopier, workers *sync.WaitGroup) error {
+func (r *syncRun) startRepository(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
 	tags, err := c.listTags(ctx)
 	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.isSingleRepo() {
 		err = nil // some registries list repositories whose last tag was deleted
@@ -224,7 +319,10 @@ func (r *syncRun) startRepository(ctx context.Context, c *tagCopier, workers *sy
 	if err != nil {
 		return err
 	}
-	tags = slices.DeleteFunc(tags, func(tag string) bool { return !r.plan.matchesTag(tag) })
+	tags = r.plan.tags.selectTags(tags)
+	for _, tag := range tags {
+		c.selected[tag] = true
+	}
 	r.updateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
 	var copies sync.WaitGroup
 	for _, tag := range tags {
@@ -248,8 +346,11 @@ func (r *syncRun) startRepository(ctx context.Context, c *tagCopier, workers *sy
 }
 
 // copyAndCountTag copies one tag, and adds the result to the status.
-func (r *syncRun) copyAndCountTag(ctx context.Context, c *tagCopier, tag string) {
+func (r *syncRun) copyAndCountTag(ctx context.Context, c *repoCopier, tag string) {
 	moved, err := c.copyTag(ctx, tag)
+	if err == nil {
+		err = r.checkAllPlatforms(ctx, c, tag)
+	}
 	switch {
 	case ctx.Err() != nil:
 		return
@@ -270,7 +371,7 @@ func (r *syncRun) copyAndCountTag(ctx context.Context, c *tagCopier, tag string)
 // pruneRemovedTags counts the tags that the upstream no longer lists, and deletes them if the
 // sync has Prune set. Lists can be incomplete, so a HEAD request must confirm each removal. An
 // empty list is treated as an error of the registry, and deletes nothing.
-func (r *syncRun) pruneRemovedTags(ctx context.Context, c *tagCopier) error {
+func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 	for last, more := "", true; more && ctx.Err() == nil; {
 		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: metadataPageSize})
 		if errors.Is(err, oci.ErrNameUnknown) {

@@ -66,7 +66,7 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 	runs := m.syncs.snapshotRuns()
 	hasWork := len(runs) > 0
 	for _, p := range plans {
-		hasWork = hasWork || p.isDue()
+		hasWork = hasWork || p.isDue() && p.hours.contains(time.Now())
 	}
 	if err == nil && !hasWork {
 		return
@@ -92,7 +92,7 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 	}
 	for _, p := range plans {
 		u := m.syncUpstream(p)
-		if !p.isDue() || u == nil || !u.IsOnline() {
+		if !p.isDue() || !p.hours.contains(time.Now()) || u == nil || !u.IsOnline() {
 			continue
 		}
 		if isCoordinator, _ := m.isCoordinatorOf(ctx, u); isCoordinator {
@@ -113,7 +113,9 @@ func (m *Mirror) reasonToStopRun(ctx context.Context, r *syncRun, current *syncP
 	case current == nil || current.revision != r.plan.revision:
 		return errSyncChanged
 	case u == nil || u.Revision != r.u.Revision:
-		return errors.New("the upstream has changed")
+		return errUpstreamChanged
+	case r.isScheduled && !current.hours.contains(time.Now()):
+		return errors.New("its hours have ended")
 	}
 	if isCoordinator, isCertain := m.isCoordinatorOf(ctx, u); isCertain && !isCoordinator {
 		return errors.New("another node coordinates the upstream")
@@ -341,31 +343,22 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 		return status, err
 	}
 	for _, p := range plans {
-		s := p.last.SyncStatus
-		s.Sync, s.Next = p.Sync, p.nextRunTime()
+		now := time.Now()
+		s := p.storedStatus(now)
+		s.Next = p.hours.next(p.nextRunTime())
 		if live, isRunning := running[p.key]; isRunning {
-			live.Succeeded = s.Succeeded
+			live.Succeeded, live.Added, live.Overdue = s.Succeeded, s.Added, s.Overdue
 			s = live
+		} else if p.isDue() && !p.hours.contains(now) {
+			if s.Next = p.hours.next(now); s.State == api.SyncDue {
+				s.State, s.Why = api.SyncWaiting, "its hours are "+p.Hours+" UTC"
+			}
 		} else if p.isDue() {
 			s.State, s.Why = api.SyncDue, m.whySyncCannotStart(p)
 		}
 		status.Syncs = append(status.Syncs, s)
 	}
 	return status, nil
-}
-
-// LastSyncs returns the outcome of each sync's last run, from this node's replica.
-func (m *Mirror) LastSyncs() (all []api.SyncStatus) {
-	plans, err := m.syncPlans()
-	if err != nil {
-		return nil
-	}
-	for _, p := range plans {
-		s := p.last.SyncStatus
-		s.Sync = p.Sync
-		all = append(all, s)
-	}
-	return all
 }
 
 // whySyncCannotStart explains what blocks a sync that is due, or returns "" if nothing does.

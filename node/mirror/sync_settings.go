@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -57,8 +58,11 @@ func (k syncKind) Normalize(p *settings.Plan, s admin.Sync) (admin.Sync, error) 
 // Describe implements settings.Kind.
 func (syncKind) Describe(s admin.Sync) (id, line string) {
 	line = fmt.Sprintf("sync: %s, every %s", s.Repo, s.Every)
-	if len(s.Tags) > 0 {
-		line += ", tags [" + strings.Join(s.Tags, ", ") + "]"
+	if s.Hours != "" {
+		line += ", hours " + s.Hours
+	}
+	if tags := s.DescribeTags(); len(tags) > 0 {
+		line += ", tags [" + strings.Join(tags, ", ") + "]"
 	}
 	if len(s.Platforms) > 0 {
 		line += ", platforms [" + strings.Join(s.Platforms, ", ") + "]"
@@ -69,7 +73,7 @@ func (syncKind) Describe(s admin.Sync) (id, line string) {
 	return s.Repo, line
 }
 
-// Put implements settings.Kind. The sync starts after the commit.
+// Put implements settings.Kind. The sync starts after the commit, if its hours allow that.
 func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	set, err := k.m.upstreams.LoadFrom(p)
 	if err != nil {
@@ -79,9 +83,17 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if err != nil {
 		return err
 	}
+	if s.NeedsLevel7() {
+		if err := k.m.upstreams.CheckNewFields("tag filters, hours, and patterns that begin with a wildcard"); err != nil {
+			return err
+		}
+	}
 	u := plan.upstreamIn(set)
 	if u == nil {
 		return errNotUpstream(plan.folder)
+	}
+	if u.TakenOver {
+		return errTakenOver(u)
 	}
 	if plan.isSingleRepo() {
 		if err := oci.CheckName(s.Repo); err != nil {
@@ -94,13 +106,18 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if !u.IsOnline() {
 		p.Warnf("%s is not asked now: the sync begins once it is", u.Host)
 	}
+	record := syncRecord{Sync: s, Added: time.Now()}
+	if !plan.hours.contains(record.Added) {
+		p.Warnf("the sync runs from %s UTC; flotilla sync run starts it now", strings.Replace(s.Hours, "-", " to ", 1))
+		return k.m.syncTable().Put(p, plan.key, record)
+	}
 	p.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
 		if err := k.m.RunSync(ctx, s.Repo); err != nil {
 			k.m.Log.Info("a new sync begins later", "repositories", s.Repo, "error", err, "request", oci.RequestID(ctx))
 		}
 		return nil
 	})
-	return k.m.syncTable().Put(p, plan.key, s)
+	return k.m.syncTable().Put(p, plan.key, record)
 }
 
 // Delete implements settings.Kind; it uses only the Repo.
@@ -109,9 +126,14 @@ func (k syncKind) Delete(_ context.Context, p *settings.Plan, s admin.Sync) erro
 	if err != nil {
 		return err
 	}
+	return k.m.deleteSync(p, plan)
+}
+
+// deleteSync stages the removal of a sync and its outcome.
+func (m *Mirror) deleteSync(p *settings.Plan, plan *syncPlan) error {
 	// The outcome goes unconditionally: a run may store its first one at this moment.
 	p.Stage(settings.Change{Key: syncedPrefix + plan.key})
-	return k.m.syncTable().Delete(p, plan.key)
+	return m.syncTable().Delete(p, plan.key)
 }
 
 // findPlan returns the stored sync of a repository pattern, in any spelling, or ErrNotFound.
@@ -135,17 +157,32 @@ func (k syncKind) findPlan(from settings.Reader, pattern string) (*syncPlan, err
 
 // resolveSyncPattern returns a sync's repository pattern in the mesh's names.
 func resolveSyncPattern(set upstreams.Set, pattern string) (string, error) {
-	host, rest, _ := strings.Cut(pattern, "/")
+	host, rest, hasFolder := strings.Cut(pattern, "/")
+	named, wildcard := set.ByFolder(upstreams.FolderOf(host)), set.ByFolder(upstreams.Wildcard)
 	repo, isMirrored := set.Resolve("", pattern)
-	switch {
-	case rest == "":
+	switch spansHosts := strings.Contains(host, "*"); {
+	case spansHosts && wildcard == nil:
+		return "", oci.ErrUnsupported.Because("%.80q names no single upstream: begin with its host, such as docker.io, or first add the upstream '*'", pattern)
+	case spansHosts && wildcard.Adopted:
+		return "", errTakenOver(wildcard)
+	case spansHosts:
+		return pattern, nil
+	case named != nil && named.Adopted:
+		return "", errTakenOver(named)
+	case rest == "" && (hasFolder || named != nil || !isMirrored || host == wildcard.Host):
 		return "", oci.ErrUnsupported.Because("%.80q names no repositories of an upstream, such as docker.io/library/alpine or registry.example/**", pattern)
+	case rest == "**" && named == nil && wildcard != nil && !wildcard.Adopted && upstreams.FolderOf(host) == upstreams.FolderOf(wildcard.Host):
+		return "**", nil
 	case !isMirrored:
 		return "", errNotUpstream(host)
 	case rest == "**":
 		return upstreams.FolderOf(host) + "/**", nil
 	}
 	return repo, nil
+}
+
+func errTakenOver(u *upstreamConfig) error {
+	return oci.ErrUnsupported.Because("%s was taken over, so there is nothing to copy from: leave the sync out", u.Host)
 }
 
 func errNotUpstream(host string) error {

@@ -23,7 +23,6 @@ const (
 	syncedPrefix = "synced/"
 
 	maxSyncs            = 256
-	maxTagPatterns      = 100
 	maxPlatforms        = 20
 	defaultSyncInterval = 6 * time.Hour
 	minSyncInterval     = 5 * time.Minute
@@ -38,7 +37,16 @@ type syncPlan struct {
 	revision  uint64
 	repos     oci.Pattern
 	platforms []v1.Platform
+	tags      tagFilter
+	hours     dailyWindow
+	added     time.Time // see syncRecord
 	last      syncOutcome
+}
+
+// syncRecord is the stored form of a sync.
+type syncRecord struct {
+	api.Sync
+	Added time.Time `json:"added,omitzero"` // when it was added or last changed; zero if an older version stored it
 }
 
 // syncOutcome is the stored result of a sync's last run.
@@ -55,8 +63,8 @@ func syncKey(repo string) string {
 
 // syncTable stores the syncs, and outcomeTable the result of each sync's last run. Both use
 // syncKey as the ID.
-func (m *Mirror) syncTable() settings.Table[api.Sync] {
-	return settings.Table[api.Sync]{Prefix: syncPrefix, Noun: "syncs", Max: maxSyncs, Log: m.Log}
+func (m *Mirror) syncTable() settings.Table[syncRecord] {
+	return settings.Table[syncRecord]{Prefix: syncPrefix, Noun: "syncs", Max: maxSyncs, Log: m.Log}
 }
 
 // outcomeTable has no log: a sync whose outcome cannot be read simply runs again. It has room for
@@ -80,10 +88,10 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 	for _, row := range rows {
 		outcomes[row.ID] = row.Value
 	}
-	plans, err := settings.Compile(m.syncTable(), from, func(row settings.Row[api.Sync]) (*syncPlan, error) {
-		p, err := compileSync(row.Value)
+	plans, err := settings.Compile(m.syncTable(), from, func(row settings.Row[syncRecord]) (*syncPlan, error) {
+		p, err := compileSync(row.Value.Sync)
 		if err == nil {
-			p.revision, p.last = row.Revision, outcomes[p.key]
+			p.revision, p.added, p.last = row.Revision, row.Value.Added, outcomes[p.key]
 		}
 		return p, err
 	})
@@ -99,21 +107,16 @@ func compileSync(s api.Sync) (*syncPlan, error) {
 		return nil, bad("a sync runs every %s at most, and once a year at least; clients get new images at once all the same", minSyncInterval)
 	}
 	p := &syncPlan{Sync: s, key: syncKey(s.Repo)}
-	folder, _, _ := strings.Cut(s.Repo, "/")
-	if p.folder = folder; strings.Contains(folder, "*") {
-		return nil, bad("%.80q names no single upstream: begin with its host, such as docker.io", s.Repo)
-	}
+	p.folder, _, _ = strings.Cut(s.Repo, "/")
 	var err error
 	if p.repos, err = oci.ParsePattern(s.Repo); err != nil {
 		return nil, bad("repositories %.80q: %v", s.Repo, err)
 	}
-	if len(s.Tags) > maxTagPatterns {
-		return nil, bad("more than %d patterns of tags", maxTagPatterns)
+	if p.tags, err = compileTagFilter(s); err != nil {
+		return nil, err
 	}
-	for _, tag := range s.Tags {
-		if err := oci.CheckTagPattern(tag); err != nil {
-			return nil, bad("tag %.80q: %v", tag, err)
-		}
+	if p.hours, err = parseDailyWindow(s.Hours); err != nil {
+		return nil, err
 	}
 	if len(s.Platforms) > maxPlatforms {
 		return nil, bad("more than %d platforms", maxPlatforms)
@@ -137,17 +140,28 @@ func (m *Mirror) syncUpstream(p *syncPlan) *upstreamConfig {
 }
 
 func (p *syncPlan) upstreamIn(set upstreams.Set) *upstreamConfig {
-	if p.isSingleRepo() {
-		return set.Lookup(p.Repo)
-	}
-	return cmp.Or(set.ByFolder(p.folder), set.ByFolder(upstreams.Wildcard))
+	return upstreamOfPattern(set, p.Repo)
 }
 
-// matchesTag reports whether the sync's tag patterns select tag. Signatures are copied with their
-// images, whatever their tags.
-func (p *syncPlan) matchesTag(tag string) bool {
-	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
+// upstreamOfPattern returns the upstream of the repositories that a pattern selects, or nil.
+func upstreamOfPattern(set upstreams.Set, pattern string) *upstreamConfig {
+	if !strings.Contains(pattern, "*") {
+		return set.Lookup(pattern)
+	}
+	folder, _, _ := strings.Cut(pattern, "/")
+	return cmp.Or(set.ByFolder(folder), set.ByFolder(upstreams.Wildcard))
 }
+
+// coversRepo reports whether the sync selects a repository of the mesh. A pattern for the wildcard
+// upstream may also match repositories of other upstreams and of the mesh itself.
+func (p *syncPlan) coversRepo(set upstreams.Set, repo string) bool {
+	u := set.Lookup(repo)
+	return u != nil && u == p.upstreamIn(set) && p.repos.Match(oci.Components(repo))
+}
+
+// matchesTag reports whether the sync may select tag. Signatures are copied with their images,
+// whatever their tags.
+func (p *syncPlan) matchesTag(tag string) bool { return p.tags.matches(tag) }
 
 // Syncs implements api.Syncer.
 func (m *Mirror) Syncs(ctx context.Context) ([]api.Sync, error) {

@@ -160,11 +160,11 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	return rule, nil
 }
 
-// syncsOfRepo returns the syncs whose repository pattern matches repo.
+// syncsOfRepo returns the syncs that select repo.
 func (m *Mirror) syncsOfRepo(repo string) ([]*syncPlan, error) {
 	plans, err := m.syncPlans()
-	name := oci.Components(repo)
-	return slices.DeleteFunc(slices.Clone(plans), func(p *syncPlan) bool { return !p.repos.Match(name) }), err
+	set := m.upstreams.Current()
+	return slices.DeleteFunc(slices.Clone(plans), func(p *syncPlan) bool { return !p.coversRepo(set, repo) }), err
 }
 
 // copiesTag reports whether the sync may copy a tag: for its own sake, or as an attachment.

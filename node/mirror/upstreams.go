@@ -111,7 +111,7 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 	for i := range statuses {
 		s := &statuses[i]
 		u := set.ByFolder(upstreams.FolderOf(s.Host))
-		s.NeedsLogin = m.upstreams.Health(u).NeedsLogin
+		s.Adopting, s.NeedsLogin = u.IsAdopting(), m.upstreams.Health(u).NeedsLogin
 		if known, ok := errors.AsType[*oci.Error](m.upstreams.CheckSecrets(u)); ok {
 			s.PasswordUnreadable, s.Reachable, s.Answer = true, false, known.Message
 		}

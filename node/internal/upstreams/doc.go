@@ -5,6 +5,7 @@
 //	store.go     reading, adding and removing upstreams, as a settings.Kind
 //	validate.go  the checks of an upstream's settings
 //	wildcard.go  the upstream "*", which serves every name that nothing else claims
+//	takeover.go  taking a registry over, its old names, and setting it offline
 //	password.go  passwords, which are stored encrypted with the mesh's secret
 //	prefix.go    the path below which a registry has the repositories
 //	health.go    what the settings alone show to be wrong, for the status and the metrics

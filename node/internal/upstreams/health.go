@@ -60,12 +60,15 @@ func (u *Upstream) overlaps(pattern string) bool {
 	return oci.MatchTag(parts[0], u.Folder) && (len(parts) >= minParts || slices.Contains(parts, "**"))
 }
 
-// Warnings returns a line for each problem in the Health of an upstream.
+// Warnings returns a line for each problem in the Health of an upstream, and for each unfinished take-over.
 func (s *Store) Warnings() (lines []string) {
 	for _, u := range s.Current().byFolder {
 		h := s.Health(u)
 		if unreadable, ok := errors.AsType[*oci.Error](h.SecretError); ok {
 			lines = append(lines, unreadable.Message)
+		}
+		if u.IsAdopting() {
+			lines = append(lines, "the take-over of "+u.Host+" is not finished: some of its layers may have only one copy; start the members that are down")
 		}
 		if h.IsLoginUnexpected {
 			lines = append(lines, fmt.Sprintf("clients without a login cannot pull images of %s, and bypass the mesh or fail: add %q to anonymous.pull in the access policy, "+

@@ -29,6 +29,8 @@ type record struct {
 	admin.Upstream
 	Sealed  []byte `json:"sealed,omitempty"`  // the encrypted password
 	Removed bool   `json:"removed,omitempty"` // mirroring has stopped, and stored images are still served
+	Pending bool   `json:"pending,omitempty"` // the first of the two commits of a new wildcard upstream
+	Adopted bool   `json:"adopted,omitempty"` // the take-over is finished: its repositories are the mesh's own
 	exceptions
 
 	SealedKey []byte `json:"sealedKey,omitempty"` // the encrypted key of the client certificate
@@ -96,7 +98,8 @@ func FolderOf(host string) string {
 
 // Set is an immutable snapshot of all upstreams, including removed ones whose images remain.
 type Set struct {
-	byFolder map[string]*Upstream
+	byFolder  map[string]*Upstream
+	takenOver map[string]*Upstream // by the folder of the real host, also for the wildcard upstream
 }
 
 // All returns the upstreams in no particular order.
@@ -110,6 +113,8 @@ func (s Set) Lookup(repo string) *Upstream {
 	folder, _, hasFolder := strings.Cut(repo, "/")
 	named, wildcard := s.byFolder[folder], s.byFolder[Wildcard]
 	switch isCovered := wildcard.covers(repo); {
+	case hasFolder && named != nil && named.Adopted:
+		return nil
 	case hasFolder && named != nil && !(named.Removed && isCovered):
 		return named
 	case isCovered:
@@ -124,7 +129,7 @@ func (s Set) Locate(repo string) (u *Upstream, name string, err error) {
 	if u = s.Lookup(repo); u == nil {
 		return nil, "", oci.ErrNameUnknown
 	}
-	if name = u.RemoteName(repo); !u.Allows(name) {
+	if name = u.RemoteName(repo); !u.TakenOver && !u.Allows(name) {
 		return nil, "", oci.ErrDenied.Because("the settings of the upstream %s do not let it mirror %s", u.Host, name)
 	}
 	return u, name, nil
@@ -161,10 +166,10 @@ func (s Set) CheckPush(repo string, allowsSparse func() bool) error {
 	switch {
 	case u == nil:
 		return nil
-	case u.Folder == Wildcard:
-		return oci.ErrDenied.Because("%s is mirrored from %s: push it there, or to a name that the upstream for all names leaves out", repo, u.Host)
-	case u.Offline && !allowsSparse():
+	case u.Offline && !u.Pending && !allowsSparse():
 		return nil
+	case u.Folder == Wildcard:
+		return oci.ErrDenied.Because("%s is mirrored from %s: push it there, or to a name that the upstream for all names leaves out; a site that is cut off accepts it after flotilla upstream offline '*'", repo, u.Host)
 	case u.Offline:
 		return oci.ErrDenied.Because("%s is mirrored, and this mesh allows sparse images: push to a name of your own", u.Host)
 	}

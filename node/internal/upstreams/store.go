@@ -79,9 +79,12 @@ func (s *Store) Current() Set {
 // LoadFrom returns the upstreams that a reader has, such as a plan with its staged changes.
 func (s *Store) LoadFrom(from settings.Reader) (Set, error) {
 	all, err := settings.Compile(s.table, from, compileUpstream)
-	set := Set{byFolder: map[string]*Upstream{}}
+	set := Set{byFolder: map[string]*Upstream{}, takenOver: map[string]*Upstream{}}
 	for _, u := range all {
 		set.byFolder[u.Folder] = u
+		if u.TakenOver { // "*" sorts first, so a named upstream with the same host wins
+			set.takenOver[FolderOf(u.Host)] = u
+		}
 	}
 	return set, err
 }
@@ -130,6 +133,9 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 	}
 	folder := FolderOf(spec.Host)
 	old := set.byFolder[folder]
+	if spec.TakenOver || old != nil && old.TakenOver {
+		return s.putTakenOver(ctx, p, set, spec)
+	}
 	if old == nil && folder != Wildcard {
 		if repo, err := s.findRepositoryIn(ctx, folder, set); err != nil {
 			return err
@@ -171,6 +177,9 @@ func (s *Store) Delete(ctx context.Context, p *settings.Plan, spec admin.Upstrea
 		return err
 	}
 	folder := FolderOf(spec.Host)
+	if u := set.byFolder[folder]; u != nil && u.Adopted {
+		return s.deleteTakenOver(p, u)
+	}
 	if folder == Wildcard {
 		return s.deleteWildcard(ctx, p, set)
 	}

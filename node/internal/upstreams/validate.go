@@ -25,6 +25,9 @@ var helperPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 // Normalize returns the settings in the form in which they are stored, or ErrUnsupported.
 func Normalize(u admin.Upstream) (admin.Upstream, error) {
+	if u.TakenOver {
+		u = withoutConnection(u)
+	}
 	u.Host = strings.ToLower(u.Host)
 	if FolderOf(u.Host) == dockerHub {
 		u.Host = dockerHub

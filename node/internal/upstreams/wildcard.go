@@ -33,7 +33,7 @@ type exceptions struct {
 
 // covers reports whether the wildcard upstream u, which may be nil, serves a repository.
 func (u *Upstream) covers(repo string) bool {
-	if u == nil {
+	if u == nil || u.Adopted {
 		return false
 	}
 	if _, isLeft := slices.BinarySearch(u.Left, repo); isLeft {
@@ -90,7 +90,7 @@ func (s *Store) findExceptions(ctx context.Context, current Set, next record) (f
 // putWildcard stages a new or changed wildcard upstream with its exceptions: the mesh's own
 // repositories, which it must not hide.
 //
-// A new one takes two commits. The first stores it offline, so that all nodes refuse pushes to
+// A new one takes two commits. The first stores it as pending, so that all nodes refuse pushes to
 // mirrored names. The second adds the repositories that were created meanwhile to the exceptions,
 // and brings it online.
 func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, next record) error {
@@ -108,9 +108,9 @@ func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, 
 		result.Merge(second)
 		return err
 	})
-	offline := next
-	offline.Offline = true
-	return stage(ctx, p, offline)
+	pending := next
+	pending.Offline, pending.Pending = true, true
+	return stage(ctx, p, pending)
 }
 
 // deleteWildcard stages the removal of the wildcard upstream. Its images stay, and are served.

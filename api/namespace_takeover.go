@@ -1,0 +1,74 @@
+package api
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// A registry that the mesh has taken over keeps its names. Clients name it in the Host header after a
+// change of DNS, or as they name an upstream. Each spelling is mapped to the one repository before
+// access is checked, so the policy, the history and the audit log know only that name.
+
+// takenOverNames is an optional interface of Mirror.
+type takenOverNames interface {
+	// TakenOverName returns the local name of the repository name of the registry host, if that
+	// registry was taken over. The name may begin with the host, and must if host is empty.
+	TakenOverName(host, name string) (repo string, ok bool)
+}
+
+func (s *server) takenOverName(host, name string) (repo string, ok bool) {
+	if names, ok := s.Mirror.(takenOverNames); ok {
+		return names.TakenOverName(host, name)
+	}
+	return "", false
+}
+
+// takenOverHost returns the registry that r is addressed to, if that was taken over, and otherwise "".
+// The ns parameter wins over the Host header, which counts only in the registry API: the admin API
+// and the web pages show and take local names.
+func (s *server) takenOverHost(r *http.Request) string {
+	host := namespaceParam(r)
+	if host == "" && strings.HasPrefix(r.URL.Path, "/v2/") {
+		host = r.Host
+	}
+	if _, ok := s.takenOverName(host, ""); !ok {
+		return ""
+	}
+	return host
+}
+
+// resolveTakenOver returns the local name of a repository that r names, in its path or as the source
+// of a mount, if it belongs to a registry that was taken over.
+func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok bool) {
+	host := s.takenOverHost(r)
+	if host == "" && namespaceParam(r) != "" {
+		return "", false
+	}
+	return s.takenOverName(host, name)
+}
+
+// takenOverPrefix returns what the local names begin with of the registry that r is addressed to. It
+// is empty unless that was taken over. Lists show names without it.
+func (s *server) takenOverPrefix(r *http.Request) string {
+	prefix, _ := s.takenOverName(s.takenOverHost(r), "")
+	return prefix
+}
+
+// keepNamespace adds r's ns parameter to a path with a local name, if the Host header alone would
+// lead to another repository.
+func (s *server) keepNamespace(r *http.Request, path string) string {
+	if registry := namespaceParam(r); registry != "" {
+		if _, ok := s.takenOverName(r.Host, ""); ok {
+			return path + "?ns=" + url.QueryEscape(registry)
+		}
+	}
+	return path
+}
+
+func namespaceParam(r *http.Request) string {
+	if r.URL.RawQuery == "" {
+		return ""
+	}
+	return r.URL.Query().Get("ns")
+}

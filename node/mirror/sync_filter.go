@@ -1,0 +1,114 @@
+package mirror
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/Masterminds/semver/v3"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	maxTagPatterns = 100 // of Tags, and of ExcludeTags
+	maxRangeLength = 256 // bytes
+)
+
+// tagFilter selects the tags that a sync copies for their own sake.
+type tagFilter struct {
+	include, exclude []string            // patterns; an empty include matches all tags
+	versions         *semver.Constraints // nil if tags need not be versions
+	newest           int                 // versions to select in each repository; 0 for all
+}
+
+func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
+	invalid := oci.ErrUnsupported.Because
+	f = tagFilter{include: s.Tags, exclude: s.ExcludeTags, newest: s.Newest}
+	switch {
+	case len(s.Tags) > maxTagPatterns || len(s.ExcludeTags) > maxTagPatterns:
+		return f, invalid("more than %d patterns of tags", maxTagPatterns)
+	case s.Newest < 0:
+		return f, invalid("newest is %d, but must not be negative", s.Newest)
+	case len(s.Semver) > maxRangeLength:
+		return f, invalid("the range of versions is longer than %d bytes", maxRangeLength)
+	}
+	for _, tag := range slices.Concat(s.Tags, s.ExcludeTags) {
+		if err := oci.CheckTagPattern(tag); err != nil {
+			return f, invalid("tag %.80q: %v", tag, err)
+		}
+	}
+	if s.Semver == "" && s.Newest == 0 {
+		return f, nil
+	}
+	if f.versions, err = semver.NewConstraint(cmp.Or(s.Semver, "*")); err != nil {
+		return f, invalid("%.80q is no range of versions, such as '>=1.25, <2' or '1.x'", s.Semver)
+	}
+	return f, nil
+}
+
+// matches reports whether the filter may select tag. Only selectTags applies the rules that depend
+// on the repository's other tags.
+func (f tagFilter) matches(tag string) bool {
+	fits := func(pattern string) bool { return oci.MatchTag(pattern, tag) }
+	if slices.ContainsFunc(f.exclude, fits) || len(f.include) > 0 && !slices.ContainsFunc(f.include, fits) {
+		return false
+	}
+	if !f.mustBeVersion(tag) {
+		return true
+	}
+	version := f.parseVersion(tag)
+	return version != nil && f.versions.Check(version)
+}
+
+// mustBeVersion reports whether the rules for versions apply to tag. They do not if a pattern is
+// the tag itself, so that latest can be copied beside a range.
+func (f tagFilter) mustBeVersion(tag string) bool {
+	return f.versions != nil && !slices.Contains(f.include, tag)
+}
+
+// parseVersion returns the version in tag, or nil. A suffix makes it a pre-release, unless a pattern
+// such as *-alpine asks for that suffix.
+func (f tagFilter) parseVersion(tag string) *semver.Version {
+	text := tag
+	for _, pattern := range f.include {
+		_, rest, _ := strings.Cut(pattern, "*-")
+		if variant, _, _ := strings.Cut(rest, "*"); variant != "" && oci.MatchTag(pattern, tag) {
+			text, _, _ = strings.Cut(text, "-"+variant)
+		}
+	}
+	version, err := semver.NewVersion(text)
+	if err != nil {
+		return nil
+	}
+	return version
+}
+
+// selectTags returns the tags of one repository that the sync copies, in their order.
+func (f tagFilter) selectTags(tags []string) []string {
+	selected := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !f.matches(tag) })
+	if f.versions == nil {
+		return selected
+	}
+	// Beside versions with dots, a bare number is a date, a build or a commit, and would outrank them all.
+	isDotted := func(tag string) bool {
+		version := f.parseVersion(tag)
+		return version != nil && strings.Contains(strings.SplitN(version.Original(), "-", 2)[0], ".")
+	}
+	if slices.ContainsFunc(tags, isDotted) {
+		selected = slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && !isDotted(tag) })
+	}
+	var versions []*semver.Version
+	for _, tag := range selected {
+		if f.mustBeVersion(tag) {
+			versions = append(versions, f.parseVersion(tag))
+		}
+	}
+	slices.SortFunc(versions, (*semver.Version).Compare)
+	if versions = slices.CompactFunc(versions, (*semver.Version).Equal); f.newest == 0 || len(versions) <= f.newest {
+		return selected
+	}
+	oldest := versions[len(versions)-f.newest]
+	return slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && f.parseVersion(tag).LessThan(oldest) })
+}

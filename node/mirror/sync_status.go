@@ -1,0 +1,68 @@
+package mirror
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// overdueDelay is how long a sync may be due or running before it is reported. A sync that cannot
+// start, or that waits for ever, leaves no outcome, so only the time shows that it is behind.
+const overdueDelay = time.Hour
+
+// isOverdue reports whether the run that is due should have ended by now.
+func (p *syncPlan) isOverdue(now time.Time) bool {
+	due := p.nextRunTime()
+	if p.last.Of != p.revision && p.added.Sub(now) <= maxClockSkew {
+		due = p.added // zero if an older version stored the sync: unknown is not ok
+	}
+	return now.After(p.hours.next(due).Add(overdueDelay))
+}
+
+// storedStatus returns what the settings alone tell of the sync, with the counters of its last run.
+func (p *syncPlan) storedStatus(now time.Time) admin.SyncStatus {
+	s := p.last.SyncStatus
+	s.Sync, s.Added, s.Overdue = p.Sync, p.added, p.isOverdue(now)
+	if p.last.Of != p.revision {
+		s.State = admin.SyncDue
+	}
+	return s
+}
+
+// LastSyncs returns the outcome of each sync's last run, from this node's replica.
+func (m *Mirror) LastSyncs() (all []admin.SyncStatus) {
+	plans, err := m.syncPlans()
+	if err != nil {
+		return nil
+	}
+	for _, p := range plans {
+		all = append(all, p.storedStatus(time.Now()))
+	}
+	return all
+}
+
+// SyncWarnings returns the lines of the status about syncs. Every account may read them, so they
+// name no repository.
+func (m *Mirror) SyncWarnings() []string {
+	if _, err := m.syncPlans(); err != nil {
+		return []string{"it is unknown whether the syncs are current, because their settings cannot be read"}
+	}
+	return describeSyncsBehind(m.LastSyncs())
+}
+
+func describeSyncsBehind(all []admin.SyncStatus) []string {
+	behind := 0
+	for _, s := range all {
+		if s.IsBehind() {
+			behind++
+		}
+	}
+	switch behind {
+	case 0:
+		return nil
+	case 1:
+		return []string{"1 sync is behind; see flotilla sync status"}
+	}
+	return []string{fmt.Sprintf("%d syncs are behind; see flotilla sync status", behind)}
+}

@@ -1,0 +1,247 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// adoptionWait is how long the request for a take-over waits for the adoption of the repositories.
+const adoptionWait = 10 * time.Second
+
+// TakenOverName returns the mesh's name for a repository of a registry that was taken over; see
+// upstreams.Set.TakenOverName.
+func (m *Mirror) TakenOverName(host, name string) (repo string, ok bool) {
+	return m.upstreams.Current().TakenOverName(host, name)
+}
+
+// SetUpstreamOffline implements api.UpstreamSwitch.
+func (m *Mirror) SetUpstreamOffline(ctx context.Context, actor, host string, isOffline bool) (admin.UpstreamChange, error) {
+	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error { return m.upstreams.SetOffline(p, host, isOffline) })
+	return admin.UpstreamChange(result), err
+}
+
+// UndoTakeOver implements api.UpstreamSwitch.
+func (m *Mirror) UndoTakeOver(ctx context.Context, actor, host string) (admin.UpstreamChange, error) {
+	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error { return m.upstreams.UndoTakeOver(p, host) })
+	return admin.UpstreamChange(result), err
+}
+
+// TakeOver implements api.UpstreamSwitch.
+func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool) (admin.UpstreamChange, error) {
+	running := m.collectRunStatuses(ctx)
+	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error {
+		u, err := m.upstreams.Find(p, host)
+		if err != nil {
+			return err
+		}
+		plans, err := m.deleteSyncsOf(p, u)
+		if err != nil {
+			return err
+		}
+		if err := checkCopied(u, plans, running); err != nil && !isForced {
+			return err
+		}
+		for _, plan := range plans {
+			if began := plan.last.Began; !began.IsZero() {
+				p.Warnf("the sync %s was removed; what was pushed to %s after %s may be missing", plan.Repo, u.Host, began.UTC().Format(time.RFC3339))
+			}
+		}
+		return m.upstreams.TakeOver(ctx, p, host)
+	})
+	if err == nil {
+		result.Warnings = append(result.Warnings, m.awaitAdoption(ctx, host)...)
+	}
+	return admin.UpstreamChange(result), err
+}
+
+// checkCopied returns ErrConflict unless the syncs of u show that the mesh has its images. An
+// upstream that is not online needs no sync, because the mesh already works without it.
+func checkCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.SyncStatus) error {
+	if len(plans) == 0 && u.IsOnline() {
+		return oci.ErrConflict.Because("no sync has copied the images of %s: run flotilla sync add --all, or use --force to keep only what the mesh has", u.Host)
+	}
+	for _, p := range plans {
+		// A run stores its outcome before it leaves the running ones.
+		if live, isRunning := running[p.key]; isRunning && !live.Began.Equal(p.last.Began) {
+			return oci.ErrConflict.Because("the sync %s is running: wait until flotilla sync status says current", p.Repo)
+		}
+		if p.last.Of != p.revision || p.last.State != admin.SyncCurrent {
+			return oci.ErrConflict.Because("the sync %s has not copied everything: see flotilla sync status, or use --force to give up the rest", p.Repo)
+		}
+		if p.last.Shadowed > 0 {
+			return oci.ErrConflict.Because("the sync %s left out repositories whose names the mesh already uses: copy them by hand, then use --force", p.Repo)
+		}
+	}
+	return nil
+}
+
+// deleteSyncsOf stages the removal of the syncs of u, and returns them.
+func (m *Mirror) deleteSyncsOf(p *settings.Plan, u *upstreamConfig) (deleted []*syncPlan, err error) {
+	set, err := m.upstreams.LoadFrom(p)
+	if err != nil {
+		return nil, err
+	}
+	plans, err := m.loadSyncPlans(p)
+	if err != nil {
+		return nil, err
+	}
+	for _, plan := range plans {
+		if owner := plan.upstreamIn(set); owner != nil && owner.Folder == u.Folder {
+			if err := m.deleteSync(p, plan); err != nil {
+				return nil, err
+			}
+			deleted = append(deleted, plan)
+		}
+	}
+	return deleted, nil
+}
+
+// awaitAdoption starts the adoption of the repositories of host, waits for a while, and returns notes
+// for the operator.
+func (m *Mirror) awaitAdoption(ctx context.Context, host string) (notes []string) {
+	ctx, cancel := context.WithTimeout(ctx, adoptionWait)
+	defer cancel()
+	u, err := m.upstreams.Find(m.settings, host)
+	if err != nil || !u.IsAdopting() {
+		return nil
+	}
+	done := make(chan []string, 1)
+	m.goBackground(ctx, func(ctx context.Context) { done <- m.adoptAndReport(ctx, u) })
+	select {
+	case notes = <-done:
+		return notes
+	case <-ctx.Done():
+		return []string{"clients can pull and push now; cached layers still get their copies, and flotilla upstream list shows when that is done"}
+	}
+}
+
+// FinishTakeOvers adopts the repositories of the registries that were taken over, if this is the
+// first member that is up. Call it periodically: it continues after a restart or a failure, and
+// after a take-over by the configuration document.
+func (m *Mirror) FinishTakeOvers(ctx context.Context) {
+	for _, u := range m.upstreams.Current().All() {
+		if !u.IsAdopting() {
+			continue
+		}
+		nodes := m.Ring().Nodes()
+		if i := slices.IndexFunc(nodes, func(n ring.Node) bool { return !n.Down }); i >= 0 && nodes[i].ID == m.ID {
+			m.adoptAndReport(ctx, u)
+		}
+	}
+}
+
+// adoptAndReport calls adoptRepositories, logs its result, and returns it as notes for the operator.
+func (m *Mirror) adoptAndReport(ctx context.Context, u *upstreamConfig) (notes []string) {
+	incomplete, err := m.adoptRepositories(ctx, u)
+	if err != nil {
+		m.Log.Warn("a take-over is not finished, and is retried", "upstream", u.Host, "error", err)
+		return []string{"clients can pull and push now, but not all cached layers have their copies yet; the mesh retries: " + summarizeError(err)}
+	}
+	m.Log.Info("a take-over is finished", "upstream", u.Host, "incomplete", incomplete)
+	if incomplete > 0 {
+		return []string{fmt.Sprintf("the mesh lacks layers or platforms of %d tagged images, which its log names; push them again", incomplete)}
+	}
+	return nil
+}
+
+// adoptRepositories makes the repositories of u the mesh's own. Such a repository serves only the
+// blobs that it links, so the cached ones are linked first. Nodes may do this at the same time. It
+// returns the number of tagged images of which parts are missing.
+func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (incomplete int, err error) {
+	if err := m.Catalog.Sync(ctx); err != nil {
+		return 0, err
+	}
+	set := m.upstreams.Current() // before Images, whose lock a read of the settings would wait for
+	isOwned := func(repo string) bool {
+		owner := set.Lookup(repo)
+		return owner != nil && owner.Folder == u.Folder
+	}
+	images := map[string][]storedImage{}
+	err = m.Catalog.Images(ctx, isOwned, func(repo string, d digest.Digest, tags []string) bool {
+		images[repo] = append(images[repo], storedImage{d, len(tags) > 0})
+		return true
+	})
+	if err != nil {
+		return 0, err
+	}
+	var failure error
+	for repo := range images {
+		n, err := m.adoptRepository(ctx, u, repo, images[repo])
+		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
+			return incomplete, nil // another node was faster
+		}
+		if incomplete += n; err != nil {
+			failure = fmt.Errorf("%s: %w", repo, err) // one lost holder must not keep the others from their copies
+		}
+	}
+	if failure != nil {
+		return incomplete, failure
+	}
+	_, err = settings.Update(ctx, m.settings, "", func(p *settings.Plan) error {
+		if _, err := m.deleteSyncsOf(p, u); err != nil {
+			return err
+		}
+		return m.upstreams.MarkAdopted(p, u)
+	})
+	return incomplete, err
+}
+
+// storedImage is a manifest in a repository of the mesh.
+type storedImage struct {
+	digest   digest.Digest
+	isTagged bool
+}
+
+// adoptRepository permanently links each blob of the images, if the mesh has it and repo may use it.
+func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo string, images []storedImage) (incomplete int, err error) {
+	isAbsent := map[digest.Digest]bool{}
+	for _, image := range images {
+		isComplete := true
+		for v, err := range oci.Walk(ctx, image.digest, m.localLoader(repo), oci.WalkFilter{}) {
+			if err != nil && !isManifestUnknown(err) && !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrUnsupported) {
+				return incomplete, err
+			}
+			for _, b := range slices.Concat(v.Blobs, v.Manifest.Optional) {
+				if isAbsent[b.Digest] {
+					continue
+				}
+				if err := m.adoptBlob(ctx, u, repo, b); errors.Is(err, oci.ErrBlobUnknown) {
+					isAbsent[b.Digest] = true
+				} else if err != nil {
+					return incomplete, err
+				}
+			}
+			isComplete = isComplete && v.State == oci.VisitLoaded && !slices.ContainsFunc(v.Blobs, func(b oci.Descriptor) bool { return isAbsent[b.Digest] })
+		}
+		if !isComplete && image.isTagged {
+			incomplete++
+			m.Log.Warn("the mesh lacks parts of an image of a registry that it has taken over", "repository", repo, "digest", image.digest)
+		}
+	}
+	return incomplete, nil
+}
+
+// adoptBlob gives a cached blob the copies and the link of a pushed one. It returns ErrBlobUnknown if
+// no member has it, or if it belongs to a restricted repository and the upstream never sent it.
+func (m *Mirror) adoptBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
+	if m.isLinked(repo, b, true) {
+		return nil
+	}
+	return m.linkBlob(ctx, repo, b, true, func() error {
+		request := fetchRequest{Repo: repo, Name: u.RemoteName(repo), Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
+		if err := m.authorizeBlob(ctx, u, request, true); err != nil {
+			return err
+		}
+		return m.blobs.Adopt(ctx, b.Digest)
+	})
+}
