@@ -141,10 +141,18 @@ func TestAccessOutlastsOutages(t *testing.T) {
 		})
 	}
 	setPassword(password)
-	for _, pull := range []func() error{pullPublic, pullPrivate} {
-		if err := pull(); err != nil {
-			t.Fatal(err)
-		}
+	if err := pullPublic(); err != nil {
+		t.Fatal(err)
+	}
+	// This comes before any pull of the private image, whose access check runs in the background and
+	// would rightly record the 401.
+	s.Break(registrytest.Fault{Status: http.StatusUnauthorized, On: []string{"manifests", "blobs"}})
+	outlast("a deleted public repository", pullPublic)
+	c.noted(0, "refuses the mesh's account", false)
+
+	s.Break(registrytest.Fault{})
+	if err := pullPrivate(); err != nil {
+		t.Fatal(err)
 	}
 	c.await("the record of the private repository", func() error {
 		if rows, err := c.nodes[0].catalog.Settings("upstream-private/"); len(rows) != 1 {
@@ -155,8 +163,6 @@ func TestAccessOutlastsOutages(t *testing.T) {
 
 	s.Break(registrytest.Fault{Status: http.StatusForbidden, WebPage: true})
 	outlast("behind a firewall", pullPrivate)
-	s.Break(registrytest.Fault{Status: http.StatusUnauthorized, On: []string{"manifests", "blobs"}})
-	outlast("a deleted public repository", pullPublic)
 	c.noted(0, "refuses the mesh's account", false)
 
 	s.Break(registrytest.Fault{})
