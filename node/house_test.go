@@ -42,7 +42,7 @@ var (
 		"cmd/flotilla/progress":               {},
 
 		"cmd/balancer":     {},
-		"cmd/faults":       {"cmd/faults/check", "cmd/faults/rig", "mesh/upstream/registrytest", "node"},
+		"cmd/faults":       {"api/admin", "cmd/faults/check", "cmd/faults/rig", "mesh/upstream/registrytest", "node"},
 		"cmd/faults/check": {},
 		"cmd/faults/leap":  {"cmd/faults/rig"},
 		"cmd/faults/rig":   {},

@@ -78,7 +78,7 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 	c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: "nothing"})
 	c.await("the warnings on the first page", func() error {
 		page := string(c.do(0, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body)
-		for _, want := range []string{"1 pin is incomplete", "has expired or is wrong", "certificate for docker.io expires"} {
+		for _, want := range []string{"1 pin is incomplete", "1 sync is behind", "has expired or is wrong", "certificate for docker.io expires"} {
 			if !strings.Contains(page, want) {
 				return fmt.Errorf("it lacks %q", want)
 			}

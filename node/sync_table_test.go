@@ -220,7 +220,8 @@ func TestSyncMany(t *testing.T) {
 		t.Errorf("status %+v", got)
 	}
 	once(t, s)
-	if n := s.Counts(); n.AtOnce > 4 || n.Requests["HEAD manifests"] > got.Tags+10 {
+	// Finding out whether a repository is private takes one HEAD without the account, and one with it.
+	if n := s.Counts(); n.AtOnce > 4 || n.Requests["HEAD manifests"] > got.Tags+2*repositories+10 {
 		t.Errorf("requests %v, %d at once", n.Requests, n.AtOnce)
 	}
 	s.Reset()
