@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kill small-machines faults faults-zones faults-status faults-mutants far-node lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm monitoring upgrade kill small-machines faults faults-zones faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -102,6 +102,9 @@ faults: ## break networks, disks, clocks and processes under clients, and check 
 
 faults-zones: ## lose a zone 104 times, in four topologies with "survive zone" (FAULT_SEED, FAULT_LOSSES, FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=zone-loss FAULT_LOSSES=$${FAULT_LOSSES:-26} deploy/test/faults.sh
+
+faults-outage: ## serve mirrored images through 30 simulated days without the upstream, at one node and at three (FAULT_SEED)
+	@FAULT_SCENARIOS=outage,outage-mesh FAULT_FULL=1 deploy/test/faults.sh
 
 faults-status: ## apply every loss that status calls survivable, and break every link among three zones (FAULT_SEED, FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=claims,links FAULT_FULL=1 deploy/test/faults.sh

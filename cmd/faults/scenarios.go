@@ -53,7 +53,7 @@ func scenarios() []scenario {
 		{name: "snapshot", about: "a node starts with a snapshot that it never restored and that is damaged", nodes: 1, needs: []string{rig.Disks}, run: badSnapshot},
 		{name: "shops", about: "a head office and shops that go off at night", nodes: 8, zone: zoneOf, weight: weightOf, run: shops},
 		{name: "outage", about: "a lone node is without its upstream for 30 days", nodes: 1, batch: "outage", needs: []string{rig.Clocks, rig.Disks}, run: surviveOutages},
-		{name: "outage-mesh", about: "three nodes are without their upstream for 30 days", nodes: 3, batch: "outage", needs: []string{rig.Clocks, rig.Disks}, run: surviveOutages},
+		{name: "outage-mesh", about: "three nodes are without their upstream for 30 days", nodes: 3, batch: "outage", isFullOnly: true, needs: []string{rig.Clocks, rig.Disks}, run: surviveOutages},
 		{name: "schedule", about: "clients at work, and every fault in a random order", nodes: 5, run: runSchedule},
 	}, zoneScenarios()...)
 }
