@@ -27,6 +27,8 @@ type metadata struct {
 	behind bool                        // cannot be proven current
 	gaveUp int                         // calls of Lost
 	looked func([]digest.Digest)       // called after each look at what is referenced
+
+	unapplied map[digest.Digest]bool // referenced by log entries that reads do not show
 }
 
 func newMetadata() *metadata {
@@ -102,6 +104,12 @@ func (c *metadata) Referenced(ds []digest.Digest) ([]bool, error) {
 		looked(ds)
 	}
 	return named, nil
+}
+
+func (c *metadata) UnappliedBlobs() (map[digest.Digest]bool, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.unapplied, nil
 }
 
 func (c *metadata) Lost(_ context.Context, d digest.Digest, since time.Time) error {

@@ -58,6 +58,8 @@ type reconcilePass struct {
 	logTime   time.Time // the log's time at that confirmation
 	mayDelete bool      // the pass may delete copies
 
+	unapplied map[digest.Digest]bool // blobs that an eviction without a leader must keep; see unappliedLog
+
 	repairs        shortlist[repairTask] // blobs with the fewest copies first
 	surplus        shortlist[blobState]  // evictable copies, in the order of compareForEviction
 	lackingOwners  map[string]bool       // owners that lack a blob that this node holds
@@ -110,6 +112,9 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 // grace period after the bytes, in log time too, so the metadata refuses it. This holds whichever
 // node's clock jumps, unless this node's clock was behind log time by half the grace period or more
 // when the bytes arrived.
+//
+// Log time that a wrong clock has put ahead stands still, and the metadata refuses no late reference
+// meanwhile. Blobs that are used in that period carry at least that time, and so stay until it has passed.
 func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
 	p, err := b.newUnsyncedPass()
 	if err != nil {

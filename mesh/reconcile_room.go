@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -14,8 +16,10 @@ import (
 //
 // Unlike garbage collection, this needs neither a leader nor the settle delay, because it relies on
 // no mark of use from before a restart. A copy goes only if an upstream has the blob, or if the owners
-// confirm theirs under the same membership. With stale metadata, at worst a blob that was just pinned
-// or pushed loses one of its copies, which a pass restores.
+// confirm theirs under the same membership. With stale metadata, a blob that was just pinned or
+// pushed may lose a copy, which a pass restores. If it is also mirrored, it could lose all: after a
+// power cut, every owner may take it for cached. So without a leader, the blobs of this node's
+// unapplied log entries stay.
 
 const (
 	// roomSyncTimeout is how long an eviction waits for the leader to confirm the metadata.
@@ -41,6 +45,12 @@ type evictionGoal = struct {
 type evictingStore interface {
 	// AttachEvictor registers evictor. run calls it, one call at a time, until ctx ends.
 	AttachEvictor(evictor func(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error)) (run func(ctx context.Context))
+}
+
+// unappliedLog is a Names whose log may have entries that its reads do not show yet.
+type unappliedLog interface {
+	// UnappliedBlobs returns the blobs that such entries reference.
+	UnappliedBlobs() (map[digest.Digest]bool, error)
 }
 
 var errReplaying = errors.New("the metadata may not be replayed yet")
@@ -114,6 +124,11 @@ func (b *Blobs) newRoomPass(ctx context.Context) (*reconcilePass, error) {
 		return nil, err
 	}
 	p.synced, p.logTime, p.mayDelete = syncErr == nil, logTime, true
+	if log, ok := b.names.(unappliedLog); ok && !p.synced {
+		if p.unapplied, err = log.UnappliedBlobs(); err != nil {
+			return nil, err
+		}
+	}
 	return p, nil
 }
 
@@ -124,7 +139,7 @@ func (p *reconcilePass) scanSurplus(ctx context.Context) (bytes int64, err error
 		if err != nil {
 			return 0, err
 		}
-		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.held })
+		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.held || p.unapplied[v.digest] })
 		if err := errors.Join(p.resolveRefStates(batch), p.findOwners(batch)); err != nil {
 			return 0, err
 		}

@@ -78,6 +78,7 @@ func TestWriteEvicts(t *testing.T) {
 		ages      []time.Duration
 		ranks     map[int]int
 		wanted    []int // blobs that a push or a pin needs
+		unapplied []int // blobs whose link is only in the log
 		settle    time.Duration
 		noLeader  bool
 		size      int
@@ -88,6 +89,7 @@ func TestWriteEvicts(t *testing.T) {
 		{name: "as many as needed", size: 2 * cachedSize, held: []int{2}},
 		{name: "right after a start", settle: time.Hour, held: []int{0, 2}},
 		{name: "without a leader", noLeader: true, held: []int{0, 2}},
+		{name: "no blob whose push awaits a leader", noLeader: true, unapplied: []int{1}, held: []int{1, 2}},
 		{name: "not before the log is replayed", settle: time.Hour, noLeader: true, isRefused: true, held: []int{0, 1, 2}},
 		{name: "nothing for a blob that cannot fit", size: 4 * cachedSize, isRefused: true, held: []int{0, 1, 2}},
 		{name: "no blob that must stay", wanted: []int{1}, held: []int{1, 2}},
@@ -114,7 +116,13 @@ func TestWriteEvicts(t *testing.T) {
 			for _, i := range row.wanted {
 				names.want(blobs[i], cachedSize)
 			}
-			names.behind = row.noLeader
+			unapplied := map[digest.Digest]bool{}
+			for _, i := range row.unapplied {
+				unapplied[blobs[i]] = true
+			}
+			names.mu.Lock()
+			names.behind, names.unapplied = row.noLeader, unapplied
+			names.mu.Unlock()
 			content := bytesOf(9, max(row.size, cachedSize))
 			err := p.blobs.Put(t.Context(), digest.FromBytes(content), int64(len(content)), bytes.NewReader(content))
 			if err != nil && !errors.Is(err, oci.ErrDiskFull) || (err != nil) != row.isRefused {

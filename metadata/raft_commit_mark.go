@@ -7,8 +7,11 @@ import (
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
+	"github.com/opencontainers/go-digest"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // A killed process loses the last writes to its state, which pebble buffers. The entries are still
@@ -85,4 +88,44 @@ func replayLog(s *state.State, logs *logStore, index uint64) error {
 		}
 	}
 	return nil
+}
+
+// UnappliedBlobs returns the blobs that are linked or named by entries which this node's log has and
+// its state lacks. After a power cut, such an entry may be an acknowledged push. Call it before reading
+// the state, so that an entry which is applied in between is seen in one of them.
+func (c *Catalog) UnappliedBlobs() (map[digest.Digest]bool, error) {
+	blobs, err := c.logs.listBlobsAfter(c.state.Applied())
+	return blobs, wrapRead("the log", err)
+}
+
+// listBlobsAfter returns the blobs that the commands after index link or name.
+func (s *logStore) listBlobsAfter(index uint64) (map[digest.Digest]bool, error) {
+	first, err := s.FirstIndex()
+	if err != nil {
+		return nil, err
+	}
+	last, err := s.LastIndex()
+	if err != nil {
+		return nil, err
+	}
+	blobs := map[digest.Digest]bool{}
+	for next := max(first, index+1); next <= last; next++ {
+		var l raft.Log
+		if err := s.GetLog(next, &l); err != nil {
+			return nil, err
+		}
+		var cmd wire.Command
+		if l.Type != raft.LogCommand || proto.Unmarshal(l.Data, &cmd) != nil {
+			continue
+		}
+		if link := cmd.GetLink(); link != nil {
+			blobs[digest.Digest(link.Digest)] = true
+		} else if m := cmd.GetManifest(); m != nil {
+			blobs[digest.Digest(m.Digest)] = true
+			for _, d := range m.Blobs {
+				blobs[digest.Digest(d)] = true
+			}
+		}
+	}
+	return blobs, nil
 }

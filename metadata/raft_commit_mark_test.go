@@ -3,13 +3,18 @@ package metadata
 import (
 	"context"
 	"encoding/binary"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/opencontainers/go-digest"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // A node that is killed and finds no leader has every tag that it served, and none that was not
@@ -49,5 +54,25 @@ func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 	site.start(nil)
 	if _, err := site.localManifestByTag("app", "v2"); err == nil {
 		t.Error("the mark of another log was followed")
+	}
+}
+
+func TestBlobsOfUnappliedEntries(t *testing.T) {
+	s, _, _ := testLogStore(t)
+	for i, cmd := range []*wire.Command{
+		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "applied"}}},
+		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "linked"}}},
+		{Op: &wire.Command_Unlink{Unlink: &wire.Unlink{Digest: "unlinked"}}},
+		{Op: &wire.Command_Manifest{Manifest: &wire.Manifest{Digest: "manifest", Blobs: []string{"named"}}}},
+	} {
+		data, err := proto.Marshal(cmd)
+		must(t, err)
+		must(t, s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}))
+	}
+	for applied, want := range map[uint64][]digest.Digest{1: {"linked", "manifest", "named"}, 4: nil} {
+		blobs, err := s.listBlobsAfter(applied)
+		if got := slices.Sorted(maps.Keys(blobs)); err != nil || !slices.Equal(got, want) {
+			t.Errorf("after entry %d: %v, %v", applied, got, err)
+		}
 	}
 }

@@ -54,6 +54,10 @@ func (a catalogAdapter) Referenced(ds []digest.Digest) ([]bool, error) {
 	return a.catalog.Referenced(ds)
 }
 
+func (a catalogAdapter) UnappliedBlobs() (map[digest.Digest]bool, error) {
+	return a.catalog.UnappliedBlobs()
+}
+
 func (a catalogAdapter) Lost(ctx context.Context, d digest.Digest, since time.Time) error {
 	return a.catalog.RecordLost(ctx, d, since)
 }
