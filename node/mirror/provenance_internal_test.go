@@ -14,7 +14,10 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestProvenanceStorePrunesUnusedBlobs(t *testing.T) {
@@ -112,5 +115,65 @@ func TestPollSkipsSlowNode(t *testing.T) {
 	m.running.Wait()
 	if got := m.provenance.repos(d); !slices.Equal(got, []string{"hr/pay"}) {
 		t.Errorf("record %q", got)
+	}
+}
+
+func TestDropUnheldProvenanceKeepsGuards(t *testing.T) {
+	t.Parallel()
+	m := &Mirror{Config: Config{
+		Held:   func(d digest.Digest) bool { return d == digest.FromString("public/held") },
+		Public: func(repo string) bool { return strings.HasPrefix(repo, "public/") },
+	}}
+	m.provenance.dir = t.TempDir()
+	isKept := map[string]bool{"public/held": true, "public/a public/b": false, "public/a hr/pay": true, "hr/pay": true}
+	for repos := range isKept {
+		d := digest.FromString(repos)
+		if err := m.provenance.add(d, strings.Fields(repos)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	m.DropUnheldProvenance()
+	for repos, want := range isKept {
+		if _, err := os.Stat(m.provenance.path(digest.FromString(repos))); (err == nil) != want {
+			t.Errorf("the record of %s: %v, want it kept: %v", repos, err, want)
+		}
+	}
+}
+
+// unlinkedBlob is the metadata of a mesh that mirrors registry.example. Two of its repositories name
+// every blob, and none links it.
+type unlinkedBlob struct{ behind }
+
+func (*unlinkedBlob) BlobHere(string, digest.Digest) (metadata.Blob, error) {
+	return metadata.Blob{}, oci.ErrBlobUnknown
+}
+
+func (*unlinkedBlob) Homes(_ []digest.Digest, see func(int, string, string) metadata.Look) error {
+	see(0, "registry.example/app", "")
+	see(0, "registry.example/secret", "")
+	return nil
+}
+
+// TestCredentialsNeedHeadProof: with any kind of credentials, the mesh may have read a blob in a
+// repository that is not open to everyone.
+func TestCredentialsNeedHeadProof(t *testing.T) {
+	t.Parallel()
+	m := New(Config{Catalog: &unlinkedBlob{behind{version: 1}}})
+	defer m.Close()
+	for name, row := range map[string]struct {
+		spec admin.Upstream
+		want proof
+	}{
+		"anonymous":            {admin.Upstream{}, proofNone},
+		"a password":           {admin.Upstream{Username: "mesh"}, proofHead},
+		"a helper":             {admin.Upstream{Helper: "ecr-login"}, proofHead},
+		"a client certificate": {admin.Upstream{ClientCert: "PEM"}, proofHead},
+		"offline":              {admin.Upstream{ClientCert: "PEM", Offline: true}, proofNone},
+	} {
+		u := &upstreamConfig{Folder: "registry.example"}
+		u.Upstream = row.spec
+		if got, err := m.missingProof(u, "registry.example/app", digest.FromString("layer")); got != row.want || err != nil {
+			t.Errorf("%s: proof %d, %v; want %d", name, got, err, row.want)
+		}
 	}
 }

@@ -186,9 +186,13 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 
 // DropUnheldProvenance deletes the records of the blobs that this node does not hold. It is for a disk
 // that is out of inodes: a record otherwise outlives its evicted blob for as long as a manifest names
-// the blob.
+// the blob. A record with a restricted repository stays, because it guards the copies on other nodes.
 func (m *Mirror) DropUnheldProvenance() {
-	if err := m.provenance.prune(context.Background(), 0, m.Held); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	isRestricted := func(repo string) bool { return !m.isPublic(repo) }
+	isNeeded := func(d digest.Digest) bool {
+		return m.Held(d) || slices.ContainsFunc(m.provenance.repos(d), isRestricted)
+	}
+	if err := m.provenance.prune(context.Background(), 0, isNeeded); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		m.Log.Warn("the records of evicted blobs cannot be deleted", "error", err)
 	}
 }
