@@ -151,18 +151,16 @@ func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) e
 	return oci.ErrUnavailable.Because("%s allows few more pulls: the last tenth is for clients", o.u.Host)
 }
 
-// CoveringSync returns the last run of a sync that selects the repositories and tags of a pin. The
-// run has no State if there has been none since the sync last changed.
-func (m *Mirror) CoveringSync(repoPattern, tagPattern string) (last admin.SyncStatus, found bool) {
+// CoveringSync returns the last run of a sync that selects the repositories, tags and platforms of a
+// pin. No platforms stands for all. The run has no State if there has been none since the sync last changed.
+func (m *Mirror) CoveringSync(repoPattern, tagPattern string, platforms []v1.Platform) (last admin.SyncStatus, found bool) {
 	plans, _ := m.syncPlans() // after an error, no sync is found
 	set := m.upstreams.Current()
 	for _, p := range plans {
 		// A wildcard of the pin is matched as text, which only a wildcard of the sync can do.
 		hasRepos := p.repos.Match(oci.Components(repoPattern)) && (!strings.Contains(repoPattern, "**") || strings.Contains(p.Repo, "**"))
-		hasTags := len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(tagPattern, "*")) })
 		isSameUpstream := p.upstreamIn(set) == upstreamOfPattern(set, repoPattern)
-		isFiltered := len(p.ExcludeTags) > 0 || p.tags.versions != nil // it may leave out tags of the pin
-		if hasRepos && hasTags && isSameUpstream && !isFiltered {
+		if hasRepos && isSameUpstream && p.coversTagPattern(tagPattern) && p.coversPlatforms(platforms) {
 			if p.last.Of == p.revision {
 				last = p.last.SyncStatus
 			}
@@ -171,4 +169,20 @@ func (m *Mirror) CoveringSync(repoPattern, tagPattern string) (last admin.SyncSt
 		}
 	}
 	return last, false
+}
+
+// coversTagPattern reports whether the sync is certain to select every tag that matches pattern.
+func (p *syncPlan) coversTagPattern(pattern string) bool {
+	if len(p.ExcludeTags) > 0 || p.tags.versions != nil {
+		return false
+	}
+	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(pattern, "*")) })
+}
+
+// coversPlatforms reports whether the sync copies each of platforms, or all if there are none.
+func (p *syncPlan) coversPlatforms(platforms []v1.Platform) bool {
+	isLeftOut := func(needed v1.Platform) bool {
+		return !slices.ContainsFunc(p.platforms, func(copied v1.Platform) bool { return oci.PlatformFits(copied, &needed) })
+	}
+	return len(p.platforms) == 0 || len(platforms) > 0 && !slices.ContainsFunc(platforms, isLeftOut)
 }

@@ -109,6 +109,11 @@ func (f *follower) follow(ctx context.Context, t task, _ bool) error {
 		return err
 	}
 	outcome := last.after(&check, checkErr)
+	if outcome.IsIncomplete || outcome.NeedsSync {
+		if outcome.Contents, err = f.fingerprintContents(ctx, p); err != nil {
+			return err
+		}
+	}
 	if outcome != last {
 		if err := f.storeOutcome(ctx, rule, outcome); err != nil {
 			return err

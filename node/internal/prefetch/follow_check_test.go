@@ -105,7 +105,7 @@ func (r *fakeRepo) UpstreamReferrers(_ context.Context, _ string, subject digest
 	return r.referrers[subject], r.lookup("referrers")
 }
 
-func (r *fakeRepo) CoveringSync(string, string) (admin.SyncStatus, bool) {
+func (r *fakeRepo) CoveringSync(string, string, []v1.Platform) (admin.SyncStatus, bool) {
 	if r.sync == nil {
 		return admin.SyncStatus{}, false
 	}

@@ -38,6 +38,9 @@ type followOutcome struct {
 	Failure string `json:"failure,omitempty"`
 	// IsIncomplete means that a check since the last successful one has found something missing.
 	IsIncomplete bool `json:"incomplete,omitempty"`
+	// Contents is the result of fingerprintContents after the last check, if IsIncomplete or NeedsSync
+	// is set. It tells whether images were pushed since the upstream went offline.
+	Contents string `json:"contents,omitempty"`
 }
 
 // outcomeTable has no log: a rule whose outcome cannot be read is simply checked again. It has room
@@ -174,9 +177,52 @@ func (s *Service) assessOutcome(p pin, o followOutcome, stored taggedImages) fol
 	return followStatus{warning: o.Failure}
 }
 
+// fingerprintContents returns a hash of the tags and manifests in this replica that a pin covers,
+// including those of platforms and signatures.
+func (s *Service) fingerprintContents(ctx context.Context, p pin) (string, error) {
+	pins, contents := []pin{p}, taggedImages{}
+	required, err := s.requiredImages(ctx, pins)
+	if err != nil {
+		return "", err
+	}
+	for _, image := range required {
+		contents[repoTag{image.repo, image.digest.String()}] = image.digest
+	}
+	err = s.cfg.Catalog.Images(ctx, func(repo string) bool { return len(pinsOfRepo(pins, repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
+		for _, tag := range tags {
+			if p.coversTag(tag) && contents[repoTag{repo, d.String()}] != "" {
+				contents[repoTag{repo, tag}] = d
+			}
+		}
+		return ctx.Err() == nil
+	})
+	return contents.fingerprint(), cmp.Or(err, ctx.Err())
+}
+
+// assessOffline returns the status of a pin whose upstream is no longer asked. What the last check
+// found missing stays missing until the pin's contents change. No check can confirm that a push has
+// supplied all of it, so a warning remains.
+func (s *Service) assessOffline(ctx context.Context, p pin, o followOutcome) (followStatus, error) {
+	var why string
+	switch {
+	case o.NeedsSync:
+		why = s.assessSync(p).why
+	case o.IsIncomplete:
+		why = o.Failure
+	}
+	if why == "" {
+		return followStatus{}, nil
+	}
+	contents, err := s.fingerprintContents(ctx, p)
+	if contents != o.Contents {
+		return followStatus{warning: "the images have changed since the upstream, which is offline, was last asked; the pin was incomplete then: " + why}, err
+	}
+	return followStatus{why: why + "; the upstream is offline now: push what is missing, or set it online"}, err
+}
+
 // assessSync returns the status of a pin with too many tags, which leaves the upstream to a sync.
 func (s *Service) assessSync(p pin) followStatus {
-	last, found := s.cfg.Mirror.CoveringSync(p.resolvedRepo, p.Tag)
+	last, found := s.cfg.Mirror.CoveringSync(p.resolvedRepo, p.Tag, p.platforms)
 	hasFailedTag := slices.ContainsFunc(last.Failures, func(f admin.SyncFailure) bool { return f.Tag != "" })
 	switch {
 	case !found:

@@ -191,7 +191,9 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 		if home != repo {
 			return metadata.Elsewhere
 		}
-		tags = append(tags, tag)
+		if tag != metadata.AnyTag { // the links of a guess would be released, and made again, for ever
+			tags = append(tags, tag)
+		}
 		return metadata.Further
 	})
 	return slices.DeleteFunc(indexes, func(i int) bool { return !pins[i].coversTags(tags) }), err

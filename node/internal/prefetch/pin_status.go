@@ -151,15 +151,28 @@ func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	return nil
 }
 
-// assessUpstreams finds for each pin that follows an upstream whether the mesh has its manifests.
+// assessUpstreams finds for each pin that follows an upstream, or did until that went offline, whether
+// the mesh has its manifests.
 func (c *pinCheck) assessUpstreams(ctx context.Context) error {
 	stored, err := c.service.storedTagsOfPins(ctx, c.pins)
+	if err != nil {
+		return err
+	}
 	for i, p := range c.pins {
+		outcome := c.outcomes[p.followRule().rowID()]
 		if tags, isFollowed := stored[p.followRule()]; isFollowed {
-			c.upstreams[i] = c.service.assessOutcome(p, c.outcomes[p.followRule().rowID()], tags)
+			c.upstreams[i] = c.service.assessOutcome(p, outcome, tags)
+		} else if p.namesUpstream {
+			status, err := c.service.assessOffline(ctx, p, outcome)
+			if err != nil {
+				return err
+			}
+			if status != (followStatus{}) {
+				c.upstreams[i] = status
+			}
 		}
 	}
-	return err
+	return nil
 }
 
 // countImages counts the manifests that each pin matches directly.

@@ -64,7 +64,7 @@ type Mirror interface {
 	UpstreamRepositories(ctx context.Context, pattern string) ([]string, error)
 	UpstreamTags(ctx context.Context, repo string) ([]string, error)
 	UpstreamReferrers(ctx context.Context, repo string, subject digest.Digest) ([]v1.Descriptor, error)
-	CoveringSync(repoPattern, tagPattern string) (last admin.SyncStatus, found bool)
+	CoveringSync(repoPattern, tagPattern string, platforms []v1.Platform) (last admin.SyncStatus, found bool)
 
 	ReleasableRepos(ctx context.Context) ([]string, error)
 	ReleaseUnrequired(ctx context.Context, repo string) error
