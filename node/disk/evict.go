@@ -19,6 +19,9 @@ const (
 	maxHeadroom = 1 << 30
 	// minMetadataRoom is the part of the reserve, in bytes, with which the metadata can be written.
 	minMetadataRoom = 128 << 20
+	// maxAdvanceRoom is the most room, in bytes, that eviction makes for a write before its bytes
+	// arrive. Otherwise a sender could empty the cache by declaring a length.
+	maxAdvanceRoom = 16 << 20
 	// extraInodes is how many more blobs than necessary are evicted for inodes, so that the next
 	// writes need no eviction.
 	extraInodes = 16
@@ -71,7 +74,11 @@ type roomRequest struct {
 	// wasRefused means that the file system has refused the write although it reports free space, as
 	// it does under a quota.
 	wasRefused bool
-	done       chan struct{} // closed when the loop has done what it can
+	// total, if more than bytes, is the declared size of the whole file. The loop then evicts only if
+	// all of it can fit, and says so in canFit.
+	total  int64
+	canFit *atomic.Bool
+	done   chan struct{} // closed when the loop has done what it can
 }
 
 // evictionLoop runs the evictions of a Store, one at a time. Each one lists all blobs, so the loop
@@ -124,7 +131,7 @@ func (s *Store) requestRoom(ctx context.Context, req roomRequest) {
 		return
 	}
 	timeout := evictionTimeout
-	if !req.wasRefused && s.Fits(req.bytes) {
+	if !req.wasRefused && s.Fits(max(req.bytes, req.total)) {
 		timeout = briefEvictionTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -167,6 +174,12 @@ func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
 		l.callEvictor(ctx, forWrite, EvictionGoal{Bytes: req.bytes, Headroom: maxHeadroom})
 		return
 	}
+	if req.total > req.bytes {
+		if !l.canFit(ctx, req.total) {
+			return
+		}
+		req.canFit.Store(true)
+	}
 	fit := func(r room) (EvictionGoal, bool) {
 		return EvictionGoal{Bytes: req.bytes - r.writable(), Files: r.missingInodes(), IsAllOrNothing: true}, r.check(req.bytes) != nil
 	}
@@ -178,6 +191,25 @@ func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
 	l.evict(ctx, forLimits, func(r room) (EvictionGoal, bool) {
 		return EvictionGoal{Bytes: req.bytes - r.aboveFloor}, r.check(req.bytes) == nil && r.aboveFloor < req.bytes
 	})
+}
+
+// canFit reports whether n bytes would fit without the cache and the idle partial downloads. It
+// evicts nothing: the Evictor answers a goal that is out of reach with the size of the cache.
+func (l *evictionLoop) canFit(ctx context.Context, n int64) bool {
+	r, err := l.store.measureRoom()
+	if err != nil {
+		return false
+	}
+	missing := n - r.writable()
+	for _, p := range l.store.listRemovablePartials() {
+		missing -= p.Size()
+	}
+	if missing <= 0 {
+		return true
+	}
+	l.callEvictor(ctx, forWrite, EvictionGoal{Bytes: unlimited, IsAllOrNothing: true})
+	cache := l.futile[forWrite] // zero after an error; it may be from a recent call
+	return !cache.at.IsZero() && missing <= cache.evictable+l.store.stats.snapshot().BytesWritten-cache.written
 }
 
 // removePartialsFor removes idle partial downloads if n bytes do not fit, but would without them and

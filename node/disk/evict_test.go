@@ -161,6 +161,21 @@ func TestHopelessWriteKeepsCache(t *testing.T) {
 	})
 }
 
+// A large write evicts as its bytes arrive, and not at all if it can never fit.
+func TestDeclaredLengthKeepsCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const cached = maxAdvanceRoom/mib + 4
+		c := newCard(t, &card{size: 100 * mib}, Config{Capacity: cached*mib + 2*mib + mib/2}, cached)
+		b, d := content(cached * mib)
+		wantErr(t, c.Put(t.Context(), d, (cached+3)*mib, zeros(0)), oci.ErrDiskFull)
+		c.wantCached(t, cached)
+		wantErr(t, c.Put(t.Context(), d, cached*mib, zeros(0)), oci.ErrSizeInvalid)
+		c.wantCached(t, 6)
+		must(t, c.Put(t.Context(), d, cached*mib, bytes.NewReader(b)))
+		c.wantCached(t, 2)
+	})
+}
+
 // Another program fills a card of 2 GiB that has 800 MiB of cache, or less.
 func TestGivesWayToOtherPrograms(t *testing.T) {
 	for _, tt := range []struct {

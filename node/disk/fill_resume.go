@@ -171,6 +171,11 @@ func (s *Store) listIdlePartials() (list []idlePartial) {
 	return slices.DeleteFunc(list, func(p idlePartial) bool { return s.fills.byDigest[p.digest] != nil })
 }
 
+// listRemovablePartials is listIdlePartials without those whose download may be retried at any moment.
+func (s *Store) listRemovablePartials() []idlePartial {
+	return slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool { return time.Since(p.ModTime()).Abs() < partialRetryWindow })
+}
+
 // removePartial removes p, unless a download has started since p was listed.
 func (s *Store) removePartial(p idlePartial) {
 	s.fills.mu.Lock()
@@ -196,7 +201,7 @@ func (s *Store) sweepPartials(now time.Time) {
 // removeIdlePartials frees at least n bytes by removing the oldest idle partial files, and reports
 // whether it did. If they have fewer bytes, all stay.
 func (s *Store) removeIdlePartials(n int64) bool {
-	list := slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool { return time.Since(p.ModTime()).Abs() < partialRetryWindow })
+	list := s.listRemovablePartials()
 	for i, p := range list {
 		if n -= p.Size(); n <= 0 {
 			for _, p := range list[:i+1] {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -192,8 +193,8 @@ func (s *Store) checkWritable(n int64) error {
 }
 
 // ensureWritable is like checkWritable, but first has cached blobs evicted if the file does not fit,
-// or if its size is known and would reach the floor. The caller must hold none of the Store's
-// mutexes.
+// or if its size is known and would reach the floor. A file that can fit gets at most maxAdvanceRoom
+// now, and the rest from claimSpace. The caller must hold none of the Store's mutexes.
 func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err
@@ -206,8 +207,13 @@ func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 		return nil
 	}
 	s.recountTempFiles()
-	s.requestRoom(ctx, roomRequest{bytes: sizeOrMinimum(n)})
-	err = s.checkWritable(n)
+	req := roomRequest{bytes: min(sizeOrMinimum(n), maxAdvanceRoom), total: sizeOrMinimum(n), canFit: new(atomic.Bool)}
+	s.requestRoom(ctx, req)
+	if req.canFit.Load() {
+		err = s.checkWritable(req.bytes)
+	} else {
+		err = s.checkWritable(n)
+	}
 	if errors.Is(err, oci.ErrDiskFull) && n > 0 {
 		s.evictions.recordRefusal(n)
 	}
