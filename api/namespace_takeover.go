@@ -45,7 +45,14 @@ func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok
 	if host == "" && namespaceParam(r) != "" {
 		return "", false
 	}
-	return s.takenOverName(host, name)
+	if repo, ok = s.takenOverName(host, name); !ok {
+		return "", false
+	}
+	// The names of the wildcard upstream have no prefix, so one may begin with the host of another upstream.
+	if normalized, isMirrored := s.Mirror.Resolve("", repo); isMirrored {
+		return normalized, true
+	}
+	return repo, true
 }
 
 // takenOverPrefix returns what the local names begin with of the registry that r is addressed to. It

@@ -5,6 +5,10 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // TestNamespace: a client that means another registry never gets a repository of
@@ -57,4 +61,37 @@ func TestNamespace(t *testing.T) {
 	}
 	ask(n.handler, "POST", "http://mesh.lan/v2/library/app/blobs/uploads/?ns=docker.io", nil, "").refused(t, 404, "NAME_UNKNOWN")
 	ask(n.handler, "GET", "http://mesh.lan/token?ns=docker.io", nil, "").want(t, 200, nil)
+}
+
+// takenOverWildcard is a mirror of Docker Hub's alpine, in a mesh that has taken over old.example as
+// its wildcard upstream.
+type takenOverWildcard struct{ api.Mirror }
+
+func (takenOverWildcard) TakenOverName(host, name string) (string, bool) {
+	return name, host == "old.example"
+}
+
+func (takenOverWildcard) Resolve(_, name string) (string, bool) {
+	if strings.Contains(name, "docker.io/") {
+		return "docker.io/library/alpine", true
+	}
+	return name, false
+}
+
+func (takenOverWildcard) Pushes(repo string) error {
+	return oci.ErrDenied.Because("%s is mirrored", repo)
+}
+
+// TestTakenOverHostNormalizesNames: a mirrored repository has one name, whichever host a client uses.
+func TestTakenOverHostNormalizesNames(t *testing.T) {
+	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Mirror = takenOverWildcard{} })
+	for _, target := range []string{
+		"http://old.example/v2/docker.io/alpine/blobs/uploads/",
+		"http://mesh.lan/v2/index.docker.io/library/alpine/blobs/uploads/?ns=old.example",
+	} {
+		if r := ask(n.handler, "POST", target, nil, ""); !strings.Contains(r.body, `"docker.io/library/alpine is mirrored`) {
+			t.Errorf("%s: %s", target, r.body)
+		}
+	}
+	ask(n.handler, "POST", "http://old.example/v2/team/app/blobs/uploads/", nil, "").want(t, 202, nil)
 }
