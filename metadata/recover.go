@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -91,38 +93,48 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 // SetAside renames the metadata directory of a stopped node, so that it can rejoin a recovered mesh
 // as a member without metadata. It returns the new path, or "" if there was no directory.
 func SetAside(dir string) (string, error) {
-	for n := 1; ; n++ {
-		to := asideName(dir, n)
-		if _, err := os.Lstat(to); err == nil {
-			continue
-		}
-		err := os.Rename(dir, to)
-		if errors.Is(err, fs.ErrNotExist) {
-			return "", nil
-		}
-		if err == nil {
-			err = durable.SyncFolder(filepath.Dir(to))
-		}
-		if err != nil {
-			return "", fmt.Errorf("set metadata aside: %w", err)
-		}
-		return to, nil
+	n, err := lastAsideNumber(dir)
+	to := asideName(dir, n+1)
+	if err == nil {
+		err = os.Rename(dir, to)
 	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err == nil {
+		err = durable.SyncFolder(filepath.Dir(to))
+	}
+	if err != nil {
+		return "", fmt.Errorf("set metadata aside: %w", err)
+	}
+	return to, nil
 }
 
 // Aside returns the path to which SetAside last moved dir, or "".
 func Aside(dir string) string {
-	last := ""
-	for n := 1; ; n++ {
-		name := asideName(dir, n)
-		if _, err := os.Lstat(name); err != nil {
-			return last
-		}
-		last = name
+	if n, err := lastAsideNumber(dir); err == nil && n > 0 {
+		return asideName(dir, n)
 	}
+	return ""
 }
 
-func asideName(dir string, n int) string { return fmt.Sprintf("%s.aside-%d", filepath.Clean(dir), n) }
+// lastAsideNumber returns the highest number among the copies of dir that were set aside, or 0.
+// Lower numbers may be missing, because operators delete copies and move them back.
+func lastAsideNumber(dir string) (last int, _ error) {
+	dir = filepath.Clean(dir)
+	entries, err := os.ReadDir(filepath.Dir(dir))
+	for _, e := range entries {
+		suffix, isAside := strings.CutPrefix(e.Name(), filepath.Base(dir)+asideInfix)
+		if n, err := strconv.Atoi(suffix); isAside && err == nil {
+			last = max(last, n)
+		}
+	}
+	return last, err
+}
+
+const asideInfix = ".aside-"
+
+func asideName(dir string, n int) string { return filepath.Clean(dir) + asideInfix + strconv.Itoa(n) }
 
 // recovery holds the open stores of a stopped node, and the position of its last log entry.
 type recovery struct {

@@ -60,6 +60,9 @@ func Recover(r Recovery) (Recovered, error) {
 		return Recovered{}, err
 	}
 	epoch := cmp.Or(state.Epoch, state.After)
+	if aside == "" && found.Cluster.Epoch.Recoveries() < epoch.Recoveries() {
+		return Recovered{}, explainOutdatedMetadata(cfg, found.Cluster.Epoch, epoch)
+	}
 	out := Recovered{
 		Name: name, Mesh: found.Cluster.ID, Epoch: epoch, First: name == r.Voters[0], Aside: aside,
 		Index: found.Index, Term: found.Term, Written: found.LogTime,
@@ -134,6 +137,19 @@ func inspectMetadata(cfg metadata.RecoverConfig, state nodeState) (found metadat
 	cfg.Dir = aside
 	found, err = metadata.Recover(cfg)
 	return found, aside, err
+}
+
+// explainOutdatedMetadata returns the error for metadata of the epoch found on a node that has reached
+// the later epoch current. The other nodes would never follow it. cfg must be a dry run.
+func explainOutdatedMetadata(cfg metadata.RecoverConfig, found, current metadata.Epoch) error {
+	dir := cfg.Dir
+	problem := fmt.Sprintf("%s holds metadata of epoch %s, but this node has reached epoch %s", dir, found, current)
+	if cfg.Dir = metadata.Aside(dir); cfg.Dir != "" {
+		if last, err := metadata.Recover(cfg); err == nil && last.Cluster.Epoch == current {
+			return fmt.Errorf("%s: replace it by %s, and repeat this command", problem, cfg.Dir)
+		}
+	}
+	return fmt.Errorf("%s: put back the metadata of that epoch; if it is gone, leave this node out of --voters, and add it again as a new node", problem)
 }
 
 // resolveVoters returns the name of the node id and the UUIDs of r.Voters. It fails if a voter is

@@ -85,9 +85,12 @@ func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) er
 	}
 	loss := fmt.Sprintf("the recovery continued with the log of %s, which ended at entry %d of term %d, but this node has changes up to entry %d of term %d",
 		hello.Name, kept.Index, kept.Term, own.Index, own.Term)
+	dir := n.dataDir.path(catalogDir)
+	aside := metadata.Aside(dir)
 	if state.MustKeepChanges {
-		return permanentError{fmt.Errorf("%s: to keep them, stop all nodes and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss", loss, n.cfg.Name)}
+		return permanentError{fmt.Errorf("%s: to keep them, stop all nodes, replace %s by %s on this node, and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss",
+			loss, dir, cmp.Or(aside, "the metadata that was set aside"), n.cfg.Name)}
 	}
-	n.log.Error("the recovered mesh lacks changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", metadata.Aside(n.dataDir.path(catalogDir)))
+	n.log.Error("the recovered mesh lacks changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", aside)
 	return nil
 }

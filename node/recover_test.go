@@ -197,3 +197,39 @@ func TestRecoverTwo(t *testing.T) {
 	c.push(second, "app", "after", img)
 	c.pull(2, "app", "after", img)
 }
+
+// TestRecoverRefusesOlderEpoch: after two recoveries, the operator puts back the metadata that the
+// first one set aside.
+func TestRecoverRefusesOlderEpoch(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.nodes[0].Stop()
+	dir := filepath.Join(c.cfgs[0].Data, catalogDir)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustRefuse := func(advice string) {
+		t.Helper()
+		for _, yes := range []bool{false, true} {
+			if _, err := Recover(Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}, Yes: yes}); err == nil || !strings.Contains(err.Error(), advice) {
+				t.Errorf("yes=%t: %v, want %q", yes, err, advice)
+			}
+		}
+	}
+	must(os.CopyFS(dir+".aside-1", os.DirFS(dir)))
+	c.mustRecover(0, "n0")
+	must(os.Rename(dir, dir+".elsewhere"))
+	must(os.Rename(dir+".aside-1", dir))
+	mustRefuse("leave this node out of --voters")
+	must(os.Rename(dir+".elsewhere", dir+".aside-2"))
+	mustRefuse("replace it by " + dir + ".aside-2")
+
+	must(os.RemoveAll(dir))
+	must(os.Rename(dir+".aside-2", dir))
+	if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 2 {
+		t.Errorf("epoch %s, want one after the second recovery", out.Epoch)
+	}
+}
