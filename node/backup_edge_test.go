@@ -55,7 +55,7 @@ func (c hookedCatalog) LogTime() time.Time { return c.logTime() }
 
 func newArchiver(t *testing.T, n *Node, catalog backup.Catalog) *backup.Archiver {
 	return backup.New(backup.Config{
-		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, IsOpen: n.auth.Open, UnusedTTL: 24 * time.Hour,
+		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, Census: n.census, IsOpen: n.auth.Open, UnusedTTL: 24 * time.Hour,
 		TimeFile: filepath.Join(t.TempDir(), "last-backup"), Log: n.log,
 	})
 }

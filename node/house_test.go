@@ -75,7 +75,7 @@ var (
 		"node/disk":               {"api/oci", "node/durable"},
 		"node/durable":            {},
 		"node/filelock":           {},
-		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable"},
+		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
 		"node/internal/broken":    {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},

@@ -64,6 +64,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		Catalog:   n.catalog,
 		Blobs:     n.blobs,
 		Disk:      n.disk,
+		Census:    n.census,
 		IsOpen:    func() bool { return n.auth.Open() },
 		UnusedTTL: cmp.Or(n.cfg.Unused, 24*time.Hour),
 		TimeFile:  n.dataDir.path("last-backup"),

@@ -32,7 +32,7 @@ type BackupReport struct {
 	// MissingTotal counts the blobs that could not be read. Missing lists the first of them.
 	MissingTotal int           `json:"missingTotal,omitempty"`
 	Missing      []MissingBlob `json:"missing,omitempty"`
-	// Lost counts the blobs that the mesh had already recorded as lost. They are not in Missing,
+	// Lost counts the blobs that the mesh had already lost. They are not in Missing,
 	// because no backup could have them.
 	Lost int `json:"lost,omitempty"`
 }

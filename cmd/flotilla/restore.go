@@ -139,6 +139,9 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 	if o.repo != "" {
 		return o.restoreRepository(c, name, snapshot, snapshot.Summary)
 	}
+	if !o.yes && snapshot.Summary.Blobs > 0 {
+		fmt.Fprintln(messageWriter(c, o.asJSON), "This preview checks only that the blobs exist. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
+	}
 	if err := o.confirmWhole(c, name, snapshot.Summary); err != nil {
 		return err
 	}

@@ -124,6 +124,7 @@ func TestIncrementalBackup(t *testing.T) {
 	from.ok("backup --incremental --keep 2 "+dir, "and 2 blobs", "received 1 blob (5 B)")
 	to.no("backup --incremental "+dir, "choose another directory")
 	to.no("restore "+dir, "for --snapshot: "+first)
+	to.no("restore "+dir, "checks only that the blobs exist")
 	to.ok("restore --yes "+dir, "restored the metadata and 2 blobs")
 	to.wantImage("app", "latest", newer, "newer")
 	to.ok("restore --yes --repo app --overwrite-tags --snapshot "+first+" "+dir, "moved")

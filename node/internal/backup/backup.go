@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
@@ -43,11 +44,18 @@ type Disk interface {
 	Check(ctx context.Context, d digest.Digest) error
 }
 
+// Census finds the blobs that no member holds; census.Census implements it.
+type Census interface {
+	Summarize(ctx context.Context) census.Summary
+	Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
+}
+
 // Config holds the dependencies of an Archiver. All fields but StallTimeout are required.
 type Config struct {
 	Catalog Catalog
 	Blobs   Blobs
 	Disk    Disk
+	Census  Census
 	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.
 	IsOpen func() bool
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.

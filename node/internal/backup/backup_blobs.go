@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
 // blobLister lists the blobs of a snapshot in the order of their digests; metadata.Backup
@@ -71,9 +73,51 @@ func matchKnownBlobs(snapshot blobLister, known io.Reader) (isKnown []bool, _ er
 	return isKnown, nil
 }
 
+// lossChecker is a blobLister that also marks the blobs that status reports as lost. The metadata
+// records a loss only at a later reconcile pass.
+type lossChecker struct {
+	blobLister
+	check func([]digest.Digest) (map[digest.Digest]census.Availability, error)
+}
+
+// Wanted implements blobLister. A blob counts as lost only if no member is down and all deny having
+// it. They are asked twice, because one round can miss a blob that moves between two of them.
+func (l lossChecker) Wanted(after digest.Digest, n int) ([]metadata.Want, error) {
+	page, err := l.blobLister.Wanted(after, n)
+	if err != nil {
+		return nil, err
+	}
+	var lost []digest.Digest
+	for _, blob := range page {
+		lost = append(lost, blob.Digest)
+	}
+	for range 2 {
+		found, err := l.check(lost)
+		if err != nil {
+			return nil, err
+		}
+		lost = slices.DeleteFunc(lost, func(d digest.Digest) bool { return found[d] != census.Lost })
+	}
+	for i := range page {
+		page[i].Lost = page[i].Lost || slices.Contains(lost, page[i].Digest)
+	}
+	return page, nil
+}
+
+// listBlobs returns the blobs of the snapshot. Losses that the metadata lacks are accepted only if
+// the archive can report them, and the list of members is current.
+func (w *archiveWriter) listBlobs(ctx context.Context) blobLister {
+	if !w.isBestEffort || w.report.Stale || w.cfg.Census.Summarize(ctx).Lost == 0 {
+		return w.snapshot
+	}
+	return lossChecker{w.snapshot, func(ds []digest.Digest) (map[digest.Digest]census.Availability, error) {
+		return w.cfg.Census.Check(ctx, ds)
+	}}
+}
+
 func (w *archiveWriter) writeBlobs(ctx context.Context) error {
 	position := -1
-	for blob, err := range allBlobs(w.snapshot) {
+	for blob, err := range allBlobs(w.listBlobs(ctx)) {
 		switch position++; {
 		case err != nil:
 		case position < len(w.isKnown) && w.isKnown[position]:

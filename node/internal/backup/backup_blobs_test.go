@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
 // blobList is a blobLister with pages of one blob.
@@ -100,4 +101,27 @@ func TestStalledBlob(t *testing.T) {
 			t.Error("a strict backup continued")
 		}
 	})
+}
+
+// TestLossChecker: only a blob that all members deny twice is passed over.
+func TestLossChecker(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		answers []census.Availability
+		isLost  bool
+	}{
+		{"lost", []census.Availability{census.Lost, census.Lost}, true},
+		{"holder down", []census.Availability{census.Unavailable, census.Unavailable}, false},
+		{"holder silent", []census.Availability{census.Unproven, census.Unproven}, false},
+		{"moving", []census.Availability{census.Lost, census.Available}, false},
+	} {
+		l := lossChecker{blobList{{Digest: "a"}}, func([]digest.Digest) (map[digest.Digest]census.Availability, error) {
+			answer := c.answers[0]
+			c.answers = c.answers[1:]
+			return map[digest.Digest]census.Availability{"a": answer}, nil
+		}}
+		if page, err := l.Wanted("", 1); err != nil || page[0].Lost != c.isLost {
+			t.Errorf("%s: %+v, %v", c.name, page, err)
+		}
+	}
 }

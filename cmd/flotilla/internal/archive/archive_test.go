@@ -215,3 +215,12 @@ func TestPlanTags(t *testing.T) {
 		}
 	}
 }
+
+// TestLostWithoutMark: a snapshot keeps the warning of a loss that its metadata does not record.
+func TestLostWithoutMark(t *testing.T) {
+	d := newTestDirectory(t)
+	d.add("a", "a b", admin.BackupReport{Lost: 1})
+	if s := must(OpenSnapshot(d.path, "")).Summary; !s.IsComplete() || s.Lost != 1 {
+		t.Errorf("%+v", s)
+	}
+}

@@ -21,7 +21,7 @@ import (
 // snapshotInfo records how a snapshot's backup went.
 type snapshotInfo struct {
 	Summary
-	// Deleted lists the blobs that were deleted from the mesh while the backup ran. The snapshot is
+	// Deleted lists the blobs that were deleted during the backup, or lost without a mark. The snapshot is
 	// complete without them.
 	Deleted []digest.Digest `json:"deleted,omitempty"`
 }
@@ -100,6 +100,7 @@ func (s *Snapshot) findBlobs() error {
 		return err
 	}
 	s.Summary = Summary{Metadata: info.Metadata, BackupReport: admin.BackupReport{Stale: info.Stale, CurrentAsOf: info.CurrentAsOf}}
+	omitted := 0 // absent blobs of info.Deleted, which may have been lost without a mark in the metadata
 	for _, blob := range blobs {
 		switch file, err := os.Stat(blobPath(s.directory, blob.Digest)); {
 		case err == nil:
@@ -111,8 +112,11 @@ func (s *Snapshot) findBlobs() error {
 			s.Summary.Lost++
 		case !slices.Contains(info.Deleted, blob.Digest):
 			s.Summary.addMissing(blob.Digest, "it is not in the directory")
+		default:
+			omitted++
 		}
 	}
+	s.Summary.Lost = max(s.Summary.Lost, min(info.Lost, s.Summary.Lost+omitted))
 	return nil
 }
 
