@@ -73,6 +73,7 @@ type Mesh struct {
 // ZoneRisk tells what the loss of one zone would cost. A nil number is unknown.
 type ZoneRisk struct {
 	Name          string
+	IsDown        bool // no member of the zone is up
 	PushesSurvive bool
 	OnlyHere      *int64 // blobs without a live copy in another zone
 	OnlyHereSince time.Time
