@@ -43,7 +43,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Applied: raft.Applied,
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
-	linkWarnings := n.assessLinksAndLosses(&s)
+	linkWarnings, refusal := n.assessLinksAndLosses(&s)
 	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
@@ -60,6 +60,9 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
 	if len(linkWarnings) > 0 && s.Health == "ok" {
 		s.Health, s.IsMeshProblem = linkWarnings[0].problem, true
+	}
+	if refusal != "" && s.Health == "ok" { // a mesh problem, because restarting this node would not help
+		s.Health, s.IsMeshProblem = refusal+": pulls are served, pushes are refused", true
 	}
 	notes := append(linkWarnings, n.collectWarnings(ctx, s, snapshot)...)
 	for _, one := range notes {

@@ -65,12 +65,32 @@ func describeMeshOfTwo(s Status, voter string) string {
 	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
 }
 
-// assessLinksAndLosses sets the broken links and the votes of s, and returns the warnings about links.
-func (n *Node) assessLinksAndLosses(s *Status) (notes []warning) {
+// explainRefusedPushes returns why the members that are down stop pushes, or "" if they do not. A node
+// may still name a leader then, so Raft's state does not show it.
+func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance.Result) string {
+	isDown := func(m MemberStatus) bool { return m.State != "up" }
+	switch {
+	case votes.Spare < 0:
+		return "no quorum"
+	case slices.ContainsFunc(members, func(m MemberStatus) bool { return m.Role == "leader" && isDown(m) }):
+		return "the leader is down"
+	case t.LacksOwners && slices.ContainsFunc(members, isDown):
+		return "too few of the nodes that store blobs are up"
+	}
+	return ""
+}
+
+// assessLinksAndLosses sets the broken links and the votes of s. It returns the warnings about links,
+// and why the mesh refuses pushes, or "".
+func (n *Node) assessLinksAndLosses(s *Status) (notes []warning, refusal string) {
 	links := n.links.View()
 	for _, w := range links.AddToStatus(s) {
 		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
 	}
-	s.Votes = limitToSurvivedLosses(summarizeVoters(s.Members), s.Members, tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken))
-	return notes
+	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
+	s.Votes = limitToSurvivedLosses(summarizeVoters(s.Members), s.Members, losses)
+	if refusal = explainRefusedPushes(s.Members, s.Votes, losses); refusal == "" && n.catalog.CheckSecondZone() != nil {
+		refusal = "no second zone is up"
+	}
+	return notes, refusal
 }

@@ -47,3 +47,35 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 		}
 	}
 }
+
+func TestExplainRefusedPushes(t *testing.T) {
+	for _, c := range []struct {
+		members     string
+		lacksOwners bool
+		want        string
+	}{
+		{"a:lead b:vote c:vote,down", false, ""},
+		{"a:lead b:vote,down c:vote,down", false, "no quorum"},
+		{"a:lead,down b:vote c:vote", false, "the leader is down"},
+		{"a:lead a:down", true, "too few of the nodes that store blobs are up"},
+		{"a:lead,light", true, ""},
+	} {
+		members := voting(c.members)
+		if got := explainRefusedPushes(members, summarizeVoters(members), tolerance.Result{LacksOwners: c.lacksOwners}); got != c.want {
+			t.Errorf("%s: %q, want %q", c.members, got, c.want)
+		}
+	}
+}
+
+// TestHealthWhilePushesAreRefused: the leader of a mesh of two cannot confirm a push alone.
+func TestHealthWhilePushesAreRefused(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2)
+	c.nodes[1].Stop()
+	c.await("the health to name the refusal", func() error {
+		if s := c.nodes[0].Status(t.Context()); !strings.HasSuffix(s.Health, "pushes are refused") || !s.IsMeshProblem {
+			return fmt.Errorf("health %q, votes %q", s.Health, s.Votes.Summary)
+		}
+		return nil
+	})
+}
