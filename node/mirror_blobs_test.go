@@ -92,7 +92,8 @@ func TestMirrorMisstatedSize(t *testing.T) {
 	for range 3 {
 		c.pull(0, s.Host+"/app", "v", img)
 	}
-	if stats := c.nodes[0].disk.Stats(); stats.BlobsBad != 0 || stats.BytesScrubbed != 300_000 {
+	// The small config may be checked too, because it was read again and again.
+	if stats := c.nodes[0].disk.Stats(); stats.BlobsBad != 0 || stats.BytesScrubbed/1000 != 300 {
 		t.Errorf("disk %+v", stats)
 	}
 }
