@@ -166,15 +166,6 @@ func (p *peer) age(t *testing.T, d digest.Digest, ago time.Duration) {
 	}
 }
 
-// plant puts content among p's blobs as an earlier process left it.
-func (p *peer) plant(t testing.TB, content []byte) {
-	t.Helper()
-	file := p.file(digest.FromBytes(content))
-	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, content, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func (p *peer) lose(t testing.TB, d digest.Digest) {
 	t.Helper()
 	if err := os.Remove(p.file(d)); err != nil {
