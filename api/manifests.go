@@ -29,12 +29,9 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	}
 	repo := mux.Vars(r)["name"]
 	if s.isMirrored(repo) {
-		d, warning, err := s.Mirror.Manifest(r.Context(), repo, ref)
+		d, err := s.resolveMirrored(w, r, repo, ref)
 		if err != nil {
 			return err
-		}
-		if warning != "" {
-			addWarningHeader(w, warning)
 		}
 		if unstored, ok := s.Mirror.(unstoredManifests); ok {
 			if mediaType, body, ok := unstored.UnstoredManifest(repo, d); ok {
@@ -65,6 +62,32 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer content.Close()
 	return serveContent(w, r, m.Digest, content)
+}
+
+// attachmentResolver is a Mirror that presumes a signature's tag absent while the upstream fails. It
+// then returns a warning with the error.
+type attachmentResolver interface {
+	Attachment(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
+}
+
+// resolveMirrored returns the digest of a mirrored manifest, and adds the mirror's warning to w.
+func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo string, ref oci.Reference) (d digest.Digest, err error) {
+	// Another mesh would take a presumed 404 for the upstream's, and call its pins and syncs complete.
+	// It sends oci.PassedHeader only to an upstream that has a URL.
+	isFromMesh := len(oci.Passed(r.Context())) > 0 || strings.HasPrefix(r.UserAgent(), "flotilla/")
+	var warning string
+	if resolver, ok := s.Mirror.(attachmentResolver); ok && !isFromMesh && oci.AttachedTo(ref.Tag) != "" {
+		d, warning, err = resolver.Attachment(r.Context(), repo, ref.Tag)
+	} else {
+		d, warning, err = s.Mirror.Manifest(r.Context(), repo, ref)
+	}
+	if warning != "" {
+		addWarningHeader(w, warning)
+		if err != nil {
+			w.Header().Set("Cache-Control", "no-store")
+		}
+	}
+	return d, err
 }
 
 // putManifest handles PUT of a manifest (end-7a, end-7b).

@@ -63,6 +63,11 @@ func TestTakeOver(t *testing.T) {
 	own := newImage(100)
 	c.push(0, "team/app", "v1", own)
 	wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host="+old).body, "no sync")
+	for _, part := range []Sync{{Repo: old + "/typo/**"}, {Repo: old + "/**", Tags: []string{"v2"}}, {Repo: old + "/**", Platforms: []string{"linux/amd64"}}} {
+		c.sync(0, part)
+		c.synced(0, part.Repo)
+		wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host="+old).body, "only a part", part.Repo)
+	}
 	c.sync(0, Sync{Repo: old + "/**"})
 	c.synced(0, old+"/**")
 	for ref, d := range map[string]digest.Digest{"v1": synced.Digest, untagged.Digest.String(): untagged.Digest} {
@@ -175,8 +180,10 @@ func TestWildcardFromSyncToTakeOver(t *testing.T) {
 	newest, cached := s.Image("app", "amd64", []int{1001}, "1.10.0"), s.Image("app", "amd64", []int{1002}, "2.0.0-rc1", "dev", "gone")
 	sbom := s.Image("app", "amd64", []int{11}, dashed(newest.Digest)+".sbom")
 	signature := s.Image("app", "amd64", []int{12}, dashed(sbom.Digest)+".sig")
+	c.addUpstream(0, Upstream{Host: "other.example", Offline: true})
+	s.Image("other.example/inner", "amd64", []int{13}, "1.0")
 	c.sync(0, Sync{Repo: "**", Newest: 1})
-	if got := c.synced(0, "**"); got.State != SyncCurrent || got.Tags != 1 || got.Shadowed != 1 {
+	if got := c.synced(0, "**"); got.State != SyncCurrent || got.Tags != 1 || got.Shadowed != 2 {
 		t.Fatalf("status %+v", got)
 	}
 	wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host=*").body, "already uses")

@@ -99,7 +99,7 @@ type SyncStatus struct {
 	Failed           int   `json:"failed"`             // tags and repositories that could not be copied
 	Skipped          int   `json:"skipped,omitempty"`  // tags counted in Failed whose format is not supported, such as schema 1
 	Partial          int   `json:"partial,omitempty"`  // tags whose index names images that the upstream lacks; with Platforms, these fail instead
-	Shadowed         int   `json:"shadowed,omitempty"` // repositories left out because the mesh has its own of the same name
+	Shadowed         int   `json:"shadowed,omitempty"` // repositories left out because the mesh or another upstream has the same name
 
 	// Failures describes the first few of the failures counted in Failed.
 	Failures []SyncFailure `json:"failures,omitempty"`

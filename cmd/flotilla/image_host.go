@@ -48,6 +48,22 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.displayServer())}
 }
 
+// resolveUpstreamPort returns the mesh's spelling of a name that begins with the host and port of an
+// upstream, which would otherwise be taken for the mesh's own. It returns other names unchanged.
+func (r *remote) resolveUpstreamPort(ctx context.Context, name string) string {
+	host, rest, found := strings.Cut(name, "/")
+	if !found || !strings.Contains(host, ":") {
+		return name
+	}
+	list, _ := r.client().Upstreams(ctx) // the command's own request reports a server that fails
+	for _, u := range list.Upstreams {
+		if strings.EqualFold(u.Host, host) {
+			return strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
+		}
+	}
+	return name
+}
+
 // urlHasHost reports whether the URL server has the given host and port.
 func urlHasHost(server, host string) bool {
 	u, err := url.Parse(server)

@@ -283,7 +283,7 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 		fmt.Fprintf(out, "%s: %s copied without some platforms, which the upstream lacks too; see the log of %s\n", s.Repo, pluralize(s.Partial, "tag"), cmp.Or(s.Node, "the nodes"))
 	}
 	if s.Shadowed > 0 {
-		fmt.Fprintf(out, "%s: left out %d of the upstream's repositories, because the mesh has its own of the same name\n", s.Repo, s.Shadowed)
+		fmt.Fprintf(out, "%s: left out %d of the upstream's repositories, because the mesh or another upstream has the same name\n", s.Repo, s.Shadowed)
 	}
 	if s.OtherPlatforms > 0 {
 		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))

@@ -19,7 +19,8 @@ flotilla mirror config.
 
 The repositories keep the names that they have in the mesh, such as HOST/team/app, and
 the access policy applies to these. The command fails unless the syncs of HOST are
-current. Untagged images are kept only if they were pulled through the mesh.`,
+current, and one of them copies all of it without filters. Untagged images are kept
+only if they were pulled through the mesh.`,
 		Example: `  flotilla sync add --all old.example
   flotilla sync status
   flotilla upstream take-over old.example`,

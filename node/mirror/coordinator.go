@@ -56,6 +56,10 @@ type lookupRequest struct {
 	AcceptsManifest bool `json:"acceptsManifest,omitempty"`
 	IsCutOff        bool `json:"cutOff,omitempty"`
 
+	// IsAttachment is set if the sender presumes the tag absent when the upstream fails, so that the
+	// coordinator need not wait long; see tag_attachment.go.
+	IsAttachment bool `json:"attachment,omitempty"`
+
 	Cause  string   `json:"cause,omitempty"`  // CauseKeep or CauseSync; empty if a client is waiting
 	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
 }
@@ -120,6 +124,8 @@ type upstreamClient struct {
 	failures ttlCache[reference, error]
 	untagged untaggedCount
 	moves    tagMoveState
+
+	seenAttachments ttlCache[reference, digest.Digest] // attachment tags that the upstream has
 
 	refusalsMu   sync.Mutex                   // held from reading a refusal until it is replaced
 	refusals     ttlCache[string, refusal]    // by repository; private ones only
@@ -202,9 +208,13 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if left := last.ttl - time.Since(last.at); left > 0 && o.m.canServeManifest(q.Repo, last.digest) {
 		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
-	f, err := o.withStaleTimeout(ctx, q, func(ctx context.Context) (lookupResult, error) {
+	refresh := func(ctx context.Context) (lookupResult, error) {
 		return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
-	})
+	}
+	if q.IsAttachment && q.Have == "" {
+		return o.lookupAttachment(ctx, key, refresh)
+	}
+	f, err := o.withStaleTimeout(ctx, q, refresh)
 	if err == nil {
 		return f, nil
 	}
@@ -227,6 +237,11 @@ func (o *upstreamClient) withStaleTimeout(ctx context.Context, q lookupRequest, 
 	if q.Have == "" {
 		return lookup(ctx)
 	}
+	return o.lookupBriefly(ctx, lookup)
+}
+
+// lookupBriefly calls lookup and waits at most staleTimeout. During a back-off it fails at once.
+func (o *upstreamClient) lookupBriefly(ctx context.Context, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
 	if err := o.slowOrBackoffError(); err != nil {
 		return lookupResult{}, err
 	}
@@ -251,6 +266,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
 	o.recordResult(err)
 	o.trackRefusal(q.Repo, err)
+	o.trackAttachment(key, head.Digest, err)
 	if stored != "" {
 		o.m.trackDeletion(ctx, key, err)
 	}

@@ -222,9 +222,14 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	if err != nil {
 		return "", "", err
 	}
+	m.recordServed(u, repo, f)
+	return f.Digest, f.Warning, nil
+}
+
+// recordServed notes that a client gets the manifest f.Digest.
+func (m *Mirror) recordServed(u *upstreamConfig, repo string, f lookupResult) {
 	m.servedManifests.put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
 	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
-	return f.Digest, f.Warning, nil
 }
 
 // cachedTag is the coordinator's last result for a tag, with its expiry.
@@ -266,7 +271,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		f, err = lookupResult{Digest: q.Have, Warning: staleWarning(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}, nil
 	}
 	if err != nil {
-		return lookupResult{}, err
+		return lookupResult{Digest: f.Digest}, err // a digest shows that the upstream has the tag
 	}
 	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
 		return f, nil // the request's own header may have caused the warning; see scopedKey

@@ -127,7 +127,8 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 		case errors.Is(err, errNoEgress):
 		case f.Silent > 0:
 			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
-			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover
+			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover ||
+				q.IsAttachment && (f.Digest != "" || time.Since(began) >= staleTimeout)
 		case err == nil || isNodeVerdict(err):
 			isFinal, isAnswered = true, true
 		case ctx.Err() == nil:

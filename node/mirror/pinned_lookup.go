@@ -81,14 +81,14 @@ func (m *Mirror) UpstreamReferrers(ctx context.Context, repo string, subject dig
 }
 
 // UpstreamRepositories returns the mesh's names of the upstream's repositories that match a pattern.
-// It needs feature level 7.
-func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) ([]string, error) {
+// The caveat, if any, says why the list may lack some. It needs feature level 7.
+func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) (repos []string, caveat string, err error) {
 	u := m.upstreams.Current().Lookup(pattern)
 	if u == nil {
-		return nil, oci.ErrNameUnknown
+		return nil, "", oci.ErrNameUnknown
 	}
 	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: pattern, List: listRepositories, Cause: CauseKeep})
-	return f.Tags, err
+	return f.Tags, f.Warning, err
 }
 
 func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResult, error) {
@@ -125,7 +125,8 @@ func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f loo
 	for name, err := range o.registry.Repositories(ctx) {
 		switch repo := u.LocalName(name); {
 		case errors.Is(err, oci.ErrNotFound), errors.Is(err, oci.ErrDenied):
-			return lookupResult{}, oci.ErrDenied.Because("%s does not list its repositories to this mesh: pin each repository by its name", u.Host)
+			return lookupResult{}, cmp.Or(refusedLoginError(u, err),
+				error(oci.ErrDenied.Because("%s does not list its repositories to this mesh: pin each repository by its name", u.Host)))
 		case upstream.IsSilent(err):
 			return lookupResult{Silent: m.Pause}, clientError(u, err)
 		case err != nil:
@@ -133,6 +134,10 @@ func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f loo
 		case repos.Match(oci.Components(repo)) && set.Lookup(repo) == u && u.Allows(name):
 			f.Tags = append(f.Tags, repo)
 		}
+	}
+	// A mesh's mirrored names begin with a host, which has a dot, or an underscore before its port.
+	if first, _, _ := strings.Cut(u.RemoteName(q.Repo), "/"); strings.ContainsAny(first, "._*") && o.registry.IsMesh(ctx) {
+		f.Warning = u.Host + " is a mesh, and lists only those mirrored repositories that it has cached: sync the others there, or pin each by its name"
 	}
 	return f, nil
 }

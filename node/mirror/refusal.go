@@ -9,6 +9,15 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
+// refusedLoginError returns an error with the remedy if err means that u refuses the mesh's password,
+// and otherwise nil.
+func refusedLoginError(u *upstreamConfig, err error) error {
+	if !hasAccount(u) || !upstream.IsRefusedLogin(err) {
+		return nil
+	}
+	return oci.ErrDenied.Because("%s refuses the mesh's account: if its password has expired, set a new one with flotilla upstream add", u.Host)
+}
+
 // passOnDenial returns the error for a client's lookup that failed with err. GHCR, Docker Hub and
 // others deny a repository that does not exist. If the mesh has never had the repository, that is the
 // client's mistake and no failure of the mesh, so the client gets the denial instead of a 503, which

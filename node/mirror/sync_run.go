@@ -150,7 +150,7 @@ func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	}
 	r.statusMu.Lock()
 	defer r.statusMu.Unlock()
-	return syncOutcome{Of: r.plan.revision, SyncStatus: s, Early: runErr != nil || r.retrySoon}
+	return syncOutcome{Of: r.plan.revision, UpstreamRevision: r.u.Revision, SyncStatus: s, Early: runErr != nil || r.retrySoon}
 }
 
 // recordFailure adds a failed tag to the status, or with an empty tag, a failed repository.
@@ -277,8 +277,8 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 			}
 			if isSelected(name) {
 				names = append(names, name)
-			} else if repo := r.u.LocalName(name); set.Lookup(repo) == nil && r.u.Allows(name) && r.plan.repos.Match(oci.Components(repo)) {
-				shadowed++
+			} else if repo := r.u.LocalName(name); r.u.Allows(name) && r.plan.repos.Match(oci.Components(repo)) {
+				shadowed++ // the name belongs to the mesh or to another upstream
 			}
 		}
 		return nil
@@ -286,7 +286,8 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 	if !errors.Is(err, oci.ErrNotFound) && !errors.Is(err, oci.ErrDenied) {
 		return names, err
 	}
-	r.recordFailure(r.plan.Repo, "", oci.ErrNotFound.Because("%s does not list its repositories to this mesh: only those are copied that clients have pulled from; add a sync for each of the others", r.u.Host))
+	r.recordFailure(r.plan.Repo, "", cmp.Or(refusedLoginError(r.u, err),
+		error(oci.ErrNotFound.Because("%s does not list its repositories to this mesh: only those are copied that clients have pulled from; add a sync for each of the others", r.u.Host))))
 	return r.listLocalRepositories(ctx, isSelected)
 }
 

@@ -50,6 +50,9 @@ func (p *syncPlan) nextRunTime() time.Time {
 	if time.Until(p.last.Ended) > maxClockSkew {
 		return time.Time{} // a wrong clock dated the last run, so its age is unknown
 	}
+	if p.isUpstreamChanged && p.last.State == api.SyncBehind {
+		return p.last.Ended // the change may be the remedy, such as a new password
+	}
 	if p.last.Early {
 		return p.last.Ended.Add(min(p.Every, failedSyncRetryDelay))
 	}

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,8 +15,33 @@ import (
 
 // AddSync implements api.Syncer.
 func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	result, err := settings.Put(ctx, m.settings, actor, syncKind{m}, s)
+	kind := syncKind{m}
+	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error {
+		next, err := kind.Normalize(p, s)
+		if err != nil {
+			return err
+		}
+		if old, err := kind.findPlan(p, next.Repo); err == nil {
+			warnOfReplacement(p, old.Sync, next)
+		}
+		return kind.Put(ctx, p, next)
+	})
 	return admin.SyncChange(result), err
+}
+
+// warnOfReplacement names the settings that a sync loses, because adding REPO:v2 after REPO:v1 looks
+// like adding a second sync.
+func warnOfReplacement(p *settings.Plan, old, next admin.Sync) {
+	_, before := syncKind{}.Describe(old)
+	if _, after := (syncKind{}).Describe(next); before == after {
+		return
+	}
+	var advice string
+	both := slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.Tags, next.Tags))))
+	if len(next.Tags) > 0 && slices.ContainsFunc(old.Tags, func(tag string) bool { return !slices.Contains(next.Tags, tag) }) {
+		advice = "; to keep the earlier tags too, add it again with --tag '" + strings.Join(both, "' --tag '") + "'"
+	}
+	p.Warnf("this replaces the %s%s", before, advice)
 }
 
 // RemoveSync implements api.Syncer. The images that the sync copied stay, and keep their copies.
@@ -61,16 +87,22 @@ func (syncKind) Describe(s admin.Sync) (id, line string) {
 	if s.Hours != "" {
 		line += ", hours " + s.Hours
 	}
-	if tags := s.DescribeTags(); len(tags) > 0 {
-		line += ", tags [" + strings.Join(tags, ", ") + "]"
-	}
-	if len(s.Platforms) > 0 {
-		line += ", platforms [" + strings.Join(s.Platforms, ", ") + "]"
-	}
+	line += describeSelection(s)
 	if s.Prune {
 		line += ", prune"
 	}
 	return s.Repo, line
+}
+
+// describeSelection returns the tags and platforms of a sync, each after a comma, or "" for all.
+func describeSelection(s admin.Sync) (text string) {
+	if tags := s.DescribeTags(); len(tags) > 0 {
+		text += ", tags [" + strings.Join(tags, ", ") + "]"
+	}
+	if len(s.Platforms) > 0 {
+		text += ", platforms [" + strings.Join(s.Platforms, ", ") + "]"
+	}
+	return text
 }
 
 // Put implements settings.Kind. The sync starts after the commit, if its hours allow that.

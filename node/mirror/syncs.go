@@ -41,6 +41,8 @@ type syncPlan struct {
 	hours     dailyWindow
 	added     time.Time // see syncRecord
 	last      syncOutcome
+	// isUpstreamChanged means that the upstream is online, with other settings than in the last run.
+	isUpstreamChanged bool
 }
 
 // syncRecord is the stored form of a sync.
@@ -54,6 +56,8 @@ type syncOutcome struct {
 	Of uint64 `json:"of"` // revision of the sync that ran
 	api.SyncStatus
 	Early bool `json:"early,omitempty"` // the run was aborted, and is retried soon
+	// UpstreamRevision is the revision of the upstream in the run; zero if an older version ran it.
+	UpstreamRevision uint64 `json:"upstreamRevision,omitempty"`
 }
 
 func syncKey(repo string) string {
@@ -84,6 +88,10 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 	if err != nil {
 		return nil, err
 	}
+	set, err := m.upstreams.LoadFrom(from)
+	if err != nil {
+		return nil, err
+	}
 	outcomes := map[string]syncOutcome{}
 	for _, row := range rows {
 		outcomes[row.ID] = row.Value
@@ -92,6 +100,8 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 		p, err := compileSync(row.Value.Sync)
 		if err == nil {
 			p.revision, p.added, p.last = row.Revision, row.Value.Added, outcomes[p.key]
+			u, ran := p.upstreamIn(set), p.last.UpstreamRevision
+			p.isUpstreamChanged = u != nil && u.IsOnline() && ran != 0 && ran != u.Revision
 		}
 		return p, err
 	})

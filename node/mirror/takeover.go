@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -56,6 +57,9 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 				p.Warnf("the sync %s was removed; what was pushed to %s after %s may be missing", plan.Repo, u.Host, began.UTC().Format(time.RFC3339))
 			}
 		}
+		if u.IsOnline() && len(u.Allow)+len(u.Deny) > 0 {
+			p.Warnf("the repositories of %s that --allow or --deny exclude were not copied", u.Host)
+		}
 		return m.upstreams.TakeOver(ctx, p, host)
 	})
 	if err == nil {
@@ -79,10 +83,33 @@ func checkCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.
 			return oci.ErrConflict.Because("the sync %s has not copied everything: see flotilla sync status, or use --force to give up the rest", p.Repo)
 		}
 		if p.last.Shadowed > 0 {
-			return oci.ErrConflict.Because("the sync %s left out repositories whose names the mesh already uses: copy them by hand, then use --force", p.Repo)
+			return oci.ErrConflict.Because("the sync %s left out repositories whose names the mesh already uses, for its own or for another upstream: copy them by hand, then use --force", p.Repo)
 		}
 	}
-	return nil
+	return checkCoverage(u, plans)
+}
+
+// checkCoverage returns ErrConflict if u has syncs, and none of them has copied all of it.
+func checkCoverage(u *upstreamConfig, plans []*syncPlan) error {
+	const maxListed = 10
+	var copied []string
+	for _, p := range plans {
+		if p.Repo == u.LocalName("**") && p.coversTagPattern("*") && p.coversPlatforms(nil) {
+			if p.last.Tags == 0 {
+				return oci.ErrConflict.Because("the sync %s found no tag: check that the account may list the repositories of %s, or use --force", p.Repo, u.Host)
+			}
+			return nil
+		}
+		copied = append(copied, p.Repo+describeSelection(p.Sync))
+	}
+	if len(copied) == 0 {
+		return nil
+	}
+	if more := len(copied) - maxListed; more > 0 {
+		copied = append(copied[:maxListed], fmt.Sprintf("and %d more", more))
+	}
+	return oci.ErrConflict.Because("the syncs have copied only a part of %s (%s): run flotilla sync add --all without filters, or use --force to give up all other repositories, tags and platforms",
+		u.Host, strings.Join(copied, "; "))
 }
 
 // deleteSyncsOf stages the removal of the syncs of u, and returns them.

@@ -36,6 +36,8 @@ type followOutcome struct {
 	NeedsSync bool `json:"needsSync,omitempty"`
 	// Failure says why the last check failed.
 	Failure string `json:"failure,omitempty"`
+	// Caveat says why the last successful check may not have seen every matching repository.
+	Caveat string `json:"caveat,omitempty"`
 	// IsIncomplete means that a check since the last successful one has found something missing.
 	IsIncomplete bool `json:"incomplete,omitempty"`
 	// Contents is the result of fingerprintContents after the last check, if IsIncomplete or NeedsSync
@@ -59,7 +61,7 @@ func (o followOutcome) after(check *upstreamCheck, err error) followOutcome {
 		o.Failure, o.IsIncomplete = err.Error(), o.IsIncomplete || isKnownMissing(err)
 		return o
 	}
-	next := followOutcome{Fingerprint: check.current.fingerprint()}
+	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: check.caveat}
 	if len(check.current) > 0 && check.matches == 0 {
 		next.Failure, next.IsIncomplete = "the upstream has no image for "+check.pin.Platform, true
 	}
@@ -174,7 +176,7 @@ func (s *Service) assessOutcome(p pin, o followOutcome, stored taggedImages) fol
 	case o.IsIncomplete || o.Fingerprint != stored.fingerprint():
 		return followStatus{why: cmp.Or(o.Failure, "the tags have changed, and the upstream has yet to be asked for their platforms and signatures")}
 	}
-	return followStatus{warning: o.Failure}
+	return followStatus{warning: cmp.Or(o.Failure, o.Caveat)}
 }
 
 // fingerprintContents returns a hash of the tags and manifests in this replica that a pin covers,

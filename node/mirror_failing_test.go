@@ -1,0 +1,97 @@
+package node
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+)
+
+// TestMissingSignatureInOutage: clients get a 404 that lets their pull go on. Other meshes do not, and
+// it ends with the outage.
+func TestMissingSignatureInOutage(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain)
+	path, image := asNamed(s.Host, "app"), s.Image("app", "amd64", []int{1000}, "v1")
+	c.mustPull(s, "app", "v1", image.Digest)
+	tags := oci.AttachmentTags(image.Digest)
+	s.Image("app", "amd64", []int{10}, tags[0])
+	wantPresumed := func(tag string) {
+		t.Helper()
+		if a := c.do(0, http.StatusNotFound, http.MethodGet, path("/manifests/"+tag), nil); !strings.Contains(a.header.Get("Warning"), "may exist") {
+			t.Errorf("%s: %v", tag, a.header)
+		}
+	}
+
+	hold := make(chan struct{})
+	s.Break(registrytest.Fault{Hold: hold})
+	wantPresumed(tags[0])
+	s.Break(registrytest.Fault{})
+	close(hold)
+	c.await("the signature", func() error {
+		if a, err := c.try(0, http.MethodGet, path("/manifests/"+tags[0]), nil); err != nil || a.status != http.StatusOK {
+			return fmt.Errorf("%d, %w", a.status, err)
+		}
+		return nil
+	})
+
+	// The upstream has this tag, and only the download fails, so the tag is never presumed absent.
+	s.Manifest("app", oci.TypeImage, []byte("<html>"), tags[1])
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/"+tags[1]), nil)
+
+	s.Break(registrytest.Fault{Down: true})
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/"+tags[1]), nil)
+	c.do(0, http.StatusOK, http.MethodGet, path("/manifests/"+tags[0]), nil)
+	for _, tag := range tags[2:] {
+		wantPresumed(tag)
+		c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/"+tag), nil, oci.PassedHeader, "site")
+		c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/"+tag), nil, "User-Agent", "flotilla/1")
+	}
+	c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/sha256-"+strings.Repeat("0", 64)+".sig"), nil)
+}
+
+// TestPatternsBehindAMesh: a pin says that the centre lists only what it has cached.
+func TestPatternsBehindAMesh(t *testing.T) {
+	t.Parallel()
+	centre, site := newCluster(t, 1), newCluster(t, 1)
+	s := centre.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "far.example" })
+	image := s.Image("app", "amd64", []int{1000}, "v1")
+	if err := centre.pullMirrored(0, asNamed("far.example", "app"), "v1", image.Digest); err != nil {
+		t.Fatal(err)
+	}
+	site.addUpstream(0, Upstream{Host: "*", URL: centre.url(0, "")})
+	site.pin(0, Pin{Zone: defaultZone, Repo: "far.example/**", Tag: "v1"})
+	site.await("the warning", func() error {
+		if got := site.pinStatus(0); !strings.Contains(got.Warning, "that it has cached") {
+			return fmt.Errorf("%+v", got)
+		}
+		return nil
+	})
+}
+
+// TestPatternsWithExpiredPassword: a pin and a sync name the cause, and a new password restarts the sync.
+func TestPatternsWithExpiredPassword(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := registry(t, registrytest.DockerHub)
+	s.Private("library/app")
+	user, password := s.Account()
+	u, pattern := Upstream{Host: s.Host, URL: s.URL, Username: user, Password: "expired"}, s.Host+"/**"
+	c.addUpstream(0, u)
+	c.pin(0, Pin{Zone: defaultZone, Repo: pattern})
+	c.awaitPinReason("password has expired")
+	c.sync(0, Sync{Repo: pattern, Every: time.Hour})
+	failed := c.synced(0, pattern)
+	wantText(t, fmt.Append(nil, failed.Failures), "password has expired")
+	u.Password = password
+	c.addUpstream(0, u)
+	c.nodes[0].mirror.StartSyncs(t.Context())
+	if got := c.synced(0, pattern); !got.Began.After(failed.Began) {
+		t.Errorf("the sync has not run again: %+v", got)
+	}
+}
