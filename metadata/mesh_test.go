@@ -277,10 +277,12 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 	if n == nil || cut || !greets {
 		return nil, fmt.Errorf("no line from %s to %s", from, to)
 	}
+	m.mu.Lock()
 	addr := n.lines
 	if web {
 		addr = n.http
 	}
+	m.mu.Unlock()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr.String())
 	if err != nil {
 		return nil, err
@@ -330,7 +332,9 @@ func (n *testNode) start(found *Cluster) {
 	t, m := n.mesh.t, n.mesh
 	t.Helper()
 	streams, web := listen(t), listen(t)
+	m.mu.Lock() // other nodes dial this one while it restarts
 	n.lines, n.http, n.fatal = streams.Addr(), web.Addr(), make(chan error, 1)
+	m.mu.Unlock()
 	transport := &http.Transport{
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 			host, _, err := net.SplitHostPort(addr)
