@@ -89,11 +89,12 @@ func TestMirrorMisstatedSize(t *testing.T) {
 	c.push(0, "own", "v", img)
 	img.manifest = bytes.Replace(img.manifest, []byte(":300000"), []byte(":400000"), 1)
 	img.offer(s, "app")
-	for range 3 {
+	for range 6 {
 		c.pull(0, s.Host+"/app", "v", img)
 	}
-	// The small config may be checked too, because it was read again and again.
-	if stats := c.nodes[0].disk.Stats(); stats.BlobsBad != 0 || stats.BytesScrubbed/1000 != 300 {
+	// The second read of any blob queues one more check, which may not have run yet.
+	stats := c.nodes[0].disk.Stats()
+	if checks := stats.BytesScrubbed / 300_000; stats.BlobsBad != 0 || checks < 1 || checks > 2 {
 		t.Errorf("disk %+v", stats)
 	}
 }
