@@ -148,7 +148,7 @@ client_cosign() {
   verify --new-bundle-format=false "$host/base:v1"
   sign "$host/team/app@$(top "$at/skopeo")"
   verify "$host/team/app:skopeo"
-  say "verified both forms of signature, and signed anew" >"$work/summary"
+  say "verified both forms of signature, and signed again" >"$work/summary"
 }
 
 list_catalog() {

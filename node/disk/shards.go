@@ -56,7 +56,7 @@ func (s *Store) removeEmptyShards() {
 	}
 	defer s.shardsInUse.Unlock()
 	s.shards.Range(func(shard, _ any) bool {
-		// With the separator, the call cannot remove a file that somebody else has put there.
+		// With the separator, the call cannot remove a regular file of that name.
 		if os.Remove(shard.(string)+string(filepath.Separator)) == nil {
 			s.shards.Delete(shard)
 		}

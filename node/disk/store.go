@@ -145,7 +145,7 @@ type Store struct {
 	uploads uploadTable // open and finished upload sessions
 	fills   fillTable   // running downloads
 
-	shardsInUse  sync.RWMutex // held for reading by whoever needs a shard directory to stay, even if it is empty
+	shardsInUse  sync.RWMutex // a read lock keeps empty shard directories from being removed
 	quarantineMu sync.Mutex   // serializes trimQuarantine
 }
 

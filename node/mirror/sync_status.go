@@ -8,7 +8,7 @@ import (
 )
 
 // overdueDelay is how long a sync may be due or running before it is reported. A sync that cannot
-// start, or that waits for ever, leaves no outcome, so only the time shows that it is behind.
+// start, or that never ends, leaves no outcome, so only the time shows that it is behind.
 const overdueDelay = time.Hour
 
 // isOverdue reports whether the run that is due should have ended by now.

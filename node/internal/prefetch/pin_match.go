@@ -191,7 +191,7 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 		if home != repo {
 			return metadata.Elsewhere
 		}
-		if tag != metadata.AnyTag { // the links of a guess would be released, and made again, for ever
+		if tag != metadata.AnyTag { // AnyTag is a guess, whose links would be released and made again in a loop
 			tags = append(tags, tag)
 		}
 		return metadata.Further
