@@ -18,13 +18,19 @@ type ExpiryMark struct {
 	Revision uint64 `json:"revision"`
 }
 
+// isCreatedAfter reports whether the account is newer than now by more than clocks may differ. The
+// clock that gave now is then behind.
+func (acc *account) isCreatedAfter(now time.Time) bool {
+	return now.Add(clockLeeway).Before(acc.createdAt)
+}
+
 // expiryTimeFor returns the time with which the expiry of acc is compared.
 func (a *Authority) expiryTimeFor(acc *account) time.Time {
 	now := a.now()
 	if acc.expiresAt.IsZero() {
 		return now
 	}
-	isClockWrong := now.Add(clockLeeway).Before(acc.createdAt)
+	isClockWrong := acc.isCreatedAfter(now)
 	if mark := a.expiryMark.Load(); mark.At.After(now) && acc.revision <= mark.Revision && (isClockWrong || mark.At.Sub(now) <= maxClockSetback) {
 		now = mark.At
 	}
@@ -47,7 +53,7 @@ func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
 	mark = ExpiryMark{At: now.UTC()}
 	isOldMarkWrong := old.At.Sub(now) > maxClockSetback // it would take effect once the clock comes near it
 	for _, acc := range s.accounts {
-		if now.Add(clockLeeway).Before(acc.createdAt) {
+		if acc.isCreatedAfter(now) {
 			isOldMarkWrong = false // the clock itself is wrong
 		}
 		if !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt) {

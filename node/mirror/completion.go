@@ -218,8 +218,15 @@ type cacheView struct {
 	isUncertain      bool            // a member did not answer, and may have missing blobs
 }
 
-// locateTimeout limits the wait for the members' answers in inspectCache.
+// locateTimeout limits the wait for the members' answers in locateBlobs.
 const locateTimeout = 5 * time.Second
+
+// locateBlobs calls Config.Locate, which must be set, for at most locateTimeout.
+func (m *Mirror) locateBlobs(ctx context.Context, ds []digest.Digest) (holders map[digest.Digest][]string, isCertain bool) {
+	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	defer cancel()
+	return m.Locate(ctx, ds)
+}
 
 // inspectCache returns what the mesh has of the images of root that filter selects. It asks the members
 // only about blobs that this node lacks.
@@ -244,9 +251,7 @@ func (m *Mirror) inspectCache(ctx context.Context, repo string, root digest.Dige
 	if len(elsewhere) == 0 || m.Locate == nil {
 		return view, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
-	defer cancel()
-	holders, isCertain := m.Locate(ctx, elsewhere)
+	holders, isCertain := m.locateBlobs(ctx, elsewhere)
 	for i := range view.images {
 		image := &view.images[i]
 		image.missing = slices.DeleteFunc(image.missing, func(b oci.Descriptor) bool { return len(holders[b.Digest]) > 0 })

@@ -25,9 +25,7 @@ func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs 
 	for _, b := range blobs {
 		ds = append(ds, b.Digest)
 	}
-	locating, cancel := context.WithTimeout(ctx, locateTimeout)
-	holders, _ := o.m.Locate(locating, ds) // a member that does not answer has no usable copy
-	cancel()
+	holders, _ := o.m.locateBlobs(ctx, ds) // a member that does not answer has no usable copy
 	for _, d := range ds {
 		for _, n := range o.m.Ring().Rank(d) {
 			if len(holders[d]) == 0 || len(holders[d]) >= o.u.CacheCopies || ctx.Err() != nil {

@@ -52,12 +52,13 @@ func (s *markSet) has(m *Mirror, key reference) bool {
 
 // set adds or removes key in the background, unless the set is already so.
 func (s *markSet) set(ctx context.Context, m *Mirror, key reference, isMarked bool) {
-	if s.has(m, key) == isMarked {
+	marked, _ := s.load(m.settings) // a set that cannot be read is empty
+	if marked[key] == isMarked {
 		return
 	}
 	// An entry that a full set has dropped is not added again soon. Each addition would drop another,
 	// and the writes would never end.
-	if marked, _ := s.load(m.settings); isMarked {
+	if isMarked {
 		if _, wasAdded := s.added.get(key); wasAdded && len(marked) >= maxMarks {
 			return
 		}

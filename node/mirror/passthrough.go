@@ -168,7 +168,7 @@ func (o *upstreamClient) storePassed(ctx context.Context, q lookupRequest) error
 		last, _ := o.confirmedTags.get(key)
 		d = last.digest
 	}
-	if u := o.m.upstreams.Current().Lookup(q.Repo); u == nil || u.Revision != o.u.Revision || !o.m.canServeManifest(q.Repo, d) || d == from {
+	if !o.isCurrentFor(q.Repo) || !o.m.canServeManifest(q.Repo, d) || d == from {
 		return nil
 	}
 	var err error

@@ -23,7 +23,11 @@ func without(set, others digestSet) digestSet {
 }
 
 // within returns the members of set that others has too.
-func within(set, others digestSet) digestSet { return without(set, without(set, others)) }
+func within(set, others digestSet) digestSet {
+	common := maps.Clone(set)
+	maps.DeleteFunc(common, func(d digest.Digest, _ bool) bool { return !others[d] })
+	return common
+}
 
 // repoGraph is a snapshot of all manifests of one repository, and of the syncs that match it.
 type repoGraph struct {
@@ -69,7 +73,7 @@ func (m *Mirror) loadRepoGraph(ctx context.Context, repo string) (g *repoGraph, 
 			break // the outer loop visits the children
 		}
 		for _, tag := range node.tags {
-			if subject := AttachedTo(tag); subject != "" {
+			if subject := oci.AttachedTo(tag); subject != "" {
 				g.dependents[subject] = append(g.dependents[subject], d)
 			}
 		}

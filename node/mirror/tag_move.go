@@ -214,7 +214,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 		return err
 	}
 	defer release()
-	if u := o.m.upstreams.Current().Lookup(pending.tag.repo); u == nil || u.Revision != o.u.Revision || o.isObsolete(pending) {
+	if !o.isCurrentFor(pending.tag.repo) || o.isObsolete(pending) {
 		return nil
 	}
 	from, err := o.m.storedTagDigest(ctx, pending.tag)

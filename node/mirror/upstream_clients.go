@@ -70,6 +70,12 @@ func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
 	return o, nil
 }
 
+// isCurrentFor reports whether repo is still mirrored with the settings for which o was made.
+func (o *upstreamClient) isCurrentFor(repo string) bool {
+	u := o.m.upstreams.Current().Lookup(repo)
+	return u != nil && u.Revision == o.u.Revision
+}
+
 func (o *upstreamClient) close() {
 	o.registry.Close()
 	o.storage.Close()
