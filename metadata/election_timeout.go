@@ -34,6 +34,12 @@ func (v *voteDurations) electionTimeout(least time.Duration) time.Duration {
 	return min(max((own+max(own, v.reply))*5/4, least), maxElectionStretch*least)
 }
 
+// isElectionOverdue reports whether an election should have ended by now, at the measured length of
+// a round.
+func (c *Catalog) isElectionOverdue() bool {
+	return c.isLeaderSilentFor(leaderWaitRounds * c.voteDurations.electionTimeout(c.cfg.Timing.Election))
+}
+
 // updateVoteDurations calls change with c.voteDurations locked, and adapts Raft's election timeout.
 // It does not block, so Raft's goroutines may call it.
 func (c *Catalog) updateVoteDurations(change func(*voteDurations)) {

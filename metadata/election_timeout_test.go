@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// After a power cut, the voters need longer to store a vote than two election timeouts last.
+// After a power cut, the voters need longer to store a vote than two election timeouts last. A
+// push that arrives meanwhile waits for the result.
 func TestElectionWithSlowSyncs(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -31,7 +32,7 @@ func TestElectionWithSlowSyncs(t *testing.T) {
 				}
 				n.start(nil)
 			}
-			must(t, m.leader().push("app", "v2", 2))
+			must(t, m.nodes[0].push("app", "v2", 2))
 		})
 	}
 }

@@ -49,7 +49,7 @@ func (o proposalResult) err() error {
 //
 // An attempt with an unknown outcome, such as after a lost leader or connection, is retried with the
 // same request ID, which the state applies only once. While no attempt has had an unknown outcome,
-// or while the node is stopping, the write fails as soon as isLeaderUnreachable is true.
+// or while the node is stopping, the write fails as soon as isElectionOverdue is true.
 func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -105,7 +105,7 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 		}
 		maybeAppended = maybeAppended || !errors.Is(err, errNotLeader)
 		mayGiveUp := !maybeAppended || c.cfg.IsStopping != nil && c.cfg.IsStopping()
-		if mayGiveUp && c.leader() == "" && c.isLeaderUnreachable() {
+		if mayGiveUp && c.leader() == "" && c.isElectionOverdue() {
 			return proposalResult{}, oci.ErrUnavailable.Because("no leader is reachable").Wrap(err)
 		}
 		if next := leaderHint(err); hint == "" && next != "" && next != leader {

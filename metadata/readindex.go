@@ -122,12 +122,19 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	return nil
 }
 
-// leaderWaitTimeout returns how long reads and writes wait for a new leader.
-func (c *Catalog) leaderWaitTimeout() time.Duration { return 4 * c.cfg.Timing.Election }
+// leaderWaitRounds is for how many rounds of an election reads and writes wait for a new leader.
+const leaderWaitRounds = 4
 
-// isLeaderUnreachable reports whether this node has had no contact with a leader for longer than an
-// election takes. The quorum is then lost or out of this node's reach.
-func (c *Catalog) isLeaderUnreachable() bool {
+// leaderWaitTimeout returns how long reads wait for a new leader. Unlike writes, they do not wait for
+// the longer rounds of a slow disk, so that pulls stay quick.
+func (c *Catalog) leaderWaitTimeout() time.Duration { return leaderWaitRounds * c.cfg.Timing.Election }
+
+// isLeaderUnreachable reports whether this node has had no contact with a leader for longer than
+// leaderWaitTimeout. The quorum is then probably lost or out of this node's reach.
+func (c *Catalog) isLeaderUnreachable() bool { return c.isLeaderSilentFor(c.leaderWaitTimeout()) }
+
+// isLeaderSilentFor reports whether this node has had no contact with a leader for longer than limit.
+func (c *Catalog) isLeaderSilentFor(limit time.Duration) bool {
 	c.readState.Lock()
 	heard := c.readState.lastConfirmed
 	c.readState.Unlock()
@@ -136,7 +143,7 @@ func (c *Catalog) isLeaderUnreachable() bool {
 			heard = at
 		}
 	}
-	return c.raft.State() != raft.Leader && time.Since(heard) > c.leaderWaitTimeout()
+	return c.raft.State() != raft.Leader && time.Since(heard) > limit
 }
 
 // unconfirmedReadError explains a failed attempt to catch up. If the replica is read-only, that is
