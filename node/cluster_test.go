@@ -74,9 +74,9 @@ func (c *cluster) config(i int) Config {
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),
 	}
-	if raceDetector { // nodes then wait for the CPU for seconds, and would take each other for dead
-		cfg.suspicionMult = 25
-	}
+	// With the race detector, nodes wait for the CPU for seconds. They would take each other for dead,
+	// and the leader would lose its lease.
+	cfg.toleratesPauses = raceDetector
 	if i > 0 {
 		cfg.Join = []string{c.nodes[0].GossipAddr()}
 		cfg.SecretFile = filepath.Join(c.dir, "n0", "mesh.secret")

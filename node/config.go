@@ -99,8 +99,8 @@ type Config struct {
 
 	dialPeer func(ctx context.Context, id, addr string) (net.Conn, error) // replaces TCP to peer ports, for tests that break links
 
-	suspicionMult      int  // minimum for mesh.Timing.Suspicion, for tests
-	toleratesSlowNodes bool // lengthens failure detection, for tests in which no node fails
+	toleratesPauses    bool // lengthens the failure detection of Quick to seconds, for tests on a busy CPU
+	toleratesSlowNodes bool // lengthens it to minutes, for tests in which no node fails
 }
 
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.

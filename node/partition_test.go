@@ -25,7 +25,7 @@ func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *pe
 	f := &peerFirewall{zones: map[string]string{}, conns: map[net.Conn]string{}}
 	place := func(zone string) func(*Config) {
 		return func(cfg *Config) {
-			cfg.Zone, cfg.suspicionMult = zone, 25
+			cfg.Zone, cfg.toleratesPauses = zone, true
 			cfg.dialPeer = func(ctx context.Context, id, addr string) (net.Conn, error) { return f.dial(ctx, zone, id, addr) }
 		}
 	}

@@ -14,7 +14,7 @@ import (
 func TestSyncCoordinatorGoes(t *testing.T) {
 	t.Parallel()
 	// If a busy node counted as down, a second node would download its blobs.
-	c := newCluster(t, 3, func(cfg *Config) { cfg.suspicionMult = 25 })
+	c := newCluster(t, 3, func(cfg *Config) { cfg.toleratesPauses = true })
 	s := c.outside(0, registrytest.Plain)
 	const images = 12
 	for i := range images {

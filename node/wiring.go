@@ -129,7 +129,9 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 	switch {
 	case n.cfg.Quick:
 		timing = mesh.Fast()
-		timing.Suspicion = max(timing.Suspicion, n.cfg.suspicionMult)
+		if n.cfg.toleratesPauses {
+			timing.Suspicion = 25
+		}
 		if n.cfg.toleratesSlowNodes {
 			timing.Probe, timing.ProbeWait, timing.PushPull = time.Minute, time.Minute/2, 5*time.Second
 		}
@@ -165,6 +167,9 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 	var timing metadata.Timing // zero selects the defaults
 	if n.cfg.Quick {
 		timing = metadata.Timing{Election: 500 * time.Millisecond, Stable: 200 * time.Millisecond, Tick: 100 * time.Millisecond}
+	}
+	if n.cfg.toleratesPauses {
+		timing.Election = 0 // the default
 	}
 	if n.cfg.toleratesSlowNodes {
 		timing.Election, timing.Proof = 5*time.Second, 30*time.Second

@@ -19,7 +19,7 @@ import (
 func TestZoneTraffic(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
-	c := newCluster(t, 3, func(cfg *Config) {
+	c := newCluster(t, 3, steady, func(cfg *Config) {
 		cfg.ZoneRate = "512KiB"
 		cfg.Zone = map[string]string{"n0": "a", "n1": "b", "n2": "b"}[cfg.Name]
 	})
