@@ -15,11 +15,13 @@ import (
 // access policy and the upstreams. Released clients reject a document with any other field.
 const defaultSections = 2
 
-// document returns the configuration document, with the access policy as its first section.
-func (s *server) document() settings.Document {
-	sections := append([]settings.Section{s.Auth.PolicySection(s.meshLevel)}, s.Admin.Sections...)
-	return settings.Document{Store: Settings(s.Catalog), Sections: sections}
+// Document returns the configuration document of a mesh. featureSections is Admin.Sections.
+func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
+	sections := append([]settings.Section{a.PolicySection(func() uint32 { return MeshLevel(c) })}, featureSections...)
+	return settings.Document{Store: Settings(c), Sections: sections}
 }
+
+func (s *server) document() settings.Document { return Document(s.Catalog, s.Auth, s.Admin.Sections) }
 
 func (s *server) meshLevel() uint32 { return MeshLevel(s.Catalog) }
 

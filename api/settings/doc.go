@@ -1,14 +1,15 @@
 // Package settings reads and changes the settings that all nodes of a mesh share, such as the
 // access policy, upstreams, syncs and pins. Raft stores each setting as a small value under a key.
 //
-//	store.go     the key-value store that Raft replicates
-//	cache.go     a parsed view of the store, refreshed when the store changes
-//	plan.go      a transaction: staged changes that are committed atomically
-//	table.go     typed values under one key prefix
-//	kind.go      a list of settings as a section of the document
-//	document.go  the configuration document: all sections in one plan
-//	yaml.go      the strict YAML decoder, which reports problems with their lines
-//	diff.go      the changes between two versions of a section, as text
+//	store.go       the key-value store that Raft replicates
+//	cache.go       a parsed view of the store, refreshed when the store changes
+//	plan.go        a transaction: staged changes that are committed atomically
+//	table.go       typed values under one key prefix
+//	kind.go        a list of settings as a section of the document
+//	document.go    the configuration document: all sections in one plan
+//	yaml.go        the strict YAML decoder, which reports problems with their lines
+//	references.go  reading a document from a file, with the secrets that it refers to
+//	diff.go        the changes between two versions of a section, as text
 //
 // A feature stores its settings in a [Table] and validates them in a [Kind]. Its routes call the
 // Kind inside [Update], and [ListSection] adds the same Kind to the [Document], so both ways to

@@ -25,9 +25,9 @@ const MaxDocumentSize = 192 << 10
 // maxProblems limits how many problems one error lists.
 const maxProblems = 20
 
-// secretField is the field whose text must not appear in a message, even if a quoting mistake
+// secretFields are the fields whose text must not appear in a message, even if a quoting mistake
 // turns a part of it into YAML syntax.
-const secretField = "password"
+var secretFields = []string{"clientKey", "password", "secret"}
 
 // Problem is a mistake in a document.
 type Problem struct {
@@ -39,20 +39,21 @@ type Problem struct {
 //
 // Decoding is strict: unknown or repeated fields, wrong types, anchors, aliases and tags are
 // errors. Strings are taken as written, so the tag 1.10 does not become the number 1.1. Encodings,
-// line endings, blanks around a string and the letter case of field names do not matter, and a
-// field without a value keeps its default.
+// line endings, blanks around a string, and the letter case and hyphens of field names do not
+// matter. A field without a value keeps its default.
 //
 // The zero Source has no lines, and can still Reject.
 type Source struct {
-	root     *yaml.Node
-	lines    map[string]int  // by path
-	hasValue map[string]bool // by top-level field that the document mentions
-	problems []Problem
+	root      *yaml.Node
+	lines     map[string]int  // by path
+	hasValue  map[string]bool // by top-level field that the document mentions
+	isDecoded map[string]bool // by path of a field that has a value
+	problems  []Problem
 }
 
 // Parse parses text, which must hold exactly one document. Errors are ErrUnsupported.
 func Parse(text []byte) (*Source, error) {
-	s := &Source{lines: map[string]int{}, hasValue: map[string]bool{}}
+	s := &Source{lines: map[string]int{}, hasValue: map[string]bool{}, isDecoded: map[string]bool{}}
 	if len(text) > MaxDocumentSize {
 		return nil, s.Reject(Problem{Text: fmt.Sprintf("larger than %d KiB", MaxDocumentSize>>10)})
 	}
@@ -132,11 +133,23 @@ func (s *Source) formatProblem(p Problem) string {
 	if p.Path != "" {
 		text = p.Path + ": " + text
 	}
-	if line := s.lines[p.Path]; line > 0 {
+	if line := s.findLine(p.Path); line > 0 {
 		text = "line " + strconv.Itoa(line) + ": " + text
 	}
 	return text
 }
+
+// findLine returns the line of a field, or of its parent if the field is missing, or else 0.
+func (s *Source) findLine(path string) int {
+	for s.lines[path] == 0 && strings.ContainsAny(path, ".[") {
+		path = path[:strings.LastIndexAny(path, ".[")]
+	}
+	return s.lines[path]
+}
+
+// Has reports whether the document gives a value to the decoded field at path, such as
+// "settings.copies".
+func (s *Source) Has(path string) bool { return s.isDecoded[path] }
 
 // hasSection reports whether the document gives one of the fields a value. The default section is
 // also present if one of its fields has no value, or if the document has no fields at all.
@@ -153,36 +166,53 @@ func (s *Source) addProblem(path, format string, args ...any) {
 	s.problems = append(s.problems, Problem{path, fmt.Sprintf(format, args...)})
 }
 
-// expectKind records the line of a node, and reports whether the node has the given kind and no
-// anchor or tag. Messages quote no part of the node, which may be a password that begins with * or !.
-func (s *Source) expectKind(path string, n *yaml.Node, kind yaml.Kind, want string) bool {
-	s.lines[path] = n.Line
+// expectPlainSyntax reports whether a node has no anchor or tag. If it has, the line of the node
+// becomes that of path. Messages quote no part of the node, which may be a password that begins
+// with * or !.
+func (s *Source) expectPlainSyntax(path string, n *yaml.Node) bool {
 	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "":
 		s.addProblem(path, "anchors and aliases are not supported; put text that begins with & or * in quotes")
 	case n.Style&yaml.TaggedStyle != 0:
 		s.addProblem(path, "YAML tags such as !!str are not supported; put text that begins with ! in quotes")
-	case n.Kind != kind || kind == yaml.ScalarNode && n.ShortTag() == "!!null":
-		s.addProblem(path, "must be %s", want)
 	default:
 		return true
 	}
+	s.lines[path] = n.Line
 	return false
+}
+
+// expectKind records the line of a node, and reports whether the node has the given kind and no
+// anchor or tag.
+func (s *Source) expectKind(path string, n *yaml.Node, kind yaml.Kind, want string) bool {
+	s.lines[path] = n.Line
+	if !s.expectPlainSyntax(path, n) {
+		return false
+	}
+	if n.Kind != kind || kind == yaml.ScalarNode && n.ShortTag() == "!!null" {
+		s.addProblem(path, "must be %s", want)
+		return false
+	}
+	return true
 }
 
 func (s *Source) decodeMapping(path string, n *yaml.Node, fields map[string]any) {
 	if !s.expectKind(path, n, yaml.MappingNode, "a mapping") {
 		return
 	}
-	_, hasSecret := fields[secretField]
+	hasSecret := slices.ContainsFunc(secretFields, func(name string) bool { return fields[name] != nil })
+	followsUnquotedSecret := false
 	seen := map[string]bool{}
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		key, value := n.Content[i], n.Content[i+1]
+	for pair := range slices.Chunk(n.Content, 2) {
+		key, value := pair[0], pair[1]
 		name, isKnown := matchField(key.Value, fields)
+		isReference := fields[referredField(key.Value)] != nil
 		hint := ""
 		switch {
 		case isKnown:
-		case hasSecret && (isBlank(value) || n.Style&yaml.FlowStyle != 0 && seen[secretField] || strings.Contains(key.Value, ":")):
+		case isReference:
+			name = referredField(key.Value) + referenceSuffix
+		case hasSecret && (isBlank(value) || followsUnquotedSecret || strings.Contains(key.Value, ":")):
 			// In {password: abc,def} and {password:abc}, the key is a part of the password.
 			name, hint = "(hidden)", ", and a password with punctuation needs quotes"
 		default:
@@ -193,28 +223,51 @@ func (s *Source) decodeMapping(path string, n *yaml.Node, fields map[string]any)
 			continue
 		}
 		switch {
+		case isReference:
+			s.addProblem(fieldPath, "a node does not resolve references that it receives; use flotilla apply, or send the value itself")
 		case !isKnown:
-			s.addProblem(fieldPath, "unknown field; the known fields are %s%s", strings.Join(slices.Sorted(maps.Keys(fields)), ", "), hint)
+			s.addProblem(fieldPath, "unknown field; the known fields are %s%s", strings.Join(listFieldNames(fields), ", "), hint)
 		case seen[name]:
 			s.addProblem(fieldPath, "appears twice")
 		case !isBlank(value):
 			s.decodeValue(fieldPath, value, fields[name])
+			s.isDecoded[fieldPath] = true
 		}
 		seen[name] = true
+		if slices.Contains(secretFields, name) && n.Style&yaml.FlowStyle != 0 && value.Style == 0 {
+			followsUnquotedSecret = true
+		}
 		if path == "" {
 			s.hasValue[name] = !isBlank(value)
 		}
 	}
 }
 
-// matchField returns the field that key names, ignoring letter case and surrounding blanks.
+// listFieldNames returns the sorted names of fields and of their references.
+func listFieldNames(fields map[string]any) []string {
+	names := slices.Collect(maps.Keys(fields))
+	for _, name := range referableFields {
+		if fields[name] != nil {
+			names = append(names, name+referenceSuffix)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// matchField returns the field that key names.
 func matchField(key string, fields map[string]any) (name string, ok bool) {
 	for name := range fields {
-		if strings.EqualFold(name, strings.TrimSpace(key)) {
+		if isSameName(name, key) {
 			return name, true
 		}
 	}
 	return "", false
+}
+
+// isSameName reports whether key spells name, as mainZone, main-zone and MAIN_ZONE all do.
+func isSameName(name, key string) bool {
+	return strings.EqualFold(name, strings.ReplaceAll(strings.ReplaceAll(strings.TrimSpace(key), "-", ""), "_", ""))
 }
 
 // isBlank reports whether a node is a missing value or a plain null.
@@ -229,14 +282,12 @@ func (s *Source) decodeValue(path string, n *yaml.Node, ptr any) {
 		s.expectKind(path, n, yaml.ScalarNode, "a string")
 		*ptr = text
 	case *bool:
-		if s.expectKind(path, n, yaml.ScalarNode, "true or false") && n.Decode(ptr) != nil {
-			s.addProblem(path, "must be true or false")
-		}
+		*ptr = s.decodeBool(path, n)
 	case *time.Duration:
 		if s.expectKind(path, n, yaml.ScalarNode, "a duration") {
 			var err error
-			if *ptr, err = time.ParseDuration(text); err != nil {
-				s.addProblem(path, "%.40q is not a duration, such as 5m", text)
+			if *ptr, err = ParseDuration(text); err != nil {
+				s.addProblem(path, "%.40q is not a duration, such as 5m, 6h or 7d", text)
 			}
 		}
 	case *float64:
@@ -264,6 +315,32 @@ func (s *Source) decodeList(path string, n *yaml.Node, list reflect.Value) {
 	for i, item := range n.Content {
 		s.decodeValue(fmt.Sprintf("%s[%d]", path, i), item, list.Index(i).Addr().Interface())
 	}
+}
+
+// decodeBool accepts the words of YAML 1.1 for true and false, with or without quotes.
+func (s *Source) decodeBool(path string, n *yaml.Node) bool {
+	if !s.expectKind(path, n, yaml.ScalarNode, "true or false") {
+		return false
+	}
+	switch strings.ToLower(strings.TrimSpace(n.Value)) {
+	case "true", "yes", "y", "on":
+		return true
+	case "false", "no", "n", "off":
+	default:
+		s.addProblem(path, "must be true or false")
+	}
+	return false
+}
+
+// ParseDuration is time.ParseDuration, but also accepts a number of days, such as 30d.
+func ParseDuration(text string) (time.Duration, error) {
+	const day = 24 * time.Hour
+	if number, isDays := strings.CutSuffix(text, "d"); isDays {
+		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
+			return time.Duration(days) * day, nil
+		}
+	}
+	return time.ParseDuration(text)
 }
 
 // decimalNumber excludes what else ParseFloat accepts: NaN, infinities and hexadecimal numbers.
