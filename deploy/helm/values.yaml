@@ -1,12 +1,36 @@
-# A flotilla mesh on Kubernetes: one StatefulSet, whose pods are the nodes.
+# A flotilla mesh on Kubernetes: one StatefulSet, whose pods are the nodes. See docs/kubernetes.md.
+#
+# SECRET stands for a Kubernetes secret in the release's namespace: its name, if the key is "password", or {name: NAME, key: KEY}.
 
-# Number of nodes. Three or more survive the loss of one. To shrink the mesh, remove one node at a time, the last one first:
-#   kubectl exec flotilla-0 -- /flotilla drain flotilla-4    # the others take over its blobs, then it leaves the mesh
-#   helm upgrade ... --set nodes=4                           # until then, Kubernetes keeps restarting its pod
-#   kubectl delete pvc data-flotilla-4                       # otherwise a later flotilla-4 cannot start
+# Host name under which pods use the mesh's own images: with registry.internal, registry.internal/team/app. It needs no DNS entry.
+name: ""
+
+# The sections of the configuration document (docs/configuration.md). A section that is set replaces what the mesh has, including
+# what was added with commands. A section that is null is left alone.
+admin: # with passwordFrom, the first entry of accounts
+  name: admin
+  passwordFrom: null # SECRET
+accounts: null # [{name: alice, passwordFrom: SECRET, admin: false}]
+robots: null # [{name: ci, secretFrom: SECRET}]
+policy: null # {rules: [{who: [ci], repositories: ["team/**"], allow: [pull, push]}], anonymous: {pull: ["public/**"]}}
+upstreams: null # [{host: docker.io, credentialsFrom: NAME}]; that secret has the keys "username" and "password"
+syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
+pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
+settings: null # {copies: 3, survive: zone}
+
+# The DaemonSet that configures containerd on every machine, for name and for upstreams.
+machines:
+  enabled: null # default: true if name or upstreams is set
+  # Whether the machines pull as the robot "machines". The chart adds it to robots, and a rule that lets it pull repositories to
+  # policy, unless a rule names it. Default: true if robots or secretFrom is set.
+  login: null
+  secretFrom: null # SECRET with the secret of that robot; default: generated
+  repositories: ["**"]
+
+# Number of nodes. Three or more survive the loss of one.
 nodes: 3
 
-# Number of initial nodes, which create the mesh together. Used at the first start only: do not change it when the mesh grows.
+# Number of initial nodes, which create the mesh together; at most nodes. Used at the first start only.
 founders: 3
 
 # Copies of each blob. Used at the first start only.
@@ -20,26 +44,33 @@ featureLevel: null
 image:
   repository: ghcr.io/flotilla-registry/flotilla
   tag: "" # default: the chart's appVersion
+  digest: "" # sha256:...; takes precedence over the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The mesh's secret gives full control over the mesh. The chart creates one and keeps it across upgrades. With tools that only
-# render the chart (helm template, Argo CD), name an existing Kubernetes secret with the key "secret": at least 32 random bytes
-# in base64.
+# The mesh's secret gives full control over the mesh. A job creates it if it is absent, and nothing replaces or deletes it. To use
+# your own, name a Kubernetes secret with the key "secret": at least 32 random bytes in base64.
 secret:
   existing: ""
 
 # Zone (site) of all nodes of this release. Releases in two Kubernetes clusters can be two zones of one mesh: give both the same
 # secret, and set join in the second release to gossip addresses of the first.
 zone: default
-join: [] # gossip addresses (host:5002) of members outside this release
+join: [] # gossip addresses (host:5002) of members outside this release; with these, the release never creates a mesh
+zoneInNames: null # name the nodes POD.ZONE; default: true for a release that is installed with join
+hostNetwork: false # use the machine's address and its ports 5000 to 5002, so that another cluster can reach the nodes
+
+# Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/kubernetes.md first.
+recover: ""
 
 # TLS secret (tls.crt, tls.key) for the public port, reloaded when it changes. Commands in a pod then need --insecure-tls,
 # because the certificate does not cover 127.0.0.1.
 tls:
   secretName: ""
 
-# Further settings, as in deploy/flotilla.env: FLOTILLA_CACHE_SIZE: 70%
+# Environment of the nodes, which takes precedence over the chart's: settings as in deploy/flotilla.env, or HTTPS_PROXY.
+#   FLOTILLA_CACHE_SIZE: 70%
+#   HTTPS_PROXY: {valueFrom: {secretKeyRef: {name: proxy, key: url}}}
 env: {}
 
 persistence:
@@ -50,13 +81,30 @@ persistence:
   # Cached blobs are evicted to keep this much of the disk free. The kubelet evicts pods at 15 %, if the volume is on its disk.
   minFree: 20%
   storageClass: "" # default: the cluster's
-  # Whether to keep the volumes when the release is deleted or scaled down. With whenScaled: Delete, the copies of a node are
-  # lost unless you drain it first.
+  # Whether to keep the volumes when the release is deleted or scaled down.
   whenDeleted: Retain
   whenScaled: Retain
 
+# A CronJob that adds a snapshot to a directory on a volume claim.
+backup:
+  enabled: false
+  schedule: "30 2 * * *"
+  keep: 14 # snapshots
+  blobs: true # false: only the metadata
+  directory: registry # on the volume; belongs to one mesh
+  existingClaim: "" # default: the claim RELEASE-backup, which stays when the release is deleted
+  size: 100Gi
+  storageClass: ""
+
+# A job that restores from the backup volume: everything into a new mesh, or one repository into a mesh in use.
+restore:
+  directory: "" # set it to start the job, and remove it afterwards
+  snapshot: "" # default: the newest
+  repository: ""
+
 service:
   type: ClusterIP
+  clusterIP: ""
   port: 5000
   nodePort: null
   annotations: {}
@@ -94,9 +142,29 @@ resources:
   limits:
     memory: 1Gi
 
+# For all pods except the DaemonSet's. On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+
+# Nodes prefer different machines and availability zones. With "required", a pod stays Pending rather than share a machine.
+spread: preferred
+
+# The kubelet does not evict critical pods, so a node can free its cache when the machine's disk fills. "" for no class.
+priorityClassName: system-cluster-critical
+priorityClassQuota: null # create the ResourceQuota without which GKE refuses critical pods; default: true on GKE
+
+fullnameOverride: "" # name of the StatefulSet and the Service; do not change it after the installation
+serviceAccountName: "" # an existing one, for a credential helper that uses workload identity
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
-priorityClassName: ""
+initContainers: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,6 +1,5 @@
-{{- if gt (int .Values.founders) (int .Values.nodes) }}
-{{- fail "founders: more than there are nodes" }}
-{{- end }}
+{{- include "flotilla.checkVolumeSize" . }}
+{{- $document := include "flotilla.document" . | fromJson }}
 {{- $scheme := ternary "HTTPS" "HTTP" (ne .Values.tls.secretName "") }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -31,19 +30,15 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
+      {{- include "flotilla.podDefaults" . | nindent 6 }}
       automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
+      {{- if .Values.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
       {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
@@ -55,59 +50,27 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "flotilla.selector" . | nindent 14 }}
-      {{- with .Values.affinity }}
       affinity:
-        {{- toYaml . | nindent 8 }}
+        {{- include "flotilla.affinity" . | nindent 8 }}
+      {{- $tolerations := .Values.tolerations | default list }}
+      {{- if hasPrefix "system-" (.Values.priorityClassName | default "") }}
+      {{- /* Only a running node can free its cache. The kubelet admits no other than critical pods under disk pressure. */}}
+      {{- $tolerations = append $tolerations (dict "key" "node.kubernetes.io/disk-pressure" "operator" "Exists" "effect" "NoSchedule") }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
+      {{- with $tolerations }}
       tolerations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: flotilla
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "flotilla.containerDefaults" . | nindent 10 }}
           args: [serve]
           env:
-            - name: FLOTILLA_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: FLOTILLA_ADVERTISE
-              valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            - { name: FLOTILLA_DATA, value: /data }
-            - { name: FLOTILLA_SECRET_FILE, value: /etc/flotilla/secret }
-            - { name: FLOTILLA_ZONE, value: {{ .Values.zone | quote }} }
-            - { name: FLOTILLA_REPLICAS, value: {{ .Values.replicas | quote }} }
-            - { name: FLOTILLA_EXPECT, value: {{ include "flotilla.founders" . | quote }} }
-            - { name: FLOTILLA_JOIN, value: {{ join "," (prepend .Values.join (printf "%s:5002" (include "flotilla.peers" .))) | quote }} }
-            {{- if not (hasKey .Values.env "FLOTILLA_CAPACITY") }}
-            - { name: FLOTILLA_CAPACITY, value: {{ .Values.persistence.capacity | default (include "flotilla.volumeBytes" .) | quote }} }
-            {{- end }}
-            {{- if and .Values.persistence.minFree (not (hasKey .Values.env "FLOTILLA_MIN_FREE")) }}
-            - { name: FLOTILLA_MIN_FREE, value: {{ .Values.persistence.minFree | quote }} }
-            {{- end }}
-            {{- with .Values.featureLevel }}
-            - { name: FLOTILLA_FEATURE_LEVEL, value: {{ . | quote }} }
-            {{- end }}
-            {{- if .Values.tls.secretName }}
-            - { name: FLOTILLA_TLS_CERT, value: /etc/flotilla/tls/tls.crt }
-            - { name: FLOTILLA_TLS_KEY, value: /etc/flotilla/tls/tls.key }
-            # For commands in the pod. They need --insecure-tls, because the certificate does not cover this address.
-            - { name: FLOTILLA_SERVER, value: "https://127.0.0.1:5000" }
-            {{- end }}
-            {{- if and .Values.ingress.enabled (not (hasKey .Values.env "FLOTILLA_PUBLIC_URL")) }}
-            # Clients are sent there for their tokens; a node behind the Ingress cannot tell that they came by https.
-            - { name: FLOTILLA_PUBLIC_URL, value: "{{ ternary "https" "http" (ne .Values.ingress.tlsSecretName "") }}://{{ .Values.ingress.host }}" }
-            {{- end }}
-            {{- with .Values.monitor.port }}
-            - { name: FLOTILLA_METRICS_LISTEN, value: ":{{ . }}" }
-            {{- end }}
-            {{- range $name, $value := .Values.env }}
-            - { name: {{ $name }}, value: {{ $value | quote }} }
-            {{- end }}
+            {{- include "flotilla.nodeEnv" . | trim | nindent 12 }}
           ports:
             - { name: registry, containerPort: 5000 }
             - { name: peers, containerPort: 5001 }
@@ -130,28 +93,41 @@ spec:
             httpGet: { path: /readyz, port: registry, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 3
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: mesh, mountPath: /etc/flotilla/secret, subPath: secret, readOnly: true }
+            - {{ include "flotilla.secretMount" . }}
+            {{- if $document.sections }}
+            # Without subPath, so that the kubelet updates the files.
+            - { name: config, mountPath: /etc/flotilla/config, readOnly: true }
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/flotilla/tls, readOnly: true }
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
-        - name: mesh
-          secret:
-            secretName: {{ include "flotilla.secret" . }}
+        - {{ include "flotilla.secretVolume" . }}
+        {{- if $document.sections }}
+        - name: config
+          projected:
             defaultMode: 0440
+            sources:
+              - configMap: { name: {{ include "flotilla.name" . }}-config }
+              {{- range $path, $ref := $document.files }}
+              - secret: { name: {{ $ref.name | quote }}, items: [{ key: {{ $ref.key | quote }}, path: {{ $path | quote }} }] }
+              {{- end }}
+        {{- end }}
         {{- if .Values.tls.secretName }}
         - name: tls
           secret:
             secretName: {{ .Values.tls.secretName }}
             defaultMode: 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

@@ -1,0 +1,105 @@
+{{- /*
+The configuration document, as JSON: {sections: DOCUMENT, files: {PATH: {name, key}}}. The document refers to each Kubernetes secret
+by a PATH beside it, so no password is in the ConfigMap or in Helm's release.
+
+A section replaces what the mesh has. So the chart adds entries only to sections that the values set, and fails where an entry
+would need a section that they leave to commands.
+*/ -}}
+{{- define "flotilla.document" -}}
+{{- $sections := dict -}}
+{{- $files := dict -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "settings" -}}
+  {{- $value := get $.Values $name -}}
+  {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
+{{- end -}}
+{{- if kindIs "map" .Values.policy -}}
+  {{- $_ := set $sections "rules" list -}}
+  {{- range $name, $value := .Values.policy }}{{ $_ := set $sections $name $value }}{{ end -}}
+{{- end -}}
+{{- with (.Values.admin).passwordFrom -}}
+  {{- $admin := dict "name" ($.Values.admin.name | default "admin") "admin" true "passwordFrom" . -}}
+  {{- $_ := set $sections "accounts" (prepend ($sections.accounts | default list) $admin) -}}
+{{- end -}}
+{{- include "flotilla.addMachinesAccess" (list . $sections) -}}
+{{- include "flotilla.checkAccounts" (list . $sections) -}}
+
+{{- range $upstream := $sections.upstreams -}}
+  {{- if eq $upstream.host ($.Values.name | default "") -}}
+    {{- fail (printf "name: %s is also an upstream, whose images it would hide" $upstream.host) -}}
+  {{- end -}}
+  {{- with $upstream.credentialsFrom -}}
+    {{- if or $upstream.username $upstream.usernameFrom $upstream.passwordFrom -}}
+      {{- fail (printf "upstreams: %s has credentialsFrom, which excludes username, usernameFrom and passwordFrom" $upstream.host) -}}
+    {{- end -}}
+    {{- $_ := set $upstream "usernameFrom" . -}}
+    {{- $_ := set $upstream "passwordFrom" . -}}
+    {{- $_ := unset $upstream "credentialsFrom" -}}
+  {{- end -}}
+{{- end -}}
+{{- $defaultKeys := dict
+  "passwordFrom" "password" "secretFrom" "password" "usernameFrom" "username"
+  "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt"
+-}}
+{{- range $name := list "accounts" "robots" "upstreams" -}}
+  {{- range $entry := get $sections $name | default list -}}
+    {{- range $field, $defaultKey := $defaultKeys -}}
+      {{- with get $entry $field -}}
+        {{- $ref := include "flotilla.secretRef" (list . $defaultKey) | fromJson -}}
+        {{- $path := printf "secrets/%s/%s" $ref.name $ref.key -}}
+        {{- $_ := set $files $path $ref -}}
+        {{- $_ := set $entry $field (dict "file" $path) -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{ dict "sections" $sections "files" $files | toJson }}
+{{- end -}}
+
+{{- /* Adds the robot "machines" and its rule to SECTIONS, from (list . SECTIONS). */ -}}
+{{- define "flotilla.addMachinesAccess" -}}
+{{- $root := first . -}}
+{{- $sections := last . -}}
+{{- $isChosen := kindIs "bool" ($root.Values.machines).login -}}
+{{- if include "flotilla.machinesLogin" $root -}}
+  {{- if hasKey $sections "robots" -}}
+    {{- if and $root.Values.join (not ($root.Values.machines).secretFrom) -}}
+      {{- fail "machines.secretFrom is required with join and robots: all releases of a mesh share the robot \"machines\", so they need the same secret" -}}
+    {{- end -}}
+    {{- if not (or $isChosen (hasKey $sections "rules")) -}}
+      {{- fail "the robot \"machines\" needs a rule: set policy ({} is enough), which replaces the mesh's access policy; or set machines.login=true, and let that robot pull with \"flotilla policy apply\"" -}}
+    {{- end -}}
+    {{- $robot := dict "name" "machines" "secretFrom" (include "flotilla.machinesSecret" $root | fromJson) -}}
+    {{- $_ := set $sections "robots" (append $sections.robots $robot) -}}
+  {{- end -}}
+  {{- if hasKey $sections "rules" -}}
+    {{- $isNamed := false -}}
+    {{- range $sections.rules }}{{ if has "machines" .who }}{{ $isNamed = true }}{{ end }}{{ end -}}
+    {{- if not $isNamed -}}
+      {{- /* The first rule that matches decides, and a later one for "*" may not allow pulls. */ -}}
+      {{- $rule := dict "who" (list "machines") "repositories" (($root.Values.machines).repositories | default (list "**")) "allow" (list "pull") -}}
+      {{- $_ := set $sections "rules" (prepend $sections.rules $rule) -}}
+    {{- end -}}
+  {{- end -}}
+  {{- range $sections.upstreams }}{{ if not (hasKey . "expectLogin") }}{{ $_ := set . "expectLogin" true }}{{ end }}{{ end -}}
+{{- else if and (include "flotilla.machinesEnabled" $root) $sections.accounts (not $isChosen) (not ($sections.anonymous).pull) -}}
+  {{- fail "with accounts, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Refuses accounts that the nodes would refuse only after the installation, from (list . SECTIONS). */ -}}
+{{- define "flotilla.checkAccounts" -}}
+{{- $sections := last . -}}
+{{- $all := concat ($sections.accounts | default list) ($sections.robots | default list) -}}
+{{- $hasAdmin := false -}}
+{{- $seen := dict -}}
+{{- range $all -}}
+  {{- if hasKey $seen .name -}}
+    {{- fail (printf "the account %s is declared twice; the chart itself declares admin.name and the robot \"machines\"" .name) -}}
+  {{- end -}}
+  {{- $_ := set $seen .name true -}}
+  {{- if .admin }}{{ $hasAdmin = true }}{{ end -}}
+{{- end -}}
+{{- if and $sections.accounts (not $hasAdmin) -}}
+  {{- fail "accounts has no administrator: set admin.passwordFrom to a Kubernetes secret with the key \"password\"" -}}
+{{- end -}}
+{{- end -}}

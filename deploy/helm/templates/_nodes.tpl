@@ -1,0 +1,130 @@
+{{- /* Parts of the StatefulSet. */ -}}
+
+{{- /*
+What follows a pod's name in its node's name. Two clusters may have pods of one name, so a release that is installed with join adds
+its zone. An upgrade keeps the names.
+*/ -}}
+{{- define "flotilla.nameSuffix" -}}
+{{- $hasZone := .Values.zoneInNames -}}
+{{- if not (kindIs "bool" $hasZone) -}}
+  {{- $hasZone = and .Values.join .Release.IsInstall -}}
+  {{- with (lookup "v1" "Service" .Release.Namespace (include "flotilla.peers" .)).metadata -}}
+    {{- $hasZone = hasKey (.annotations | default dict) "flotilla/zone-in-names" -}}
+  {{- end -}}
+{{- end -}}
+{{- if $hasZone }}.{{ .Values.zone }}{{ end -}}
+{{- end -}}
+
+{{- /* The names of the nodes that create the mesh. */ -}}
+{{- define "flotilla.founders" -}}
+{{- $suffix := include "flotilla.nameSuffix" . -}}
+{{- $names := list -}}
+{{- range $i := until (min .Values.founders .Values.nodes | int) -}}
+{{- $names = append $names (printf "%s-%d%s" (include "flotilla.name" $) $i $suffix) -}}
+{{- end -}}
+{{ join "," $names }}
+{{- end -}}
+
+{{- /* A quantity of Kubernetes in bytes. flotilla reads neither its fractions nor its decimal units. */ -}}
+{{- define "flotilla.bytes" -}}
+{{- $size := toString . -}}
+{{- $bytes := regexFind "^[0-9.]+" $size | float64 -}}
+{{- range until (get (dict "k" 1 "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (regexFind "[kKMGTPE]" $size) | int) -}}
+{{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $size)) -}}
+{{- end -}}
+{{- if hasSuffix "m" $size }}{{ $bytes = divf $bytes 1000 }}{{ end -}}
+{{- printf "%.0f" $bytes -}}
+{{- end -}}
+
+{{- /* Fails before an upgrade has changed anything, if the API server would refuse the StatefulSet's new volume size. */ -}}
+{{- define "flotilla.checkVolumeSize" -}}
+{{- range ((lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flotilla.name" .)).spec).volumeClaimTemplates -}}
+{{- $size := .spec.resources.requests.storage -}}
+{{- if ne (include "flotilla.bytes" $size) (include "flotilla.bytes" $.Values.persistence.size) -}}
+{{- fail (printf "persistence.size: Kubernetes cannot change it from %s. Enlarge the claims, run \"kubectl -n %s delete statefulset %s --cascade=orphan\", and upgrade again; see \"Growing the volumes\" in docs/kubernetes.md" $size $.Release.Namespace (include "flotilla.name" $)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+The value "affinity", plus terms that keep the nodes apart. Availability zones are not a topology spread constraint, because the
+scheduler would then ignore all constraints on machines that have no zone label.
+*/ -}}
+{{- define "flotilla.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- $apart := $affinity.podAntiAffinity | default dict -}}
+{{- $nodes := dict "matchLabels" (include "flotilla.selector" . | fromYaml) -}}
+{{- $machine := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $nodes -}}
+{{- $zone := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $nodes -}}
+{{- $key := "preferredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $terms := list (dict "weight" 100 "podAffinityTerm" $machine) (dict "weight" 50 "podAffinityTerm" $zone) -}}
+{{- $_ := set $apart $key (concat (get $apart $key | default list) $terms) -}}
+{{- if eq (.Values.spread | default "") "required" -}}
+{{- $key = "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $_ := set $apart $key (append (get $apart $key | default list) $machine) -}}
+{{- end -}}
+{{ set $affinity "podAntiAffinity" $apart | toYaml }}
+{{- end -}}
+
+{{- /* The environment of a node. Server-side apply refuses a name that occurs twice, so the value "env" replaces entries. */ -}}
+{{- define "flotilla.nodeEnv" -}}
+{{- $suffix := include "flotilla.nameSuffix" . -}}
+{{- $longest := printf "%s-%d%s" (include "flotilla.name" .) (sub .Values.nodes 1) $suffix -}}
+{{- if gt (len $longest) 63 -}}
+{{- fail (printf "the node name %s is longer than 63 characters: choose a shorter zone or fullnameOverride" $longest) -}}
+{{- end -}}
+{{- $seeds := list (printf "%s:5002" (include "flotilla.peers" .)) (printf "%s-seed:5002" (include "flotilla.name" .)) -}}
+{{- $env := dict
+  "FLOTILLA_NAME" (print "$(POD_NAME)" $suffix)
+  "FLOTILLA_ADVERTISE" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP")))
+  "FLOTILLA_FAILURE_DOMAIN" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName")))
+  "FLOTILLA_MANAGED" "true"
+  "FLOTILLA_DATA" "/data"
+  "FLOTILLA_SECRET_FILE" "/etc/flotilla/secret"
+  "FLOTILLA_ZONE" .Values.zone
+  "FLOTILLA_REPLICAS" .Values.replicas
+  "FLOTILLA_JOIN" (concat $seeds .Values.join | join ",")
+  "FLOTILLA_CAPACITY" (.Values.persistence.capacity | default (include "flotilla.bytes" .Values.persistence.size))
+-}}
+{{- $optional := dict
+  "FLOTILLA_MIN_FREE" .Values.persistence.minFree
+  "FLOTILLA_FEATURE_LEVEL" .Values.featureLevel
+  "FLOTILLA_REGISTRY_NAME" .Values.name
+  "FLOTILLA_RECOVER" .Values.recover
+-}}
+{{- range $name, $value := $optional }}{{ if $value }}{{ $_ := set $env $name $value }}{{ end }}{{ end -}}
+{{- if not .Values.join -}}
+  {{- /* With join, the expected nodes would create a second mesh while the first is unreachable. */ -}}
+  {{- $_ := set $env "FLOTILLA_EXPECT" (include "flotilla.founders" .) -}}
+{{- end -}}
+{{- if (include "flotilla.document" . | fromJson).sections -}}
+  {{- $_ := set $env "FLOTILLA_APPLY" "/etc/flotilla/config/flotilla.yaml" -}}
+{{- end -}}
+{{- if .Values.tls.secretName -}}
+  {{- $_ := set $env "FLOTILLA_TLS_CERT" "/etc/flotilla/tls/tls.crt" -}}
+  {{- $_ := set $env "FLOTILLA_TLS_KEY" "/etc/flotilla/tls/tls.key" -}}
+  {{- /* For commands in the pod. They need --insecure-tls, because the certificate does not cover this address. */ -}}
+  {{- $_ := set $env "FLOTILLA_SERVER" "https://127.0.0.1:5000" -}}
+{{- end -}}
+{{- if .Values.ingress.enabled -}}
+  {{- /* Clients are sent there for their tokens; a node behind the Ingress cannot tell that they came by https. */ -}}
+  {{- $_ := set $env "FLOTILLA_PUBLIC_URL" (printf "%s://%s" (empty .Values.ingress.tlsSecretName | ternary "http" "https") .Values.ingress.host) -}}
+{{- end -}}
+{{- with .Values.monitor.port }}{{ $_ := set $env "FLOTILLA_METRICS_LISTEN" (printf ":%d" (int .)) }}{{ end -}}
+{{- $own := .Values.env | default dict -}}
+{{- /* $(NAME) expands only variables that come earlier. */ -}}
+{{- range $group := list (dict "POD_NAME" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name")))) $env -}}
+{{- range $name, $value := $group }}{{ if not (hasKey $own $name) }}{{ include "flotilla.envEntry" (list $name $value) }}{{ end }}{{ end -}}
+{{- end -}}
+{{- range $name, $value := $own }}{{ include "flotilla.envEntry" (list $name $value) }}{{ end -}}
+{{- end -}}
+
+{{- /* One line of a container's env, from (list NAME VALUE). VALUE is a scalar or {valueFrom: ...}. */ -}}
+{{- define "flotilla.envEntry" -}}
+{{- $value := index . 1 -}}
+{{- if kindIs "map" $value }}
+- { name: {{ first . }}, valueFrom: {{ required (printf "env.%s: must be a string, or have the key valueFrom" (first .)) $value.valueFrom | toJson }} }
+{{- else }}
+- { name: {{ first . }}, value: {{ include "flotilla.quote" $value }} }
+{{- end -}}
+{{- end -}}
