@@ -47,11 +47,18 @@ type logTimeStall struct {
 	monotonic time.Time // for measuring elapsed time independently of the wall clock
 }
 
+// maxLogTimeLag returns how far log time may be behind the clock while nothing is written.
+func (t Timing) maxLogTimeLag() time.Duration { return t.LinkAge / 24 }
+
+// clockRecheckDelay returns how long log time stands still after the voters have failed to confirm the
+// leader's clock. Meanwhile no garbage is collected, and no blob is recorded as lost.
+func (t Timing) clockRecheckDelay() time.Duration { return min(time.Minute, t.maxLogTimeLag()) }
+
 // commandTimestamp returns the timestamp for a new command. Log time follows it and never goes back,
 // so a clock far ahead of log time is used only if most voters agree with it. Otherwise log time
 // stands still until this node's clock is corrected or another node leads.
 func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
-	ahead := func(now time.Time) bool { return now.Sub(c.LogTime()) >= c.cfg.Timing.LinkAge/24 }
+	ahead := func(now time.Time) bool { return now.Sub(c.LogTime()) >= c.cfg.Timing.maxLogTimeLag() }
 	if now := c.cfg.Now(); !ahead(now) {
 		return now
 	}
@@ -62,10 +69,13 @@ func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
 		return now
 	}
 	if time.Now().After(c.clock.distrustUntil) {
+		// The result also holds for later commands, so a client that goes away must not fail the check.
+		ctx, stop := c.tasks.withShutdown(context.WithoutCancel(ctx))
+		defer stop()
 		if c.checkClockQuorum(ctx, now) == nil {
 			return now
 		}
-		c.clock.distrustUntil = time.Now().Add(time.Minute)
+		c.clock.distrustUntil = time.Now().Add(c.cfg.Timing.clockRecheckDelay())
 	}
 	logged := c.LogTime()
 	c.clock.lastStall = logTimeStall{logTime: logged, wallTime: now.Round(0), monotonic: time.Now()}
@@ -238,14 +248,14 @@ func (c *Catalog) fetchMemberTime(ctx context.Context, id string) (time.Time, er
 }
 
 // SyncTime calls Sync and returns the log time. Log time stands still while nothing is written. If
-// it lags this node's clock by more than LinkAge/24 (an hour by default), SyncTime first advances it
+// it lags this node's clock by more than maxLogTimeLag (an hour by default), SyncTime first advances it
 // with an empty command.
 func (c *Catalog) SyncTime(ctx context.Context) (time.Time, error) {
 	if err := c.Sync(ctx); err != nil {
 		return time.Time{}, err
 	}
 	behind := c.cfg.Now().Sub(c.LogTime())
-	if behind > c.cfg.Timing.LinkAge/24 && c.state.Level() >= state.LevelHealing {
+	if behind > c.cfg.Timing.maxLogTimeLag() && c.state.Level() >= state.LevelHealing {
 		if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}}); err != nil {
 			return time.Time{}, wrapWrite("advance log time", err)
 		}

@@ -70,3 +70,25 @@ func TestBootYearsAhead(t *testing.T) {
 		t.Errorf("after an hour, log time is only %v ahead", ahead)
 	}
 }
+
+// The first write after a pause has the voters check the leader's clock. Its client may be gone by then.
+func TestCanceledWriteDoesNotStallLogTime(t *testing.T) {
+	m := grow(t, 3, 3)
+	for _, n := range m.nodes {
+		n.skew.Store(int64(2 * time.Hour))
+	}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if ahead := time.Until(m.leader().commandTimestamp(canceled)); ahead < time.Hour {
+		t.Errorf("the command is dated %v ahead, but all clocks are 2 h ahead", ahead)
+	}
+}
+
+// Voters that did not answer are asked again before log time lags by more than it does on an idle mesh.
+func TestClockRecheckDelay(t *testing.T) {
+	for linkAge, want := range map[time.Duration]time.Duration{24 * time.Hour: time.Minute, 24 * time.Second: time.Second} {
+		if got := (Timing{LinkAge: linkAge}).clockRecheckDelay(); got != want {
+			t.Errorf("links that last %v: %v, want %v", linkAge, got, want)
+		}
+	}
+}

@@ -34,7 +34,7 @@ func (m *model) rest(clients []*modelClient) {
 		for _, p := range m.peers {
 			m.t.Logf("last pass at %s: %+v, failed downloads: %+v", p.short(), p.blobs.Health(), p.blobs.Failures())
 		}
-		m.t.Logf("events: %q", m.told(""))
+		m.t.Logf("log time is %v behind; events: %q", time.Since(m.peers[0].catalog.LogTime()), m.told(""))
 		m.failed.Add(1)
 		return
 	}
