@@ -144,6 +144,9 @@ const defaultZone = "default"
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
+// domainPattern allows longer names than namePattern, because those of Kubernetes' machines can be.
+var domainPattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,126}[A-Za-z0-9])?$`)
+
 // Check validates the settings without accessing files or the network. The error has one line for
 // each invalid flag.
 func (c Config) Check() error {
@@ -278,8 +281,8 @@ func (c Config) validate() error {
 	if !namePattern.MatchString(c.Zone) {
 		bad("--zone %q: use letters, digits, dots, dashes and underscores, at most 63", c.Zone)
 	}
-	if c.FailureDomain != "" && !namePattern.MatchString(c.FailureDomain) {
-		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 63", c.FailureDomain)
+	if c.FailureDomain != "" && !domainPattern.MatchString(c.FailureDomain) {
+		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 128", c.FailureDomain)
 	}
 	for _, l := range c.listenFlags() {
 		if _, port, err := net.SplitHostPort(l.addr); err != nil {

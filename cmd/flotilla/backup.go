@@ -38,7 +38,7 @@ layers that are only cached from an upstream. The file is created only when the 
 is complete. With - the archive goes to standard output, and messages to standard error.
 
 With --incremental each run adds a snapshot of the metadata to a directory, and transfers
-only the blobs that the directory lacks.
+only the blobs that the directory lacks, or none with --with-blobs=false.
 
 Without a leader, the backup is made from the node's own metadata, with a warning that it
 may be behind. If blobs cannot be read, the command names them and fails, but keeps the
@@ -51,7 +51,7 @@ rest; a file is then called FILE.incomplete.`,
 			case o.isIncremental && target == standardStream:
 				return usageError{errors.New("--incremental needs a directory, and cannot write to standard output")}
 			case o.isIncremental:
-				o.withBlobs = true
+				o.withBlobs = o.withBlobs || !c.Flags().Changed("with-blobs")
 				return o.backUpToDirectory(c, target)
 			case o.keep > 0 || o.verify:
 				return usageError{errors.New("--keep and --verify need --incremental")}
@@ -201,6 +201,13 @@ func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory)
 		if err != nil {
 			return added, err
 		}
+	}
+	if !o.withBlobs {
+		err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
+			added, err = dir.AddMetadata(stream, time.Now())
+			return err
+		})
+		return added, err
 	}
 	known, err := dir.KnownBlobs()
 	if err != nil {

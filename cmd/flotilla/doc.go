@@ -53,6 +53,10 @@
 //	recover.go            recover
 //	recover_*.go          switching to the owner of the data directory
 //
+//	chart.go              chart: the commands for the jobs of the Helm chart
+//	chart_secrets.go      chart create-secrets
+//	chart_check.go        chart check-push, for helm test
+//
 //	bench.go              bench: the flags for package bench
 //	version.go            version
 //	manual.go             man pages

@@ -53,7 +53,7 @@ func rootCommand() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	root.AddCommand(benchCommand(), versionCommand(), manualCommand())
+	root.AddCommand(benchCommand(), chartCommand(), versionCommand(), manualCommand())
 	root.Args = noArguments
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")

@@ -140,6 +140,10 @@ func TestIncrementalBackup(t *testing.T) {
 		t.Errorf("the stored blob is %q, %v", got, err)
 	}
 
+	names := filepath.Join(t.TempDir(), "names")
+	from.ok("backup --incremental --with-blobs=false "+names, "no blobs")
+	to.no("restore "+names, "add --yes") // and not: is incomplete
+
 	from.streams("upstream add public.example --url https://127.0.0.1:1") // never contacted
 	from.ok("backup --incremental "+dir, "received 0 blobs", "only cached from an upstream")
 }

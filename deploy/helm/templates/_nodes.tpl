@@ -8,7 +8,7 @@ its zone. An upgrade keeps the names.
 {{- $hasZone := .Values.zoneInNames -}}
 {{- if not (kindIs "bool" $hasZone) -}}
   {{- $hasZone = and .Values.join .Release.IsInstall -}}
-  {{- with (lookup "v1" "Service" .Release.Namespace (include "flotilla.peers" .)).metadata -}}
+  {{- with (include "flotilla.lookup" (list . "v1" "Service" (include "flotilla.peers" .)) | fromJson).metadata -}}
     {{- $hasZone = hasKey (.annotations | default dict) "flotilla/zone-in-names" -}}
   {{- end -}}
 {{- end -}}
@@ -38,7 +38,7 @@ its zone. An upgrade keeps the names.
 
 {{- /* Fails before an upgrade has changed anything, if the API server would refuse the StatefulSet's new volume size. */ -}}
 {{- define "flotilla.checkVolumeSize" -}}
-{{- range ((lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flotilla.name" .)).spec).volumeClaimTemplates -}}
+{{- range ((include "flotilla.lookup" (list . "apps/v1" "StatefulSet" (include "flotilla.name" .)) | fromJson).spec).volumeClaimTemplates -}}
 {{- $size := .spec.resources.requests.storage -}}
 {{- if ne (include "flotilla.bytes" $size) (include "flotilla.bytes" $.Values.persistence.size) -}}
 {{- fail (printf "persistence.size: Kubernetes cannot change it from %s. Enlarge the claims, run \"kubectl -n %s delete statefulset %s --cascade=orphan\", and upgrade again; see \"Growing the volumes\" in docs/kubernetes.md" $size $.Release.Namespace (include "flotilla.name" $)) -}}

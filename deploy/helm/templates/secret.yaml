@@ -4,7 +4,7 @@ secrets that are absent instead. They belong to no release, so no upgrade or uni
 */}}
 {{- $missing := list }}
 {{- if not .Values.secret.existing }}
-{{- $mesh := lookup "v1" "Secret" .Release.Namespace (include "flotilla.secret" .) }}
+{{- $mesh := include "flotilla.lookup" (list . "v1" "Secret" (include "flotilla.secret" .)) | fromJson }}
 {{- if not $mesh }}
 {{- $missing = append $missing (printf "%s/secret" (include "flotilla.secret" .)) }}
 {{- else if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $mesh) .Release.Name }}
@@ -25,7 +25,7 @@ data:
 {{- end }}
 {{- if and (include "flotilla.machinesEnabled" .) (not (.Values.machines).secretFrom) }}
 {{- $ref := include "flotilla.machinesSecret" . | fromJson }}
-{{- if not (lookup "v1" "Secret" .Release.Namespace $ref.name) }}
+{{- if not (include "flotilla.lookup" (list . "v1" "Secret" $ref.name) | fromJson) }}
 {{- $missing = append $missing (printf "%s/%s" $ref.name $ref.key) }}
 {{- end }}
 {{- end }}

@@ -183,7 +183,15 @@ type Added struct {
 
 // Add stores the blobs of the archive r, and then its metadata as a snapshot that is named after
 // now. The archive may omit KnownBlobs.
-func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) {
+func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) { return d.add(r, now, false) }
+
+// AddMetadata is like Add for an archive that was made without blobs. The snapshot is complete
+// without them.
+func (d *Directory) AddMetadata(r io.Reader, now time.Time) (Added, error) {
+	return d.add(r, now, true)
+}
+
+func (d *Directory) add(r io.Reader, now time.Time, isMetadataOnly bool) (Added, error) {
 	staged, err := os.MkdirTemp(filepath.Join(d.path, tempDir), "snapshot")
 	if err != nil {
 		return Added{}, err
@@ -201,7 +209,7 @@ func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) {
 	if err != nil {
 		return Added{}, err
 	}
-	summary, err := d.writeInfo(staged, received)
+	summary, err := d.writeInfo(staged, received, isMetadataOnly)
 	if err != nil {
 		return Added{}, err
 	}
@@ -229,19 +237,19 @@ func (d *Directory) storeFile(name string, write func(io.Writer) error) error {
 }
 
 // writeInfo verifies the staged metadata, compares it with the stored blobs, and records the result.
-func (d *Directory) writeInfo(staged string, received Summary) (Summary, error) {
+func (d *Directory) writeInfo(staged string, received Summary, isMetadataOnly bool) (Summary, error) {
 	blobs, err := readBlobList(staged)
 	if err != nil {
 		return Summary{}, err
 	}
-	info := snapshotInfo{Summary: Summary{Metadata: received.Metadata, BackupReport: received.BackupReport}}
+	info := snapshotInfo{Summary: Summary{Metadata: received.Metadata, BackupReport: received.BackupReport}, MetadataOnly: isMetadataOnly}
 	for _, blob := range blobs {
 		switch file, err := os.Stat(blobPath(d.path, blob.Digest)); {
 		case err == nil:
 			info.Blobs, info.Bytes = info.Blobs+1, info.Bytes+file.Size()
 		case !errors.Is(err, fs.ErrNotExist):
 			return Summary{}, err
-		case !blob.Lost && received.IsComplete():
+		case !isMetadataOnly && !blob.Lost && received.IsComplete():
 			info.Deleted = append(info.Deleted, blob.Digest)
 		}
 	}

@@ -24,6 +24,8 @@ type snapshotInfo struct {
 	// Deleted lists the blobs that were deleted during the backup, or lost without a mark. The snapshot is
 	// complete without them.
 	Deleted []digest.Digest `json:"deleted,omitempty"`
+	// MetadataOnly means that no blobs were requested. The snapshot uses those that the directory has.
+	MetadataOnly bool `json:"metadataOnly,omitempty"`
 }
 
 func readInfo(snapshotDir string) (info snapshotInfo, err error) {
@@ -110,6 +112,7 @@ func (s *Snapshot) findBlobs() error {
 			return err
 		case blob.Lost:
 			s.Summary.Lost++
+		case info.MetadataOnly:
 		case !slices.Contains(info.Deleted, blob.Digest):
 			s.Summary.addMissing(blob.Digest, "it is not in the directory")
 		default:

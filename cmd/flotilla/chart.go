@@ -1,0 +1,17 @@
+package main
+
+import "github.com/spf13/cobra"
+
+// chartCommand groups the commands that the Helm chart runs in its jobs. The image has no shell and
+// no other program.
+func chartCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:    "chart",
+		Short:  "Commands for the jobs of the Helm chart",
+		Hidden: true,
+		Args:   noArguments,
+		RunE:   func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(createSecretsCommand(), checkPushCommand())
+	return c
+}

@@ -1,0 +1,26 @@
+{{- define "flotilla.backupClaim" -}}
+{{ (.Values.backup).existingClaim | default (printf "%s-backup" (include "flotilla.name" .)) }}
+{{- end -}}
+
+{{- /* The template of a pod that runs a command with the backup volume at /backup, from (list . COMPONENT ARGS). ARGS is YAML. */ -}}
+{{- define "flotilla.backupPod" -}}
+{{- $root := first . -}}
+template:
+  metadata:
+    labels:
+      {{- include "flotilla.componentLabels" (list $root (index . 1)) | nindent 6 }}
+  spec:
+    {{- include "flotilla.jobPodDefaults" $root | nindent 4 }}
+    automountServiceAccountToken: false
+    containers:
+      - name: {{ index . 1 }}
+        {{- include "flotilla.jobContainerDefaults" $root | nindent 8 }}
+        args:
+          {{- last . | nindent 10 }}
+        volumeMounts:
+          - {{ include "flotilla.secretMount" $root }}
+          - { name: backup, mountPath: /backup }
+    volumes:
+      - {{ include "flotilla.secretVolume" $root }}
+      - { name: backup, persistentVolumeClaim: { claimName: {{ include "flotilla.backupClaim" $root | quote }} } }
+{{- end -}}
