@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
+	"math/big"
 	"net"
 	"net/netip"
 	"os"
@@ -88,6 +88,13 @@ type Config struct {
 	// MinFree is the free space of the disk below which cached blobs are evicted, in the same forms.
 	// Empty or 0 means that only the reserve for metadata stays free.
 	MinFree string
+	// BehindService says that clients reach the node through a Kubernetes Service, and proxies through
+	// an Ingress; see auth.Config.BehindService.
+	BehindService bool
+	// AlwaysDelayStop makes StopDelay apply even if there were no recent clients.
+	AlwaysDelayStop bool
+	// Supervisor is told about starts and reloads. It is optional.
+	Supervisor Supervisor
 
 	sizes         parsedSizes         // the sizes and rates, parsed
 	network       hostNetwork         // the zero value selects the real network
@@ -320,6 +327,9 @@ func (c Config) validate() error {
 	if c.StopDelay < 0 {
 		bad("--stop-delay %s: must be 0 or more", c.StopDelay)
 	}
+	if c.Drain < 0 {
+		bad("--stop-timeout %s: must be 0 or more", c.Drain)
+	}
 	if c.OutAfter < time.Second {
 		bad("--out-after %s: must be at least a second", c.OutAfter)
 	}
@@ -385,29 +395,30 @@ type sizeOrPercent struct{ bytes, percent int64 }
 // bytesFor returns s in bytes, for a disk of the given size.
 func (s sizeOrPercent) bytesFor(disk uint64) int64 { return s.bytes + int64(disk/100)*s.percent }
 
-var sizePattern = regexp.MustCompile(`^([0-9]+) ?(%|[KMGT]I?B?)?$`)
+// sizePattern matches a number and its unit, in upper case. Helm prints a large integer as 2e+06.
+var sizePattern = regexp.MustCompile(`^([0-9]+)(\.[0-9]+)?(E\+?[0-9]{1,2})? ?(%|B|[KMGTP]I?B?)?$`)
 
 func parseSizeOrPercent(text string) (sizeOrPercent, error) {
 	m := sizePattern.FindStringSubmatch(strings.ToUpper(strings.TrimSpace(text)))
 	if m == nil {
 		return sizeOrPercent{}, fmt.Errorf("%q: must be a size (500GiB) or a percentage of the disk (80%%)", text)
 	}
-	n, err := strconv.ParseInt(m[1], 10, 64)
-	if err != nil {
+	number, _ := new(big.Rat).SetString(m[1] + m[2] + m[3])
+	shift := 0
+	if m[4] != "" {
+		shift = 10 * (1 + strings.Index("KMGTP", m[4][:1]))
+	}
+	n := new(big.Int).Lsh(number.Num(), uint(shift))
+	n.Quo(n, number.Denom())
+	switch {
+	case shift == 0 && !number.IsInt():
+		return sizeOrPercent{}, fmt.Errorf("%q: a fraction needs a unit such as GiB; bytes and percentages are whole numbers", text)
+	case !n.IsInt64():
 		return sizeOrPercent{}, fmt.Errorf("%q: too large", text)
+	case m[4] != "%":
+		return sizeOrPercent{bytes: n.Int64()}, nil
+	case n.Int64() > 100:
+		return sizeOrPercent{}, fmt.Errorf("%q: more than the whole disk", text)
 	}
-	switch m[2] {
-	case "":
-		return sizeOrPercent{bytes: n}, nil
-	case "%":
-		if n > 100 {
-			return sizeOrPercent{}, fmt.Errorf("%q: more than the whole disk", text)
-		}
-		return sizeOrPercent{percent: n}, nil
-	}
-	shift := 10 * (1 + strings.Index("KMGT", m[2][:1]))
-	if n > math.MaxInt64>>shift {
-		return sizeOrPercent{}, fmt.Errorf("%q: too large", text)
-	}
-	return sizeOrPercent{bytes: n << shift}, nil
+	return sizeOrPercent{percent: n.Int64()}, nil
 }

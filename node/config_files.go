@@ -1,18 +1,49 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// CheckFiles reads the files that the settings name, as Start does, and changes none. The error has
-// one line for each file that would keep the node from starting.
+// PathSetting is a setting that names a file or a directory.
+type PathSetting struct {
+	Flag, Path string
+	IsWritten  bool // the node writes there
+}
+
+// IsReadOnly reports whether the path, or its directory if it does not exist, is mounted read-only.
+func (p PathSetting) IsReadOnly() bool {
+	err := checkWriteAccess(p.Path)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = checkWriteAccess(filepath.Dir(p.Path))
+	}
+	return errors.Is(err, syscall.EROFS)
+}
+
+// Paths returns the files and directories that the settings name.
+func (c Config) Paths() []PathSetting {
+	return slices.DeleteFunc([]PathSetting{
+		{"data", c.Data, true}, {"audit-log", c.AuditLog, true}, {"secret-file", c.SecretFile, false}, {"htpasswd", c.Htpasswd, false},
+		{"tls-cert", c.TLSCert, false}, {"tls-key", c.TLSKey, false}, {"tls-client-ca", c.TLSClientCA, false},
+	}, func(p PathSetting) bool { return p.Path == "" || p.Path == "-" })
+}
+
+// CheckFiles checks the settings against this machine: it reads the files that they name with the
+// functions that Start uses, and tries the addresses. It changes no file, and works while the node is
+// running. The error joins one error for each problem. For a path that the node could not write, that
+// is an fs.PathError with the Op "write".
 func (c Config) CheckFiles() error {
 	c, err := c.withDefaults()
 	if err != nil {
@@ -36,31 +67,110 @@ func (c Config) CheckFiles() error {
 		check("htpasswd", auth.CheckHtpasswd(c.Htpasswd))
 	}
 	if c.AuditLog != "" && c.AuditLog != "-" {
-		check("audit-log", c.checkAuditLogPath())
+		check("audit-log", c.checkWritableFile(c.AuditLog))
 	}
-	if info, err := os.Stat(c.Data); err == nil && !info.IsDir() {
-		check("data", fmt.Errorf("%s is not a directory", c.Data))
+	state, err := inspectDataDir(c.Data)
+	check("data", err)
+	check("secret-file", c.checkSecretFile(state))
+	for _, l := range c.listenFlags() {
+		check(l.flag, checkListenHost(l.addr))
 	}
-	// Only a node that creates a mesh generates a missing secret. One that is not accessible is not
-	// checked, because it belongs to the service's user.
-	switch _, err := os.ReadFile(c.SecretFile); {
-	case errors.Is(err, fs.ErrPermission):
-	case errors.Is(err, fs.ErrNotExist) && len(c.Join) == 0 && len(c.Expect) == 0:
-	default:
-		_, err := trust.ReadSecrets(c.SecretFile, false)
-		errs = append(errs, err)
-	}
+	check("advertise", checkHostResolves(c.Advertise))
 	return errors.Join(errs...)
 }
 
-// checkAuditLogPath returns an error if the audit log cannot be a file at its path.
-func (c Config) checkAuditLogPath() error {
-	if info, err := os.Stat(c.AuditLog); err == nil && info.IsDir() {
-		return fmt.Errorf("%s is a directory", c.AuditLog)
+// createsMesh reports whether a node with these settings and this state would create a new mesh by
+// itself. Only such a node generates a missing secret.
+func (c Config) createsMesh(state nodeState) bool {
+	return len(c.Join) == 0 && len(c.Expect) == 0 && state.meshID() == ""
+}
+
+func (c Config) checkSecretFile(state nodeState) error {
+	_, err := os.ReadFile(c.SecretFile)
+	switch {
+	case errors.Is(err, fs.ErrPermission) && filepath.Dir(c.SecretFile) == filepath.Clean(c.Data) && checkWriteAccess(c.Data) != nil:
+		return nil // the directory belongs to another user, which the check of --data reports
+	case errors.Is(err, fs.ErrNotExist) && c.createsMesh(state):
+		return c.checkWritableFile(c.SecretFile)
 	}
-	dir := filepath.Dir(c.AuditLog)
-	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Clean(c.Data) { // Start creates the data directory
-		return fmt.Errorf("the directory %s does not exist", dir)
+	_, err = trust.ReadSecrets(c.SecretFile, false)
+	return err
+}
+
+// checkWritableFile returns an error if the node could not write or create a file at path.
+func (c Config) checkWritableFile(path string) error {
+	info, err := os.Stat(path)
+	switch dir := filepath.Dir(path); {
+	case err == nil && info.IsDir():
+		return fmt.Errorf("%s is a directory", path)
+	case err == nil:
+		err = checkWriteAccess(path)
+	case dir == filepath.Clean(c.Data): // Start creates the data directory, which has its own check
+		return nil
+	case errors.Is(err, syscall.ENOTDIR):
+	default:
+		if err = checkWriteAccess(dir); errors.Is(err, fs.ErrNotExist) {
+			err = fmt.Errorf("the directory %s does not exist", dir)
+		}
 	}
-	return nil
+	return wrapWriteError(path, err)
+}
+
+func wrapWriteError(path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &fs.PathError{Op: "write", Path: path, Err: err}
+}
+
+// inspectDataDir returns the state and the error that openDataDir would, without locking or creating
+// anything.
+func inspectDataDir(dir string) (nodeState, error) {
+	existing := dir
+	info, err := os.Stat(existing)
+	for ; err != nil && existing != filepath.Dir(existing); info, err = os.Stat(existing) {
+		existing = filepath.Dir(existing)
+	}
+	if err == nil && !info.IsDir() {
+		return nodeState{}, fmt.Errorf("%s is not a directory", existing)
+	}
+	f := &dataDir{dir: dir}
+	_, err = os.Stat(f.path("node.json"))
+	isUsed := err == nil || metadata.Exists(f.path(catalogDir))
+	// A node that has data also serves from a read-only disk.
+	if err := checkWriteAccess(existing); err != nil && !(isUsed && errors.Is(err, syscall.EROFS)) {
+		return nodeState{}, wrapWriteError(dir, err)
+	}
+	if !isUsed {
+		return nodeState{}, f.checkMounted()
+	}
+	err = f.loadIdentity()
+	return f.state, err
+}
+
+// checkListenHost returns an error if addr is not an address of this machine. It leaves the port
+// alone, which the running node may hold.
+func checkListenHost(addr string) error {
+	host, _, _ := net.SplitHostPort(addr)
+	if host == "" {
+		return nil
+	}
+	ln, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return fmt.Errorf("this machine cannot listen on %s: %w", host, errors.Unwrap(err))
+	}
+	return ln.Close()
+}
+
+// resolveTimeout limits the DNS lookup of checkHostResolves.
+const resolveTimeout = 10 * time.Second
+
+func checkHostResolves(host string) error {
+	if host == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
+	defer cancel()
+	_, err := net.DefaultResolver.LookupHost(ctx, host)
+	return err
 }

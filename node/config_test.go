@@ -29,6 +29,8 @@ func TestConfigRefusals(t *testing.T) {
 		{"no deltas, in capitals", Config{Deltas: "NEVER "}, ""},
 		{"deltas on all links", Config{Deltas: "always"}, ""},
 		{"a cache in words", Config{CacheSize: "much"}, "--cache-size"},
+		{"a fraction without a unit", Config{CacheSize: "0.8"}, "needs a unit"},
+		{"a cache beyond all disks", Config{CacheSize: "9e99GiB"}, "too large"},
 		{"a cache in GiB", Config{CacheSize: "500GiB"}, ""},
 		{"a capacity and a floor", Config{Capacity: "50GiB", MinFree: "20%"}, ""},
 		{"a capacity without its unit", Config{Capacity: "50"}, "--capacity"},
@@ -68,6 +70,7 @@ func TestParseSize(t *testing.T) {
 		want int64
 	}{
 		{"80%", 800}, {"0%", 0}, {"100%", 1000}, {"512", 512}, {"2K", 2 << 10}, {"3MiB", 3 << 20}, {"1GB", 1 << 30}, {"1TiB", 1 << 40},
+		{"1.5TiB", 3 << 39}, {"2e+06", 2000000}, {"2.097152e+06", 2 << 20}, {"0100", 100}, {"80B", 80},
 	} {
 		s, err := parseSizeOrPercent(row.in)
 		if got := s.bytesFor(1000); err != nil || got != row.want {

@@ -2,6 +2,10 @@ package node
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -23,7 +27,48 @@ func ignoredFlagWarnings(cfg Config, c metadata.Cluster) (lines []string) {
 
 // warnOfIgnoredFlags logs ignoredFlagWarnings. Call it after the node has joined its mesh.
 func (n *Node) warnOfIgnoredFlags() {
-	for _, line := range ignoredFlagWarnings(n.cfg, n.catalog.Cluster()) {
+	for _, line := range append(ignoredFlagWarnings(n.cfg, n.catalog.Cluster()), zoneSpellingWarnings(n.catalog.Members())...) {
 		n.log.Warn(line)
 	}
+}
+
+// minBareSize is the smallest size or rate, in bytes, that is plausible without a unit.
+const minBareSize = 16 << 10
+
+// LikelyMistakes returns an error for each setting that a node accepts, although it hardly does what
+// was meant.
+func (c Config) LikelyMistakes() (mistakes []error) {
+	for _, p := range c.Paths() {
+		if strings.HasPrefix(p.Path, "~") {
+			mistakes = append(mistakes, fmt.Errorf("--%s %s: only a shell expands ~, so this is a directory of that name; write the full path, or ./%[2]s to keep it", p.Flag, p.Path))
+		}
+	}
+	for _, s := range []struct{ flag, text, meant string }{
+		{"cache-size", c.CacheSize, "GiB or %"}, {"min-free", c.MinFree, "GiB or %"}, {"scrub-rate", c.ScrubRate, "MiB"},
+	} {
+		if n, err := strconv.Atoi(s.text); err == nil && n > 0 && n < minBareSize {
+			mistakes = append(mistakes, fmt.Errorf("--%s %s: without a unit this is %d bytes; add a unit such as %s", s.flag, s.text, n, s.meant))
+		}
+	}
+	if c.Zone != defaultZone && strings.EqualFold(c.Zone, defaultZone) {
+		mistakes = append(mistakes, fmt.Errorf("--zone %s: nodes without --zone are in the zone %s, which is another one", c.Zone, defaultZone))
+	}
+	return mistakes
+}
+
+// zoneSpellingWarnings warns of zones whose names differ only in case. The mesh takes them for
+// separate sites, and may count two copies at one site as safe from its loss.
+func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
+	zones := map[string]bool{}
+	for _, m := range members {
+		zones[m.Zone] = true
+	}
+	spellings := map[string]string{}
+	for _, zone := range slices.Sorted(maps.Keys(zones)) {
+		if other, ok := spellings[strings.ToLower(zone)]; ok {
+			lines = append(lines, fmt.Sprintf("the zones %s and %s differ only in case, but count as two sites: give their nodes the same --zone", other, zone))
+		}
+		spellings[strings.ToLower(zone)] = zone
+	}
+	return lines
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // TestIgnoredSettings: a node that joins warns of each setting that the mesh decides, where it
@@ -72,4 +74,11 @@ func TestChangeCopies(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestZoneSpellingWarnings(t *testing.T) {
+	lines := zoneSpellingWarnings([]metadata.Member{{Zone: "berlin"}, {Zone: "paris"}, {Zone: "Berlin"}, {Zone: "paris"}})
+	if len(lines) != 1 || !strings.Contains(lines[0], "Berlin and berlin") {
+		t.Errorf("warnings %q", lines)
+	}
 }

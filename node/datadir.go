@@ -129,9 +129,17 @@ func (f *dataDir) loadIdentity() error {
 	return nil
 }
 
-func (f *dataDir) createIdentity() error {
+// checkMounted returns an error if the empty directory lies on a disk that is not mounted.
+func (f *dataDir) checkMounted() error {
 	if point := missingMountFor(f.dir); point != "" {
 		return fmt.Errorf("data folder %s: it is empty, and nothing is mounted at %s, which /etc/fstab names: mount the disk, or choose another folder with --data", f.dir, point)
+	}
+	return nil
+}
+
+func (f *dataDir) createIdentity() error {
+	if err := f.checkMounted(); err != nil {
+		return err
 	}
 	seed := make([]byte, ed25519.SeedSize)
 	rand.Read(seed)

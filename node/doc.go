@@ -14,13 +14,14 @@
 //	wiring_reach.go           connects package reach
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
+//	reload.go                 what a node does on SIGHUP
 //	shutdown_delay.go         keeps serving while clients move to other nodes
 //
 // Configuration and data directory:
 //
 //	config.go                 settings, defaults and validation
-//	config_files.go           checks of the files that the settings name
-//	config_warnings.go        warnings about flags that have no effect
+//	config_files.go           checks of the files and addresses that the settings name
+//	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file
 //	datadir.go                lock, node ID, private key and mesh ID
 //	datadir_mount.go          detects an empty directory whose disk is not mounted
@@ -28,7 +29,7 @@
 //	datadir_fence.go          keeps a node from starting after a recovery without it
 //	datadir_readonly.go       serves from a read-only or full disk, and restarts when it is writable
 //	datadir_expiry.go         remembers across boots that accounts have expired
-//	os_*.go                   descriptor limits of each system
+//	os_*.go                   descriptor limits and access checks of each system
 //
 // Membership:
 //

@@ -35,10 +35,13 @@ var (
 		"cmd/flotilla": {
 			"api/admin", "api/auth", "api/client", "api/oci", "api/textfile", "node", "node/durable",
 			"cmd/flotilla/bench", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
+			"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/systemd",
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "metadata/state", "node/durable", "node/filelock"},
 		"cmd/flotilla/internal/runtimeconfig": {},
+		"cmd/flotilla/internal/cgroup":        {},
+		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/progress":               {},
 
 		"cmd/balancer":     {},

@@ -30,6 +30,7 @@ func (n *Node) uploadIdleTimeout() time.Duration {
 func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 	m, err := n.findMember(n.id())
 	if err != nil || !m.Draining {
+		n.shutdownDelay.isLeaving.Store(false)
 		return
 	}
 	// Recheck after other nodes have had time to make copies or elect a leader. A pass visits all
@@ -39,6 +40,7 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 		n.drainRecheck.Reset(wait)
 		return
 	}
+	n.shutdownDelay.beforeLeaving(ctx, n.cfg)
 	if n.disk.Receiving(n.uploadIdleTimeout()) { // wait for open uploads; new ones start on other nodes
 		n.drainRecheck.Reset(min(wait, time.Second))
 		return
@@ -49,6 +51,8 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 		if m, err = n.findMember(n.id()); err == nil && m.Draining {
 			n.isDrained.Store(true)
 			err = n.catalog.Remove(ctx, n.id())
+		} else if err == nil {
+			n.shutdownDelay.isLeaving.Store(false)
 		}
 	}
 	if err != nil && ctx.Err() == nil {

@@ -30,6 +30,14 @@ import (
 // ErrConfig marks an error in the configuration, as opposed to a failure of the machine or the mesh.
 var ErrConfig = errors.New("configuration")
 
+// Supervisor follows a node on behalf of a service manager. Its methods must not block.
+type Supervisor interface {
+	// OnStart is called once the public port answers, with Node.Ready. Run may start a node repeatedly.
+	OnStart(ready func() error)
+	// OnReload is called before and after each reload that Config.Reload triggers.
+	OnReload(isDone bool)
+}
+
 // Node is one running process of a mesh. Create it with Start and shut it down with Stop.
 type Node struct {
 	// Configuration and identity.
@@ -147,6 +155,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err := n.startComponents(ctx, lifetime); err != nil {
 		_ = n.stopUnlessStuck() // err is the first failure
 		return nil, err
+	}
+	if cfg.Supervisor != nil {
+		cfg.Supervisor.OnStart(n.Ready)
 	}
 	return n, nil
 }
@@ -416,7 +427,7 @@ func (n *Node) GossipAddr() string { return n.members.Address() }
 
 // Ready implements api.Health. It returns nil if the node can serve reads, otherwise the reason.
 func (n *Node) Ready() error {
-	if n.shutdownDelay.isActive.Load() {
+	if n.shutdownDelay.isActive.Load() || n.shutdownDelay.isLeaving.Load() {
 		return oci.ErrUnavailable.Because("this node is stopping")
 	}
 	if why := n.displacedErr.Load(); why != nil {

@@ -12,3 +12,6 @@ func maxOpenFiles() uint64 {
 	}
 	return uint64(limit.Cur)
 }
+
+// checkWriteAccess returns the error that writing to the file or directory at path would cause.
+func checkWriteAccess(path string) error { return unix.Access(path, unix.W_OK) }

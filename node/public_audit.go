@@ -1,7 +1,7 @@
 package node
 
 import (
-	"context"
+	"cmp"
 	"fmt"
 	"io"
 	"log/slog"
@@ -141,27 +141,14 @@ func (w *auditWriter) close() {
 
 func closeFile(to io.Writer) error { return to.(io.Closer).Close() }
 
-// Reload reopens the audit log after log rotation. The TLS certificate and the htpasswd file need no
-// Reload: requests check them for changes, at most once a second.
-func (n *Node) Reload() {
-	if n.audit == nil {
+// reopenAndLog calls reopen, and logs the result. w may be nil.
+func (w *auditWriter) reopenAndLog() {
+	if w == nil {
 		return
 	}
-	if err := n.audit.reopen(); err != nil {
-		n.log.Error("the audit log could not be reopened; the node keeps writing to the old file", "error", err)
+	if err := w.reopen(); err != nil {
+		w.log.Error("the audit log could not be reopened; the node keeps writing to the old file", "error", err)
 		return
 	}
-	n.log.Info("reloaded", "auditLog", n.cfg.AuditLog)
-}
-
-// reloadOnSignal calls Reload for each signal on Config.Reload until ctx ends.
-func (n *Node) reloadOnSignal(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-n.cfg.Reload:
-			n.Reload()
-		}
-	}
+	w.log.Info("reloaded", "auditLog", cmp.Or(w.path, "-"))
 }

@@ -23,6 +23,9 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
 
+		BehindService:  n.cfg.BehindService,
+		TrustedProxies: n.cfg.trustedProxies,
+
 		TakenOverName: func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
 	})
 	if err != nil {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 // keep sending new clients until then.
 type shutdownDelay struct {
 	isActive    atomic.Bool  // the delay has begun, and /readyz reports that the node is stopping
+	isLeaving   atomic.Bool  // the same, for a drained node that is about to leave its mesh
 	lastRequest atomic.Int64 // time of the last client request, in Unix nanoseconds
 }
 
@@ -27,11 +29,30 @@ func (n *shutdownDelay) observeRequest(s api.Served) {
 	}
 }
 
+// isNeeded reports whether clients must be given time to move: always with Config.AlwaysDelayStop,
+// otherwise only if there were recent clients.
+func (n *shutdownDelay) isNeeded(cfg Config) bool {
+	return cfg.StopDelay > 0 && (cfg.AlwaysDelayStop || time.Since(time.Unix(0, n.lastRequest.Load())) <= recentClientWindow)
+}
+
+// beforeLeaving makes /readyz answer 503, and waits for Config.StopDelay unless it has done so before.
+// A drained node must wait while it is still a member, because afterwards it can serve nothing. The
+// caller clears isLeaving if the drain is cancelled.
+func (n *shutdownDelay) beforeLeaving(ctx context.Context, cfg Config) {
+	if !n.isNeeded(cfg) || n.isLeaving.Swap(true) {
+		return
+	}
+	cfg.Log.Info("drained, and leaving soon: /readyz answers 503, new clients are still served", "for", cfg.StopDelay)
+	select {
+	case <-time.After(cfg.StopDelay):
+	case <-ctx.Done():
+	}
+}
+
 // delayShutdown keeps serving for Config.StopDelay while /readyz answers 503. It skips the delay if
-// there were no recent clients or the mesh has no other node. A fatal error ends the delay and is
-// returned.
+// it is not needed, or the mesh has no other node. A fatal error ends the delay and is returned.
 func (n *Node) delayShutdown() error {
-	if n.cfg.StopDelay == 0 || time.Since(time.Unix(0, n.shutdownDelay.lastRequest.Load())) > recentClientWindow || len(n.catalog.Members()) < 2 {
+	if !n.shutdownDelay.isNeeded(n.cfg) || len(n.catalog.Members()) < 2 {
 		return nil
 	}
 	n.shutdownDelay.isActive.Store(true)

@@ -50,3 +50,22 @@ func TestNoticeOfOne(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestDelayBeforeLeaving: an idle node that has been drained reports that it is not ready while it is
+// still a member, and so can serve the clients that keep coming.
+func TestDelayBeforeLeaving(t *testing.T) {
+	c := newCluster(t, 2, func(cfg *Config) { cfg.StopDelay, cfg.AlwaysDelayStop = time.Hour, true })
+	if err := c.nodes[0].Drain(t.Context(), c.nodes[1].cfg.Name, true); err != nil {
+		t.Fatal(err)
+	}
+	c.await("the delay", func() error {
+		if c.nodes[1].Ready() == nil {
+			return errors.New("still ready")
+		}
+		return nil
+	})
+	c.do(1, 200, "GET", "/v2/_catalog", nil)
+	if members := c.nodes[0].catalog.Members(); len(members) != 2 {
+		t.Errorf("%d members during the delay", len(members))
+	}
+}

@@ -52,6 +52,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(n.prefetch.Warnings(ctx), "a pin needs attention", seePins),
 		newWarnings(n.incompletePinWarnings(s), "", seePins),
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
+		newWarnings(zoneSpellingWarnings(n.catalog.Members()), "", seeNodes),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),
 		newWarnings(n.mirror.Warnings(), "an upstream needs attention", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}),
 		newWarnings(n.mirror.SyncWarnings(), "a sync is behind", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla sync status"}),

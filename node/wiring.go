@@ -75,7 +75,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 // openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
 // mesh may generate a secret.
 func (n *Node) openTrust() error {
-	createsMesh := len(n.cfg.Join) == 0 && len(n.cfg.Expect) == 0 && n.dataDir.currentState().meshID() == ""
+	createsMesh := n.cfg.createsMesh(n.dataDir.currentState())
 	n.warnOfSecretFile(createsMesh)
 	secrets, err := trust.ReadSecrets(n.cfg.SecretFile, createsMesh)
 	if err != nil {

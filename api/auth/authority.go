@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"net/url"
 	"runtime"
 	"strings"
@@ -42,6 +43,10 @@ type Config struct {
 	// PublicURL is the scheme and host that clients use. It is needed only if they cannot be derived
 	// from the request.
 	PublicURL string
+	// TrustedProxies and BehindService let Origin recognize requests that did not come through the
+	// proxy of PublicURL. BehindService says that the node runs behind a Kubernetes Service.
+	TrustedProxies []netip.Prefix
+	BehindService  bool
 	// TakenOverName returns the mesh's name for a repository of the registry host, if the mesh has
 	// taken that registry over. It is optional.
 	TakenOverName func(host, name string) (repo string, ok bool)
@@ -62,6 +67,8 @@ type Authority struct {
 	meshID             func() string
 	acceptsClientCerts bool
 	publicURL          string
+	trustedProxies     []netip.Prefix
+	isBehindService    bool
 	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
@@ -106,6 +113,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
+		trustedProxies: cfg.TrustedProxies, isBehindService: cfg.BehindService,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),

@@ -3,7 +3,9 @@ package auth
 import (
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
+	"slices"
 	"strings"
 )
 
@@ -11,8 +13,8 @@ import (
 func (a *Authority) PublicURL() string { return a.publicURL }
 
 // Origin returns the scheme and host with which r's client reaches the registry. This is the
-// configured public URL, or else it is derived from r's Host and must be sent only to that client.
-// The result is "" if the Host is invalid.
+// configured public URL, unless there is none or r has bypassed the proxy. Then it is derived from
+// r's Host and must be sent only to that client. The result is "" if the Host is invalid.
 //
 // certain reports that no part of the origin is a guess, so a client can safely be told to upload
 // there. It is never true for http without a configured URL, because a proxy that silently
@@ -24,7 +26,7 @@ func (a *Authority) PublicURL() string { return a.publicURL }
 // because proxies omit its port or list several hosts.
 func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 	proxy := parseForwardedHeaders(r.Header)
-	if a.publicURL != "" {
+	if a.publicURL != "" && !a.hasBypassedProxy(r, proxy) {
 		scheme, host, _ := strings.Cut(a.publicURL, "://")
 		certain = SameHost(scheme, host, r.Host) || SameHost(scheme, host, proxy.host)
 		if scheme == "http" && proxy.isHTTPS {
@@ -51,6 +53,27 @@ func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 		return "https://" + r.Host, proxy.isHTTPS && proxy.host != "" && (port != "" || proxy.port == "443")
 	}
 	return "http://" + r.Host, false
+}
+
+// hasBypassedProxy reports whether r has come straight from its client, which may be unable to reach
+// the public URL: a kubelet must log in to pull the image of the Ingress controller itself.
+//
+// A lack of proxy headers alone proves nothing, because nginx by default sends none and replaces the
+// Host. So r must also come from an address that is not a listed proxy, or, in Kubernetes, name the
+// node as machines do, which cannot resolve the name of a Service.
+func (a *Authority) hasBypassedProxy(r *http.Request, proxy forwardedInfo) bool {
+	scheme, publicHost, _ := strings.Cut(a.publicURL, "://")
+	if proxy.isProxied || !r.ProtoAtLeast(1, 1) || !isValidHost(r.Host) || SameHost(scheme, publicHost, r.Host) {
+		return false
+	}
+	// A machine's own requests to a Service come from an address in the pods' network, which is often
+	// listed for the sake of the Ingress controller.
+	if name, _ := splitHost(r.Host); a.isBehindService && (net.ParseIP(name) != nil || strings.EqualFold(name, "localhost")) {
+		return true
+	}
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
+	isListed := func(p netip.Prefix) bool { return p.Contains(remote.Addr().Unmap().WithZone("")) }
+	return err == nil && len(a.trustedProxies) > 0 && !slices.ContainsFunc(a.trustedProxies, isListed)
 }
 
 // warnProxyMisconfigured logs, once per process, that a proxy terminates TLS and this node cannot

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -47,5 +48,41 @@ func TestProxyEndsTLS(t *testing.T) {
 	}
 	if strings.Count(log.String(), "--public-url") != 1 {
 		t.Errorf("logged %q, want one line that names --public-url", &log)
+	}
+}
+
+// TestPublicURLOnlyThroughProxy: a client that has bypassed the proxy logs in where it is, and a
+// proxy that does not announce itself still gets the public URL.
+func TestPublicURLOnlyThroughProxy(t *testing.T) {
+	const public = "https://registry.example"
+	n := house(t)
+	plain := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.PublicURL = public })
+	pod := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.PublicURL, cfg.BehindService = public, true })
+	listed := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) {
+		cfg.PublicURL, cfg.TrustedProxies = public, []netip.Prefix{netip.MustParsePrefix("10.0.0.5/32")}
+	})
+	for name, row := range map[string]struct {
+		n                    *node
+		host, remote, header string
+		minor                int
+		want                 string
+	}{
+		"a silent proxy":                {plain, "127.0.0.1:5000", "10.0.0.5:1", "", 1, public},
+		"a kubelet":                     {pod, "127.0.0.1:30500", "10.0.0.5:1", "", 1, "http://127.0.0.1:30500"},
+		"an Ingress":                    {pod, "10.1.0.7:5000", "10.0.0.5:1", "X-Forwarded-For", 1, public},
+		"a silent proxy in the cluster": {pod, "flotilla:5000", "10.0.0.5:1", "", 1, public},
+		"nginx before a node port":      {pod, "10.0.0.9:30500", "10.0.0.5:1", "", 0, public},
+		"a listed proxy":                {listed, "a.lan:5000", "10.0.0.5:1", "", 1, public},
+		"not a listed proxy":            {listed, "a.lan:5000", "10.0.0.6:1", "", 1, "http://a.lan:5000"},
+		"a TCP proxy":                   {listed, "registry.example", "10.0.0.6:1", "", 1, public},
+	} {
+		r := show(http.MethodGet, "/v2/", nil)
+		r.Host, r.RemoteAddr, r.ProtoMajor, r.ProtoMinor = row.host, row.remote, 1, row.minor
+		if row.header != "" {
+			r.Header.Set(row.header, "192.0.2.1")
+		}
+		if got, _ := row.n.Origin(r); got != row.want {
+			t.Errorf("%s: %s, want %s", name, got, row.want)
+		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/systemd"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -42,9 +43,12 @@ func configValidateCommand() *cobra.Command {
 		Long: `Validate the settings that flotilla serve would use, and print those that are set. The
 command takes the flags of serve, and reads the same environment variables and the
 configuration file given by --config or FILE. A FILE whose name ends in .env contains
-lines such as FLOTILLA_ZONE=paris. Unknown settings are errors here, whereas serve
-only warns about them. The command also reads the certificates, keys, accounts and
-secret that the settings name. It starts no node and changes no file.`,
+lines such as FLOTILLA_ZONE=paris. Unknown settings and likely mistakes are errors
+here, whereas serve only warns about them.
+
+The command also reads the files that the settings name, and checks the data directory
+and the addresses. If FILE belongs to the systemd unit, it checks them as the unit's
+user and against its sandbox. It starts no node and changes no file.`,
 		Example: `  flotilla config validate /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -53,7 +57,9 @@ secret that the settings name. It starts no node and changes no file.`,
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
+			var unit systemd.Unit
 			if len(args) == 1 && normalizeKeyword(filepath.Ext(args[0])) == ".env" {
+				unit = adoptServiceUnit(args[0])
 				if err := loadEnvFile(args[0]); err != nil {
 					return usageError{err}
 				}
@@ -72,16 +78,19 @@ secret that the settings name. It starts no node and changes no file.`,
 			if len(unknown) > 0 {
 				return usageError{errors.New(pluralize(len(unknown), "unknown setting"))}
 			}
-			if _, err := logs.newLogger(c.ErrOrStderr()); err != nil {
-				return err
-			}
-			if err := errors.Join(checkReplicasFlag(cfg), cfg.Check()); err != nil {
+			mistakes, err := completeConfig(c.Flags(), &cfg, logs, io.Discard)
+			if err := errors.Join(err, errors.Join(mistakes...), cfg.Check()); err != nil {
 				return usageError{err}
 			}
-			if !skipFiles {
-				if err := cfg.CheckFiles(); err != nil {
-					return usageError{fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)}
-				}
+			switch {
+			case skipFiles:
+			case unit != nil:
+				err = checkFilesAsService(cfg, unit)
+			default:
+				err = cfg.CheckFiles()
+			}
+			if err != nil {
+				return usageError{fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)}
 			}
 			given := map[string]string{}
 			c.Flags().VisitAll(func(f *pflag.Flag) {

@@ -1,6 +1,10 @@
 package main
 
 import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -34,6 +38,12 @@ func TestValidateFindsMistakes(t *testing.T) {
 		"FLOTILLA_DATA=a.env":                             "is not a directory",
 		"FLOTILLA_SECRET_FILE=a.env":                      "is not base64",
 		"FLOTILLA_JOIN=127.0.0.1:5002":                    "copy mesh.secret",
+		"FLOTILLA_DATA=~/fl":                              "only a shell expands ~",
+		"FLOTILLA_DATA=./~/fl":                            good,
+		"FLOTILLA_WEIGHT=0100":                            "write 64 or 100",
+		"FLOTILLA_WEIGHT=07":                              good,
+		"FLOTILLA_CACHE_SIZE=80":                          "80 bytes",
+		"FLOTILLA_ZONE=Default":                           "which is another one",
 		"NO_PROXY=localhost":                              good,
 	} {
 		if out, err := l.run("", "config", "validate", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
@@ -48,4 +58,38 @@ func TestAdvertiseWithPort(t *testing.T) {
 	gossip := freePort(t)
 	r := newRegistry(t, "--name", "first", "--gossip-listen", gossip, "--advertise", freePort(t))
 	newRegistry(t, "--name", "second", "--join", gossip, "--secret-file", r.secret).ok("status", "first", "second")
+}
+
+// TestValidateRefusesWhatServeRefuses gives both commands the same settings.
+func TestValidateRefusesWhatServeRefuses(t *testing.T) {
+	for _, row := range []struct{ args, file, text, want string }{
+		{"--replicas 0", "", "", "--replicas 0"},
+		{"--stop-timeout -1s", "", "", "--stop-timeout"},
+		{"--log-level loud", "", "", "--log-level"},
+		{"--public-url registry.example", "", "", "--public-url"},
+		{"--tls-cert f --tls-key f", "f", "", "--tls-cert"},
+		{"--htpasswd none", "", "", "none"},
+		{"--audit-log f/audit.log", "f", "", "not a directory"},
+		{"--data f/data", "f", "", "not a directory"},
+		{"--data .", "node.json", "{", "node.json is damaged"},
+		{"--secret-file none/secret", "", "", "none"},
+		{"--expect a --name a", "", "", "copy mesh.secret"},
+		{"--metrics-listen 192.0.2.1:5003", "", "", "--metrics-listen"}, // an address for documentation, which no machine has
+	} {
+		dir := t.TempDir()
+		if row.file != "" {
+			if err := os.WriteFile(filepath.Join(dir, row.file), []byte(row.text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, command := range []string{"config validate", "serve"} {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			cmd := exec.CommandContext(ctx, build(t), strings.Fields(command+" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0 "+row.args)...)
+			cmd.Dir = dir
+			if out, err := cmd.CombinedOutput(); exitCode(err) <= 0 || !strings.Contains(string(out), row.want) {
+				t.Errorf("%s %s: %v: %s", command, row.args, err, out)
+			}
+			cancel()
+		}
+	}
 }

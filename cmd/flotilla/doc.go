@@ -8,6 +8,7 @@
 //	output.go             text and JSON output, and shared formatting
 //	duration_flag.go      duration flags that accept days
 //	data_flag.go          --data, which refuses a second directory
+//	user_*.go             switching from root to the node's user
 //	remote.go             connection flags and credentials; builds the API client
 //	remote_hints.go       advice that is added to connection errors
 //	remote_warnings.go    warnings that a node sends with a response
@@ -15,9 +16,12 @@
 //	serve.go              serve, with every flag of a node
 //	serve_settings.go     settings from a YAML file, and unknown settings
 //	serve_environment.go  settings from environment variables
+//	serve_values.go       the forms that a setting's value may have
 //	serve_logging.go      log level and format
-//	serve_process.go      signals, panics and Go's garbage collector
+//	serve_process.go      signals, panics, Go's garbage collector and its memory limit
+//	serve_systemd.go      readiness and status for systemd
 //	config_validate.go    config validate
+//	config_validate_unit.go  checks from the view of the systemd service
 //	dev.go                dev: several nodes in one process
 //	status.go             status
 //	status_zones.go       the table of zones in status
@@ -51,7 +55,6 @@
 //	backup_output.go      what a backup holds and lacks, for both commands
 //	backup_progress.go    their progress bar
 //	recover.go            recover
-//	recover_*.go          switching to the owner of the data directory
 //
 //	chart.go              chart: the commands for the jobs of the Helm chart
 //	chart_secrets.go      chart create-secrets

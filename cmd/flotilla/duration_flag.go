@@ -2,22 +2,21 @@ package main
 
 import (
 	"errors"
-	"math"
-	"strconv"
+	"regexp"
 	"strings"
 	"time"
 )
 
-// dayDuration is a flag value for a duration that also accepts days, such as 90d.
+// dayDuration is a flag value for a duration that also accepts days, such as 90d, 1.5d or 1d12h.
 type dayDuration time.Duration
+
+var leadingDays = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)d([0-9].*)?$`)
 
 // Set implements pflag.Value.
 func (d *dayDuration) Set(text string) error {
-	const day = 24 * time.Hour
-	number, inDays := strings.CutSuffix(text, "d")
-	if n, err := strconv.ParseUint(number, 10, 64); inDays && err == nil && n <= uint64(math.MaxInt64/day) {
-		*d = dayDuration(time.Duration(n) * day)
-		return nil
+	// Days are parsed as 24 times that many hours, so that ParseDuration detects an overflow.
+	if m := leadingDays.FindStringSubmatch(text); m != nil {
+		text = strings.Repeat(m[1]+"h", 24) + m[2]
 	}
 	v, err := time.ParseDuration(text)
 	if err != nil {

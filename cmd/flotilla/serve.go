@@ -3,10 +3,12 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/user"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -32,18 +34,19 @@ run flotilla config validate.
 
 On SIGHUP the node reopens its audit log, for log rotation.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
-			if err := checkReplicasFlag(cfg); err != nil {
-				return usageError{err}
-			}
-			cfg.Version = version()
-			if cfg.Log, err = logs.newLogger(os.Stderr); err != nil {
+			mistakes, err := completeConfig(c.Flags(), &cfg, logs, os.Stderr)
+			if err != nil {
 				return err
 			}
 			for _, u := range unknown {
 				cfg.Log.Warn("a setting has no effect", "reason", u.String())
 			}
+			for _, mistake := range mistakes {
+				cfg.Log.Warn("a setting is probably a mistake", "reason", mistake)
+			}
 			reduceGCFrequency()
-			err = explainPermissionError(runNode(c.Context(), cfg))
+			limitMemory(cfg.Log)
+			err = explainReadOnlyError(explainPermissionError(runNode(c.Context(), cfg)))
 			if err != nil && normalizeKeyword(logs.format) == "json" {
 				cfg.Log.Error("the node has stopped", "error", err)
 				err = loggedError{err}
@@ -62,12 +65,21 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 	return c
 }
 
-// checkReplicasFlag refuses --replicas 0, which node.Config would take as the default.
-func checkReplicasFlag(cfg node.Config) error {
-	if cfg.Replicas == 0 {
-		return errors.New("--replicas 0: must be from 1 to 15")
+// completeConfig sets the fields of cfg that have no flag, and checks what node.Config cannot. Both
+// serve and config validate call it. mistakes are values that released versions accept, but that
+// hardly do what was meant: serve warns about them, and config validate refuses them.
+func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *logOptions, logTo io.Writer) (mistakes []error, err error) {
+	if cfg.Replicas == 0 { // node.Config would take 0 as the default
+		return nil, usageError{errors.New("--replicas 0: must be from 1 to 15")}
 	}
-	return nil
+	if cfg.Drain == 0 { // the same
+		cfg.Drain = time.Nanosecond
+	}
+	cfg.Version = version()
+	cfg.BehindService = os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+	cfg.AlwaysDelayStop = cfg.BehindService || f.Changed("stop-delay")
+	cfg.Log, err = logs.newLogger(logTo)
+	return append(findOctalNumbers(f), cfg.LikelyMistakes()...), err
 }
 
 // explainPermissionError adds the node's user name to a file permission error. The usual cause is
@@ -78,7 +90,7 @@ func explainPermissionError(err error) error {
 		return err
 	}
 	who := strconv.Itoa(os.Getuid())
-	if u, err := user.Current(); err == nil {
+	if u, err := user.LookupId(who); err == nil { // user.Current would remember root after switchToUser
 		who = u.Username
 	}
 	return fmt.Errorf("%w: the node runs as user %s, which needs access; change the owner or the mode", err, who)
@@ -127,6 +139,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.DurationVar(&cfg.OutAfter, "out-after", cfg.OutAfter, "re-replicate a node's blobs after it has been down this long; the leader's value is used")
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
+	f.DurationVar(&cfg.Drain, "stop-timeout", cfg.Drain, "how long a stopping node waits for requests in progress, such as slow uploads, after --stop-delay")
 	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; used only when the mesh is created")
 	f.IntVar(&cfg.FeatureLevel, "feature-level", 0, "highest feature level that the node announces; set it to that of the running release before an upgrade, so that the upgrade can be undone (default: this version's)")
 	f.Lookup("weight").DefValue = "0" // hides the default in the help; the usage text describes it

@@ -67,9 +67,17 @@ func TestSettingsAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
+func TestValuesAsPeopleWriteThem(t *testing.T) {
+	cfg, _, err := settled(t, []byte("voter: no\naudit-pulls: On\nout-after: 1d\nweight: 2e+06\nreplicas: 010\n"))
+	if err != nil || !cfg.NoVote || !cfg.AuditPulls || cfg.OutAfter != 24*time.Hour || cfg.Weight != 2000000 || cfg.Replicas != 8 {
+		t.Errorf("%v: %+v", err, cfg)
+	}
+}
+
 func TestWrongSettings(t *testing.T) {
 	for file, want := range map[string]string{
 		"zone: paris\nreplicas: many\n":     "line 2: replicas: \"many\" is not a whole number",
+		"weight: 1.5e0\n":                   "is not a whole number",
 		"zone: a\nzone: b\n":                "line 2: zone: appears twice",
 		"zone: [a, b]\n":                    "line 1: zone: must be a single value",
 		"join: {a: b}\n":                    "line 1: join: must be a single value",

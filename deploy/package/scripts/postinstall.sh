@@ -18,11 +18,12 @@ if [ -d /run/systemd/system ]; then
   # A node that runs goes on with the new version. It ran until here, and stops as the unit says: it serves the clients that
   # it has, and hands over leadership. A node that was stopped stays so.
   if systemctl is-active --quiet flotilla.service; then
+    # A node that does not start must not leave the package half configured.
     if command -v deb-systemd-invoke >/dev/null; then
       deb-systemd-invoke restart flotilla.service
     else
       systemctl restart flotilla.service
-    fi
+    fi || echo "flotilla did not start again: see journalctl -u flotilla" >&2
   fi
 fi
 
