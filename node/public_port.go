@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"sync"
 	"syscall"
 	"time"
@@ -29,6 +30,17 @@ const (
 // maximum that net/http allows, instead of its default of 1 MiB. All uploads of a client share one
 // connection, so on a slow link the window limits their total per round trip.
 const http2ReceiveWindow = 4<<20 - 1
+
+// receiveWindowFor returns the HTTP/2 window for Go's memory limit. The server buffers a full window
+// for each connection whose upload outruns the disk, and the garbage collector cannot free that. With
+// little memory, 128 such connections get a quarter of it.
+func receiveWindowFor(memoryLimit int64) int {
+	const ampleMemory, minWindow = 640 << 20, 64 << 10
+	if memoryLimit >= ampleMemory {
+		return http2ReceiveWindow
+	}
+	return max(minWindow, int(memoryLimit/4/128))
+}
 
 // listen opens a TCP listener on addr. Its errors name the flag that the operator must change.
 func listen(flag, addr string) (net.Listener, error) {
@@ -53,12 +65,13 @@ func listen(flag, addr string) (net.Listener, error) {
 // newServer returns an HTTP server with the limits that all ports share. It works with and without
 // TLS.
 func newServer(h http.Handler, log *slog.Logger) *http.Server {
+	window := receiveWindowFor(debug.SetMemoryLimit(-1)) // a negative value only reads the limit
 	return &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: readHeaderTimeout,
 		IdleTimeout:       idleConnTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: http2ReceiveWindow, MaxReceiveBufferPerStream: http2ReceiveWindow},
+		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window},
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 }

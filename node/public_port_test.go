@@ -254,3 +254,11 @@ func TestSavedCertificates(t *testing.T) {
 		}
 	}
 }
+
+func TestReceiveWindowFitsMemory(t *testing.T) {
+	for limit, want := range map[int64]int{1 << 20: 64 << 10, 128 << 20: 256 << 10, 1 << 30 / 3 * 2: http2ReceiveWindow} {
+		if got := receiveWindowFor(limit); got != want {
+			t.Errorf("a window of %d for a limit of %d, want %d", got, limit, want)
+		}
+	}
+}
