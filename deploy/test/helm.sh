@@ -1,46 +1,19 @@
 #!/usr/bin/env bash
-# Renders the Helm chart as different people would install it, and holds what comes out against Kubernetes' own types:
-# an unknown field, a value of the wrong type or a selector that selects nothing fails. No cluster is needed.
+# Renders the Helm chart as different people would install and upgrade it. kubecheck stands in for the cluster, and a real node runs
+# with the rendered settings. "make kube" tests the chart on a real cluster.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-install_tool helm
+if [[ -n ${HELM:-} ]]; then helm() { "$HELM" "$@"; }; else install_tool helm; fi # HELM names another version's binary
 chart=$root/deploy/helm
 helm lint --strict --quiet "$chart" || die "helm lint"
 (cd "$root/.tools" && go build -o "$work/kubecheck" ./kubecheck)
+[[ -n ${FLOTILLA:-} ]] || build_all
 
-passed=0 failed=0
-
-# understood NAME FLAGS...: with these flags the chart renders, for the oldest and a new Kubernetes, and is understood.
-understood() {
-  local name=$1 version
-  shift
-  for version in 1.25.0 1.34.0; do
-    if helm template release "$chart" --kube-version "$version" "$@" >"$work/out.yaml" && "$work/kubecheck" <"$work/out.yaml" >/dev/null; then
-      passed=$((passed + 1))
-    else
-      failed=$((failed + 1))
-      say "FAILED: $name, for Kubernetes $version"
-    fi
-  done
-}
-
-# refused NAME FLAGS...: with these flags the chart does not render.
-refused() {
-  local name=$1
-  shift
-  if helm template release "$chart" --kube-version 1.34.0 "$@" >/dev/null 2>&1; then
-    failed=$((failed + 1))
-    say "FAILED: $name was rendered"
-  else
-    passed=$((passed + 1))
-  fi
-}
-
-# holds NAME PATTERN: what was rendered last has a line like this.
-holds() {
-  if grep -qE -- "$2" "$work/out.yaml"; then
+# check NAME COMMAND...: counts whether the command succeeds.
+check() {
+  if "${@:2}"; then
     passed=$((passed + 1))
   else
     failed=$((failed + 1))
@@ -48,13 +21,76 @@ holds() {
   fi
 }
 
-understood "one node" --set nodes=1,founders=1
-understood "everything" --set 'nodes=7,tls.secretName=tls,secret.existing=mesh,zone=paris,join[0]=berlin.example:5002' \
-  --set 'ingress.enabled=true,ingress.className=nginx,ingress.tlsSecretName=tls,monitor.enabled=true' \
-  --set 'service.type=NodePort,service.nodePort=30500,persistence.storageClass=fast,priorityClassName=high' \
-  --set 'env.FLOTILLA_CACHE_SIZE=70%,nodeSelector.disk=ssd,podLabels.team=infra,podAnnotations.a=b,featureLevel=6'
+# render FLAGS...: renders $chart into $work/out.yaml, and keeps the output before it as $work/before.yaml.
+render() {
+  [[ ! -e $work/out.yaml ]] || mv "$work/out.yaml" "$work/before.yaml"
+  helm template "${release:-release}" "$chart" --kube-version 1.34.0 "$@" >"$work/out.yaml"
+}
+
+# accepts FLAGS...: kubecheck, with these flags, accepts what was rendered last.
+accepts() { "$work/kubecheck" "$@" <"$work/out.yaml"; }
+
+# understood NAME FLAGS...: with these flags the chart renders, and a cluster would accept it.
+understood() {
+  check "$1: rendering" render "${@:2}"
+  check "$1" accepts
+}
+
+# upgrades NAME FLAGS...: like understood, and the result can replace what was rendered last.
+upgrades() {
+  check "$1: rendering" render "${@:2}"
+  check "$1" accepts -previous "$work/before.yaml"
+}
+
+# refused NAME PATTERN FLAGS...: with these flags the chart does not render, and says why.
+refused() {
+  render "${@:3}" 2>"$work/error" || true
+  check "$1 is refused" grep -qE -- "$2" "$work/error"
+}
+
+# holds NAME PATTERN, lacks NAME PATTERN: what was rendered last has such a line, or has none.
+holds() { check "$1" grep -qE -- "$2" "$work/out.yaml"; }
+lacks() { check "$1" test "$(grep -cE -- "$2" "$work/out.yaml")" = 0; }
+
+# installed KIND NAME JSON: the chart in $work/live finds this object in its cluster.
+cp -r "$chart" "$work/live"
+mkdir "$work/live/objects"
+cat >"$work/live/templates/_lookup.tpl" <<'END'
+{{- define "flotilla.lookup" }}{{ printf "objects/%s.%s" (index . 2) (index . 3) | (first .).Files.Get | default "{}" }}{{ end }}
+END
+installed() { say "$3" >"$work/live/objects/$1.$2"; }
+
+# The example at the top of the manual's page.
+awk '/^```/ && inside { exit } inside; /^```yaml/ { inside = 1 }' "$root/docs/kubernetes.md" >"$work/manual.yaml"
+check "the manual's values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
+
+# Values of released charts.
+understood "one node on the oldest Kubernetes" --set nodes=1 --kube-version 1.25.0
+holds "it creates the mesh alone" 'FLOTILLA_EXPECT, value: "release-flotilla-0"'
+cat >"$work/released.yaml" <<'END'
+nodes: 7
+tls: {secretName: tls}
+secret: {existing: mesh}
+zone: paris
+join: [berlin.example:5002]
+ingress: {enabled: true, className: nginx, tlsSecretName: tls}
+monitor: {enabled: true}
+service: {type: NodePort, nodePort: 30500}
+persistence: {storageClass: fast}
+priorityClassName: high
+env: {FLOTILLA_CACHE_SIZE: 70%}
+nodeSelector: {disk: ssd}
+podLabels: {team: infra}
+podAnnotations: {a: b}
+affinity: {podAntiAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {topologyKey: rack}}]}}
+END
+understood "everything" -f "$work/released.yaml" --set featureLevel=6
 holds "the feature level is held" 'FLOTILLA_FEATURE_LEVEL, value: "6"'
-holds "pods of a mesh in two clusters know both" 'FLOTILLA_JOIN, value: "release-flotilla-peers:5002,berlin.example:5002"'
+holds "pods of a mesh in two clusters know both" 'FLOTILLA_JOIN, value: "release-flotilla-peers:5002,release-flotilla-seed:5002,berlin.example:5002"'
+lacks "and never create a second mesh" FLOTILLA_EXPECT
+holds "their names have the zone" 'FLOTILLA_NAME, value: "\$\(POD_NAME\).paris"'
+lacks "an existing secret needs no job" create-secrets
+holds "the user's affinity stays" 'topologyKey: rack'
 holds "tokens are to be had through the Ingress" 'path: /token$'
 holds "the end of an upload may take long" 'proxy-read-timeout: "900"$'
 holds "and clients are sent there for them" 'FLOTILLA_PUBLIC_URL, value: "https://registry.example"'
@@ -80,12 +116,135 @@ holds "all pods start at once" 'podManagementPolicy: Parallel'
 holds "addresses are published before pods are ready" 'publishNotReadyAddresses: true'
 holds "the first three found the mesh" 'FLOTILLA_EXPECT, value: "release-flotilla-0,release-flotilla-1,release-flotilla-2"'
 holds "the disruption budget is one" 'maxUnavailable: 1'
-holds "the secret is 32 bytes in base64" "^  secret: [A-Za-z0-9+/]{58,60}={0,2}$"
+holds "a node knows its machine" 'FLOTILLA_FAILURE_DOMAIN.*spec.nodeName'
+holds "nodes avoid sharing an availability zone" 'topologyKey: topology.kubernetes.io/zone'
+holds "the kubelet does not evict them" 'priorityClassName: system-cluster-critical'
+holds "a job creates the secret" '"create-secrets","release-flotilla-mesh/secret"\]'
+lacks "no secret, document or test is rendered" '^kind: (Secret|ConfigMap|DaemonSet|Pod)$|FLOTILLA_APPLY'
 
-refused "more founders than nodes" --set nodes=1
-refused "an unknown value" --set node=3
-refused "a mesh of none" --set nodes=0,founders=0
-refused "a zone that flotilla refuses" --set 'zone=new york'
+# Upgrades.
+for commit in "${releases[@]}"; do
+  export_commit "$commit" "$work/$commit"
+  chart=$work/$commit/deploy/helm render
+  upgrades "an upgrade from $commit"
+done
+chart=$work/$commit/deploy/helm render -f "$work/released.yaml"
+upgrades "an upgrade of a release with join" -f "$work/released.yaml" --is-upgrade
+holds "renames no node" 'FLOTILLA_NAME, valueFrom: .*metadata.name'
+cp -r "$chart" "$work/reused"
+cp "$work/$commit/deploy/helm/values.yaml" "$work/reused"
+chart=$work/reused understood "an upgrade with --reuse-values" -f "$work/manual.yaml" --api-versions v1/Pod
+chart=$work/reused refused "a backup with --reuse-values" reset-then-reuse-values --set backup.enabled=true
+
+chart=$work/$commit/deploy/helm render
+installed Secret release-flotilla-mesh "{\"metadata\": {\"annotations\": {\"meta.helm.sh/release-name\": \"release\"}},
+  \"data\": {\"secret\": \"$(sed -n 's/^  secret: //p' "$work/out.yaml")\"}}"
+installed StatefulSet release-flotilla '{"spec": {"volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": "51200Mi"}}}}]}}'
+installed Service release-flotilla-peers '{"metadata": {"name": "release-flotilla-peers"}}'
+chart=$work/live upgrades "an upgrade by Helm" --set 'join={paris.example:5002}'
+holds "keeps its secret in the release" '^kind: Secret$'
+lacks "and needs no job for it" create-secrets
+holds "a later join renames no node" 'FLOTILLA_NAME, valueFrom: .*metadata.name'
+installed Secret release-flotilla-mesh '{"metadata": {"name": "release-flotilla-mesh"}}'
+installed Service release-flotilla-peers '{"metadata": {"annotations": {"flotilla/zone-in-names": "true"}}}'
+chart=$work/live understood "an upgrade of a release that joined" --is-upgrade --set zone=paris
+holds "keeps the zone in its names" 'FLOTILLA_NAME, value: "\$\(POD_NAME\).paris"'
+lacks "the job's secret stays out of the release" '^kind: Secret$|create-secrets'
+chart=$work/live refused "a new volume size" cascade=orphan --set persistence.size=100Gi
+
+# Jobs, under the longest name, and as Argo CD renders them again and again.
+all=(-f "$work/manual.yaml" --set 'backup.enabled=true,restore.directory=old,restore.repository=team/app' --api-versions v1/Pod)
+release=flotilla-$(printf 'x%.0s' {1..44})
+understood "all jobs" "${all[@]}"
+holds "the backup is incremental" '- --incremental$'
+holds "one repository is restored" '- --repo=team/app$'
+holds "helm test runs its image" 'image: "registry.internal/flotilla-test:latest"'
+render "${all[@]}"
+check "two renderings are equal" cmp "$work/before.yaml" "$work/out.yaml"
+digest=sha256:$(printf '0%.0s' {1..64})
+upgrades "jobs with another image" "${all[@]}" --set "image.tag=1@$digest,tls.secretName=tls,backup.blobs=false"
+holds "the backup has no blobs" '- --with-blobs=false$'
+holds "and uses TLS" '- --server=https://flotilla-x+:5000$'
+refused "a node name that is too long" 'longer than 63' --set 'zone=a-very-long-zone,join={a.example:5002}'
+unset release
+understood "a whole restore" -f "$work/manual.yaml" --set restore.directory=registry
+lacks "mirrors nothing into the empty mesh" '^    upstreams:'
+refused "a backup into the restored directory" 'another directory' --set backup.enabled=true,restore.directory=registry
+
+# Ordinary values.
+cat >"$work/ordinary.yaml" <<END
+enabled: true
+fullnameOverride: registry
+image: {digest: "$digest"}
+env:
+  HTTPS_PROXY: {valueFrom: {secretKeyRef: {name: proxy, key: url}}}
+  FLOTILLA_ZONE_RATE: 2000000
+  FLOTILLA_ADVERTISE: \$(POD_NAME).example
+extraVolumes: [{name: ca, configMap: {name: ca}}]
+extraVolumeMounts: [{name: ca, mountPath: /etc/ssl/own}]
+podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}
+service: {clusterIP: 10.96.0.50}
+hostNetwork: true
+spread: required
+recover: 20260301
+END
+sed -i 's/^version: .*/version: 0.1.0+abc/' "$work/live/Chart.yaml"
+chart=$work/live understood "ordinary values" -f "$work/ordinary.yaml" --kube-version 1.34.0-gke.1
+holds "the image has its digest" "flotilla:latest@$digest"
+holds "a large number has no exponent" 'FLOTILLA_ZONE_RATE, value: "2000000"'
+holds "nor has the ID of a recovery" 'FLOTILLA_RECOVER, value: "20260301"'
+lacks "OpenShift may choose the user" 65532
+holds "the machine's network has the cluster's DNS" 'dnsPolicy: ClusterFirstWithHostNet'
+holds "nodes never share a machine" requiredDuringSchedulingIgnoredDuringExecution
+holds "GKE admits the critical pods" '^kind: ResourceQuota$'
+
+# The document replaces only the sections that the values set.
+understood "a mirror alone" --set 'upstreams[0].host=docker.io'
+lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|settings):|expectLogin'
+understood "a section that is emptied" --set-json 'pins=[]'
+holds "is in the document" '^    pins: \[\]$'
+understood "a rule of one's own for the machines" -f "$work/manual.yaml" \
+  --set-json 'policy.rules=[{"who": ["machines"], "repositories": ["team/**"], "allow": ["pull"]}]'
+lacks "replaces the chart's" "^      - '\*\*'$"
+refused "an account without an administrator" admin.passwordFrom --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann'
+refused "a closed mesh whose machines cannot log in" 'machines need a login' --set name=registry.internal,admin.passwordFrom=admin
+refused "a robot for the machines without a policy" 'needs a rule' --set name=registry.internal --set-json 'robots=[]'
+refused "a second secret for the machines" machines.secretFrom -f "$work/manual.yaml" --set 'join={a.example:5002}'
+refused "a name that hides an upstream" 'would hide' -f "$work/manual.yaml" --set name=docker.io
+refused "a password in the values" password --set 'upstreams[0].host=docker.io,upstreams[0].password=x'
+refused "an unknown value" "'node'|property node" --set node=3
+refused "a mesh of none" nodes --set nodes=0,founders=0
+refused "a zone that flotilla refuses" zone --set 'zone=new york'
+
+# A real node with the pod's files and environment. Only its addresses differ, and its upstreams are offline.
+cat >"$work/sections.yaml" <<'END'
+nodes: 1
+accounts: [{name: alice, passwordFrom: {name: people, key: alice}}]
+upstreams: [{host: upstream.test, url: "https://127.0.0.1:1", credentialsFrom: hub, checkAfter: 5m, offline: true}]
+syncs: [{repo: upstream.test/base, tags: ["3.*"], every: 6h}]
+pins: [{zone: default, repo: "team/*", tag: "v2.*"}]
+settings: {copies: 2}
+END
+render -f "$work/manual.yaml" -f "$work/sections.yaml"
+accepts -node "$work/pod"
+mapfile -t settings <"$work/pod/env"
+free_port && public[1]=127.0.0.1:$port
+spawn node1 env "${settings[@]}" FLOTILLA_JOIN= "$flotilla" serve --listen "${public[1]}" --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0
+node_ready 1
+
+# answers STATUS METHOD PATH [ACCOUNT SECRET/KEY]: the node answers a request below /v2/ so.
+answers() {
+  local login=()
+  (($# == 3)) || login=(--user "$4:$(<"$work/pod/etc/flotilla/config/secrets/$5")")
+  equal "$(curl -s -o /dev/null -w '%{http_code}' "${login[@]}" -X "$2" "http://${public[1]}/v2/$3")" "$1"
+}
+check "the node knows all its settings" test "$(grep -c 'has no effect' "$work/node1.log")" = 0
+check "the mesh is closed from the start" answers 401 POST team/app/blobs/uploads/
+check "the robot may push" answers 202 POST team/app/blobs/uploads/ ci ci-push/password
+check "the administrator too" answers 202 POST other/blobs/uploads/ admin flotilla-admin/password
+check "a user may log in" answers 200 GET '' alice people/alice
+check "the machines may pull" answers 404 GET team/app/manifests/v1 machines release-flotilla-machines/machines
+check "but not push" answers 403 POST team/app/blobs/uploads/ machines release-flotilla-machines/machines
 
 say "helm: $passed passed, $failed failed"
 ((failed == 0))

@@ -74,8 +74,9 @@ scheduler would then ignore all constraints on machines that have no zone label.
 {{- fail (printf "the node name %s is longer than 63 characters: choose a shorter zone or fullnameOverride" $longest) -}}
 {{- end -}}
 {{- $seeds := list (printf "%s:5002" (include "flotilla.peers" .)) (printf "%s-seed:5002" (include "flotilla.name" .)) -}}
+{{- $podName := dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name")) -}}
 {{- $env := dict
-  "FLOTILLA_NAME" (print "$(POD_NAME)" $suffix)
+  "FLOTILLA_NAME" (empty $suffix | ternary $podName (print "$(POD_NAME)" $suffix))
   "FLOTILLA_ADVERTISE" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP")))
   "FLOTILLA_FAILURE_DOMAIN" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName")))
   "FLOTILLA_MANAGED" "true"
@@ -113,7 +114,7 @@ scheduler would then ignore all constraints on machines that have no zone label.
 {{- with .Values.monitor.port }}{{ $_ := set $env "FLOTILLA_METRICS_LISTEN" (printf ":%d" (int .)) }}{{ end -}}
 {{- $own := .Values.env | default dict -}}
 {{- /* $(NAME) expands only variables that come earlier. */ -}}
-{{- range $group := list (dict "POD_NAME" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name")))) $env -}}
+{{- range $group := list (dict "POD_NAME" $podName) $env -}}
 {{- range $name, $value := $group }}{{ if not (hasKey $own $name) }}{{ include "flotilla.envEntry" (list $name $value) }}{{ end }}{{ end -}}
 {{- end -}}
 {{- range $name, $value := $own }}{{ include "flotilla.envEntry" (list $name $value) }}{{ end -}}
