@@ -98,6 +98,10 @@ type Config struct {
 	// that has accounts. It must name no repositories. If it is nil, all clients get Metrics.
 	RedactedMetrics http.Handler
 
+	// RegistryName is a host that means this registry in the ns parameter, or "". It takes
+	// precedence over an upstream with the same host.
+	RegistryName string
+
 	// TrustedProxies are the networks whose X-Forwarded-For header is used as the client's
 	// address, in logs and for rate limits.
 	TrustedProxies []netip.Prefix

@@ -41,6 +41,7 @@
 //	admin_pins.go       pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams
+//	admin_registries.go the hosts for which clients use the mesh
 //	admin_takeover.go   taking an upstream over, and setting it offline
 //	admin_zones.go      the survival goal and the main zone
 //	settings.go         the metadata as a store for package settings

@@ -57,10 +57,13 @@ func setNamespaceHeader(w http.ResponseWriter, r *http.Request, registry string)
 	}
 }
 
-// checkHostIsSelf returns nil if host refers to this registry: the Host of the request, the
-// configured public URL, or another member. containerd, given a list of nodes, may send one node's
-// name to another.
+// checkHostIsSelf returns nil if host refers to this registry: its registry name, the Host of the
+// request, the configured public URL, or another member. containerd, given a list of nodes, may send
+// one node's name to another.
 func (s *server) checkHostIsSelf(r *http.Request, host string) error {
+	if s.isRegistryName(host) {
+		return nil
+	}
 	scheme, public, _ := strings.Cut(s.Auth.PublicURL(), "://")
 	origin, _ := s.Auth.Origin(r)
 	clientScheme, _, _ := strings.Cut(origin, "://")
@@ -74,7 +77,11 @@ func (s *server) checkHostIsSelf(r *http.Request, host string) error {
 	if slices.ContainsFunc(members, func(m metadata.Member) bool { return isHostOfMember(m, host, r.Host) }) {
 		return nil
 	}
-	return oci.ErrNameUnknown.Because("this registry does not mirror %.255q; if that is its own name, set it with --public-url", host)
+	return oci.ErrNameUnknown.Because("this registry does not mirror %.255q; if that is its own name, set it with --public-url or --registry-name", host)
+}
+
+func (s *server) isRegistryName(host string) bool {
+	return s.RegistryName != "" && strings.EqualFold(host, s.RegistryName)
 }
 
 // isHostOfMember reports whether host refers to the member m, for a client that reached this node as

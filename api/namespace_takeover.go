@@ -29,6 +29,9 @@ func (s *server) takenOverName(host, name string) (repo string, ok bool) {
 // and the web pages show and take local names.
 func (s *server) takenOverHost(r *http.Request) string {
 	host := namespaceParam(r)
+	if s.isRegistryName(host) {
+		return ""
+	}
 	if host == "" && strings.HasPrefix(r.URL.Path, "/v2/") {
 		host = r.Host
 	}

@@ -95,6 +95,7 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/policy", methodHandlers{"GET": s.requireAdmin(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
 		{"admin", "/flotilla/v1/pins", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
 		{"status", "/flotilla/v1/pins/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getPinStatus)}},
+		{"status", "/flotilla/v1/registries", methodHandlers{"GET": s.withOptionalLogin(s.listRegistries)}},
 		{"admin", "/flotilla/v1/upstreams", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listUpstreams), "POST": s.requireAdmin(s.addUpstream), "DELETE": s.requireAdmin(s.removeUpstream)}},
 		{"admin", "/flotilla/v1/upstreams/offline", methodHandlers{"PUT": s.requireAdmin(s.setUpstreamOffline), "DELETE": s.requireAdmin(s.setUpstreamOffline)}},
 		{"admin", "/flotilla/v1/upstreams/takeover", methodHandlers{"PUT": s.requireAdmin(s.takeOverUpstream), "DELETE": s.requireAdmin(s.undoTakeOver)}},

@@ -31,6 +31,7 @@ type Config struct {
 	TLSKey       string        // PEM private key for TLSCert
 	TLSClientCA  string        // PEM file of the CAs for client certificates; "" accepts none
 	PublicURL    string        // scheme and host that clients use, if a proxy changes them
+	RegistryName string        // host by which image references name this mesh through a mirror configuration; optional
 	NoWeb        bool          // disables the web pages
 	Htpasswd     string        // file of accounts local to this node, bcrypt only; optional
 	AuditLog     string        // file that records each change and refusal; "-" is standard output, "" disables it
@@ -255,11 +256,15 @@ func (c *Config) parseTrustedProxies() (err error) {
 	return err
 }
 
+// registryNamePattern matches a host that clients recognise as a registry. They take a name without a
+// dot or a port for an account at Docker Hub.
+var registryNamePattern = regexp.MustCompile(`^[a-z0-9]+(-+[a-z0-9]+)*((\.[a-z0-9]+(-+[a-z0-9]+)*)+(:[0-9]{1,5})?|:[0-9]{1,5})$`)
+
 // normalizeStrings trims spaces around values, drops empty list entries, and lowercases keywords.
 func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
 		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog,
-		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas,
+		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas, &c.RegistryName,
 	} {
 		*text = strings.TrimSpace(*text)
 	}
@@ -311,6 +316,9 @@ func (c Config) validate() error {
 	}
 	if err := auth.CheckPublicURL(c.PublicURL); err != nil {
 		bad("--public-url: %w", err)
+	}
+	if c.RegistryName != "" && !registryNamePattern.MatchString(c.RegistryName) {
+		bad("--registry-name %q: must be a host in lower case with a dot or a port, such as registry.internal", c.RegistryName)
 	}
 	if c.AuditPulls && c.AuditLog == "" {
 		bad("--audit-pulls needs --audit-log")

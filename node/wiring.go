@@ -313,6 +313,7 @@ func (n *Node) servePublic() (err error) {
 
 		RedactedMetrics: n.metrics.redactedHandler(),
 		TrustedProxies:  n.cfg.trustedProxies,
+		RegistryName:    n.cfg.RegistryName,
 		Observe: func(s api.Served) {
 			n.shutdownDelay.observeRequest(s)
 			n.metrics.observe(s)

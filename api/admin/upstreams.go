@@ -111,3 +111,17 @@ type UpstreamChange struct {
 	Everywhere bool     `json:"everywhere"` // every live node has applied the change
 	Warnings   []string `json:"warnings,omitempty"`
 }
+
+// RegistryList is the response of GET /flotilla/v1/registries: the hosts whose images a client
+// pulls from the mesh.
+type RegistryList struct {
+	Name      string     `json:"name,omitempty"` // the node's --registry-name
+	Upstreams []Registry `json:"upstreams"`
+}
+
+// Registry is what a client needs to know of an upstream.
+type Registry struct {
+	Host       string `json:"host"`                 // "*" for the wildcard upstream, until that is taken over
+	TakenOver  bool   `json:"takenOver,omitempty"`  // the mesh has replaced it, so clients must not fall back to it
+	NeedsLogin bool   `json:"needsLogin,omitempty"` // anonymous clients may pull none of its images
+}

@@ -28,6 +28,8 @@ func (c *Client) Status(ctx context.Context) (admin.Status, error) {
 type Identity struct {
 	MeshID    string
 	PublicURL string // the node's --public-url
+
+	RegistryName string // the node's --registry-name
 }
 
 // Identify returns the identity of the mesh. It sends no credentials, because nodes also
@@ -45,7 +47,7 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 		return Identity{}, err
 	}
 	defer resp.Body.Close()
-	return Identity{resp.Header.Get("Flotilla-Mesh-Id"), resp.Header.Get("Flotilla-Public-Url")}, nil
+	return Identity{resp.Header.Get("Flotilla-Mesh-Id"), resp.Header.Get("Flotilla-Public-Url"), resp.Header.Get("Flotilla-Registry-Name")}, nil
 }
 
 func memberPath(name string) string { return apiPrefix + "/members/" + url.PathEscape(name) }

@@ -18,6 +18,15 @@ func (c *Client) Upstreams(ctx context.Context) (admin.UpstreamList, error) {
 	return callJSON[admin.UpstreamList](ctx, c, request{method: http.MethodGet, path: upstreamsPath, tokenOptional: true})
 }
 
+// Registries returns the mesh's own name and the hosts of its upstreams. It needs no administrator.
+func (c *Client) Registries(ctx context.Context) (admin.RegistryList, error) {
+	list, err := callJSON[admin.RegistryList](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/registries", tokenOptional: true})
+	if err == nil && list.Upstreams == nil {
+		err = c.notFlotillaError()
+	}
+	return list, err
+}
+
 // AddUpstream starts to mirror a registry, or replaces the settings of the one with that host.
 func (c *Client) AddUpstream(ctx context.Context, upstream admin.Upstream) (admin.UpstreamChange, error) {
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPost, path: upstreamsPath, json: upstream})

@@ -292,6 +292,10 @@ func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, 
 	if made.Account.Admin && !in.Admin {
 		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
 	}
+	if made.Account.Admin { // the first account, which ends anonymous pulls, is always an administrator
+		list, _ := r.client().Upstreams(c.Context()) // the account was added, so a failure here is not the command's
+		printNotes(c, "warning: ", describeUnexpectedLogins(list))
+	}
 	return err
 }
 

@@ -40,7 +40,7 @@ one tag or image.`,
 			if yes && !rollback {
 				return usageError{errors.New("--yes needs --rollback")}
 			}
-			filter, err := r.parseImageFilter(args)
+			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
 				return err
 			}

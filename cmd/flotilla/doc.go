@@ -48,6 +48,7 @@
 //	syncs.go              sync
 //	mirror_config.go      mirror config; package runtimeconfig writes the files
 //	mirror_nodes.go       the nodes that mirror config names, and their URLs
+//	mirror_agent.go       mirror agent: the flags for package mirroragent
 //
 //	backup.go             backup: to a file, standard output or a directory
 //	restore.go            restore of a whole backup

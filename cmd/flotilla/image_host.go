@@ -48,6 +48,20 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.displayServer())}
 }
 
+// trimRegistryName removes the mesh's --registry-name from the start of an image name. It asks the
+// server only if the name begins with something like a host, other than the server's.
+func (r *remote) trimRegistryName(ctx context.Context, name string) string {
+	host, rest, found := strings.Cut(name, "/")
+	if !found || !strings.ContainsAny(host, ".:") || urlHasHost(withScheme(r.server), host) {
+		return name
+	}
+	ours, _ := r.identify(ctx) // the command's own request reports a server that fails
+	if strings.EqualFold(host, ours.RegistryName) {
+		return rest
+	}
+	return name
+}
+
 // resolveUpstreamPort returns the mesh's spelling of a name that begins with the host and port of an
 // upstream, which would otherwise be taken for the mesh's own. It returns other names unchanged.
 func (r *remote) resolveUpstreamPort(ctx context.Context, name string) string {

@@ -81,6 +81,7 @@ func (r *remote) parseImageArg(text string) (imageName, error) {
 // parseImageToChange works like parseImageArg, and also verifies the host, so that a command never
 // changes an image in the wrong registry.
 func (r *remote) parseImageToChange(ctx context.Context, text string) (imageName, error) {
+	text = r.trimRegistryName(ctx, text)
 	i, err := r.parseImageArg(text)
 	if err != nil {
 		return i, err
@@ -89,11 +90,11 @@ func (r *remote) parseImageToChange(ctx context.Context, text string) (imageName
 }
 
 // parseImageFilter parses the optional argument of a list command. The repository may be a pattern.
-func (r *remote) parseImageFilter(args []string) (i imageName, err error) {
+func (r *remote) parseImageFilter(ctx context.Context, args []string) (i imageName, err error) {
 	if len(args) == 0 {
 		return i, nil
 	}
-	named, sum, pinned := strings.Cut(r.trimRegistryHost(args[0]), "@")
+	named, sum, pinned := strings.Cut(r.trimRegistryHost(r.trimRegistryName(ctx, args[0])), "@")
 	i.repo, i.ref.Tag, i.hasRef = cutTag(named)
 	if pinned {
 		return i.withDigest(sum)

@@ -33,7 +33,7 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
   flotilla images 'team/**'`,
 		Args: atMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
-			filter, err := r.parseImageFilter(args)
+			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
 				return err
 			}
@@ -118,7 +118,7 @@ func tagsCommand() *cobra.Command {
 		Short: "List the tags of a repository, newest first",
 		Args:  oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			i, err := r.parseImageArg(args[0])
+			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err != nil {
 				return err
 			}
@@ -167,7 +167,7 @@ command prints the commands that restore them, unless they are mirrored.`,
 			if n < 1 {
 				return usageError{errors.New("--last must be 1 or more")}
 			}
-			filter, err := r.parseImageFilter(args)
+			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
 				return err
 			}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -21,7 +21,7 @@ import (
 func mirrorCommand() *cobra.Command {
 	c := &cobra.Command{Use: "mirror", Short: "Configure container runtimes to use the mesh as a mirror", Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(mirrorConfigCommand())
+	c.AddCommand(mirrorConfigCommand(), mirrorAgentCommand())
 	return c
 }
 
@@ -158,9 +158,6 @@ func printChangedFiles(out io.Writer, files []runtimeconfig.Change) error {
 	return nil
 }
 
-// registryHost matches a registry host with an optional port, or "*".
-var registryHost = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1,5})?|\*)$`)
-
 // buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for what they
 // omit.
 func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
@@ -172,7 +169,7 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 		return s, err
 	}
 	for _, host := range s.Registries {
-		if !registryHost.MatchString(host) {
+		if !runtimeconfig.IsRegistryHost(host) {
 			return s, usageError{fmt.Errorf("--registry: %q is not the host of a registry, such as docker.io", host)}
 		}
 	}
@@ -249,10 +246,19 @@ func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) e
 			fmt.Fprintf(c.ErrOrStderr(), "warning: the mesh serves images of %s only to clients that log in: add --username, or allow anonymous pulls in the access policy\n", host)
 		}
 	}
+	m.addRegistryName(c.Context(), s)
 	if len(s.Registries) == 0 {
 		return errors.New("the mesh mirrors no registry yet; add one with flotilla upstream add docker.io")
 	}
 	return nil
+}
+
+// addRegistryName adds the mesh's own name, if it has one and --registry does not leave it out.
+func (m *mirrorConfig) addRegistryName(ctx context.Context, s *runtimeconfig.Setup) {
+	ours, _ := m.identify(ctx) // the request for the upstreams has reported a server that fails
+	if name := ours.RegistryName; name != "" && (len(m.registries) == 0 || slices.Contains(m.registries, name) || slices.Contains(m.registries, "*")) {
+		s.Registries, s.MeshOnly = append(s.Registries, name), []string{name}
+	}
 }
 
 // readPlainCAFile returns the certificates of a PEM file, and fails if runtimes could not parse the

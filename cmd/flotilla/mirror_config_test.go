@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
 
 func nodeURLs(t testing.TB, texts ...string) (all []*url.URL) {
@@ -36,7 +37,7 @@ func TestMirrorConfigRefusals(t *testing.T) {
 		}
 	}
 	for _, host := range []string{"", "..", "docker.io/library", "a/../b", "Docker.io", "a\nb", "a.example:port"} {
-		if registryHost.MatchString(host) {
+		if runtimeconfig.IsRegistryHost(host) {
 			t.Errorf("%q is the host of a registry", host)
 		}
 	}
@@ -69,6 +70,25 @@ func TestNearNodes(t *testing.T) {
 	}
 	if got := selectMirrorNodes(nodeURLs(t, "http://127.0.0.1:5000")[0], s, true); fmt.Sprint(got) != "[http://b.example:5000 http://e.example:5000 http://f.example:5000]" {
 		t.Errorf("for clients elsewhere: %v", got)
+	}
+}
+
+// TestServerIsAddressOfMember: behind a Service or a forwarded port, the members' addresses are of no
+// use to clients. The addresses are reserved for documentation, and are only compared.
+func TestServerIsAddressOfMember(t *testing.T) {
+	for _, row := range []struct {
+		server, member string
+		want           bool
+	}{
+		{"192.0.2.201", "192.0.2.201:5001", true},
+		{"2001:db8::1", "[2001:db8:0::1]:5001", true},
+		{"localhost", "127.0.0.2:5001", true},
+		{"127.0.0.1", "192.0.2.201:5001", false},
+		{"198.51.100.201", "192.0.2.201:5001", false},
+	} {
+		if got := isAddressOfMember(t.Context(), row.server, []admin.MemberStatus{{Address: row.member}}); got != row.want {
+			t.Errorf("%s with the member %s: %t", row.server, row.member, got)
+		}
 	}
 }
 

@@ -24,6 +24,9 @@ const maxMirrorNodes = 3
 // certificateProbeTimeout bounds the connection that fetches a node's certificate.
 const certificateProbeTimeout = 2 * time.Second
 
+// addressLookupTimeout bounds all DNS lookups that compare the server with the members.
+const addressLookupTimeout = 5 * time.Second
+
 // findNodes returns the URLs of --node, or else asks the mesh for nodes near the server.
 func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes []*url.URL, err error) {
 	for _, text := range m.nodes {
@@ -47,6 +50,10 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	if strings.HasPrefix(m.server, "https://") { // the request may have found that the default server uses TLS
 		server.Scheme = "https"
 	}
+	if !isAddressOfMember(c.Context(), server.Hostname(), status.Members) {
+		fmt.Fprintf(c.ErrOrStderr(), "note: %s is not a member's own address, so no other nodes are listed; name them with --node\n", server.Host)
+		status.Members = nil
+	}
 	nodes = selectMirrorNodes(server, status, forOtherMachine)
 	if server.Scheme == "https" {
 		var warnings []string
@@ -57,6 +64,31 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 		fmt.Fprintf(c.ErrOrStderr(), "note: assuming that the other nodes also serve clients on port %s; use --node if they do not\n", portOrDefault(server))
 	}
 	return nodes, nil
+}
+
+// isAddressOfMember reports whether host leads directly to a member's machine. Otherwise it is a
+// proxy, a Kubernetes Service or a forwarded port, and says nothing of how clients reach the members.
+func isAddressOfMember(ctx context.Context, host string, members []admin.MemberStatus) bool {
+	ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
+	defer cancel()
+	resolve := func(host string) []net.IP {
+		ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host) // a name that does not resolve matches nothing
+		return ips
+	}
+	interfaces, _ := net.InterfaceAddrs() // without them, only loopback addresses are local
+	isLocal := func(ip net.IP) bool {
+		return ip.IsLoopback() || slices.ContainsFunc(interfaces, func(a net.Addr) bool {
+			network, ok := a.(*net.IPNet)
+			return ok && network.IP.Equal(ip)
+		})
+	}
+	serverIPs := resolve(host)
+	isServerLocal := slices.ContainsFunc(serverIPs, isLocal)
+	isSameMachine := func(ip net.IP) bool { return slices.ContainsFunc(serverIPs, ip.Equal) || isServerLocal && isLocal(ip) }
+	return slices.ContainsFunc(members, func(m admin.MemberStatus) bool {
+		memberHost, _, _ := net.SplitHostPort(m.Address)
+		return strings.EqualFold(memberHost, host) || slices.ContainsFunc(resolve(memberHost), isSameMachine)
+	})
 }
 
 func portOrDefault(u *url.URL) string {

@@ -54,7 +54,7 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 			if strings.ContainsAny(p.Zone, "*?,") {
 				return usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
 			}
-			p.Repo = r.resolveUpstreamPort(c.Context(), p.Repo)
+			p.Repo = r.resolveUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
 			if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
 				return err
 			}

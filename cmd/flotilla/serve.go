@@ -108,6 +108,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringVar(&cfg.TLSKey, "tls-key", "", "private key of the TLS certificate, a PEM file")
 	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of the CAs for client certificates; a certificate's common name is the account")
 	f.StringVar(&cfg.PublicURL, "public-url", "", "URL that clients use if the nodes are behind a proxy, such as https://registry.example")
+	f.StringVar(&cfg.RegistryName, "registry-name", "", "host by which image names refer to this mesh on machines that use it as a mirror, such as registry.internal; needs no DNS entry")
 	f.StringSliceVar(&cfg.TrustedProxies, "trusted-proxies", nil, "addresses or networks (10.0.0.0/8) of proxies whose X-Forwarded-For header gives the client's address for logs and rate limits")
 	f.Var(negatedBool{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false turns them off")
 	f.Lookup("web").NoOptDefVal = "true"

@@ -37,7 +37,7 @@ login) or with the mesh's secret.`,
 		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch`,
 		Args:    oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			image, err := r.parseImageArg(args[0])
+			image, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err != nil {
 				return err
 			}

@@ -119,6 +119,10 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 	return statuses, nil
 }
 
+// Registries returns what clients need to know of the upstreams that were not removed, sorted by host.
+// It reads only local state.
+func (m *Mirror) Registries() ([]admin.Registry, error) { return m.upstreams.Registries() }
+
 // Warnings returns a line for each upstream that needs the operator's attention.
 func (m *Mirror) Warnings() []string { return m.upstreams.Warnings() }
 

@@ -33,11 +33,13 @@ func (s *Store) Health(u *Upstream) (h Health) {
 	if u.IsOnline() {
 		h.SecretError, h.CertificateExpires = s.CheckSecrets(u), u.certificateExpiry()
 	}
-	if !u.Removed && s.cfg.AnonymousPatterns != nil {
-		h.NeedsLogin = !slices.ContainsFunc(s.cfg.AnonymousPatterns(), u.overlaps)
-		h.IsLoginUnexpected = h.NeedsLogin && !u.ExpectLogin && !u.TakenOver
-	}
+	h.NeedsLogin = s.needsLogin(u)
+	h.IsLoginUnexpected = h.NeedsLogin && !u.ExpectLogin && !u.TakenOver
 	return h
+}
+
+func (s *Store) needsLogin(u *Upstream) bool {
+	return !u.Removed && s.cfg.AnonymousPatterns != nil && !slices.ContainsFunc(s.cfg.AnonymousPatterns(), u.overlaps)
 }
 
 // CheckSecrets returns the error of Password or ClientKey.

@@ -3,6 +3,7 @@ package upstreams
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -74,6 +75,23 @@ func (s *Store) Current() Set {
 		return set
 	}
 	return s.cache.Last()
+}
+
+// Registries returns what clients need to know of the upstreams that were not removed, sorted by host.
+func (s *Store) Registries() (all []admin.Registry, err error) {
+	set, err := s.Load()
+	for _, u := range set.byFolder {
+		if u.Removed {
+			continue
+		}
+		host := u.Spec().Host
+		if u.TakenOver {
+			host = u.Host
+		}
+		all = append(all, admin.Registry{Host: host, TakenOver: u.TakenOver, NeedsLogin: s.needsLogin(u)})
+	}
+	slices.SortFunc(all, func(a, b admin.Registry) int { return strings.Compare(a.Host, b.Host) })
+	return all, err
 }
 
 // LoadFrom returns the upstreams that a reader has, such as a plan with its staged changes.

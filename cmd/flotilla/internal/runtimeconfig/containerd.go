@@ -9,13 +9,43 @@ import (
 	"github.com/pelletier/go-toml/v2"
 )
 
+// DefaultContainerdConfig is where containerd's own packages have its configuration.
+const DefaultContainerdConfig = "/etc/containerd/config.toml"
+
 const defaultContainerdHostsDir = "/etc/containerd/certs.d"
 
+// readContainerdHostsDir applies findContainerdHostsDir to a configuration file below root. A
+// config_path in a file that it imports takes precedence, the last one first, as in containerd.
+func readContainerdHostsDir(root, file string) (folder, warning string, err error) {
+	config, err := readFileIfExists(filepath.Join(root, file))
+	if err != nil {
+		return "", "", err
+	}
+	var main struct{ Imports []string }
+	_ = toml.Unmarshal(config, &main) // findContainerdHostsDir reports a file that cannot be parsed
+	folder, warning = findContainerdHostsDir(file, config)
+	for _, pattern := range main.Imports {
+		if !path.IsAbs(pattern) {
+			pattern = path.Join(path.Dir(file), pattern)
+		}
+		imports, _ := filepath.Glob(filepath.Join(root, pattern)) // containerd does not start with a malformed pattern
+		for _, imported := range imports {
+			if config, err = readFileIfExists(imported); err != nil {
+				return "", "", err
+			}
+			if other, problem := findContainerdHostsDir(file, config); problem == "" {
+				folder, warning = other, ""
+			}
+		}
+	}
+	return folder, warning, nil
+}
+
 // findContainerdHostsDir returns the directory in which Kubernetes' pulls look for hosts.toml files,
-// given the text of containerd's config.toml. It returns a warning if they may look nowhere:
+// given the path and text of containerd's config.toml. It returns a warning if they may look nowhere:
 // containerd 1 has no directory by default, and containerd 2 ignores a list of two, which is its
 // default.
-func findContainerdHostsDir(config []byte) (folder, warning string) {
+func findContainerdHostsDir(file string, config []byte) (folder, warning string) {
 	var all map[string]any
 	readable := toml.Unmarshal(config, &all) == nil
 	section := "io.containerd.cri.v1.images"
@@ -31,7 +61,7 @@ func findContainerdHostsDir(config []byte) (folder, warning string) {
 	if len(folders) == 1 && path.IsAbs(folders[0]) {
 		return folders[0], ""
 	}
-	folder, why := defaultContainerdHostsDir, "is not set to a directory"
+	folder, why := path.Join(path.Dir(file), "certs.d"), "is not set to a directory"
 	switch {
 	case !readable:
 		why = "cannot be read"
@@ -41,8 +71,8 @@ func findContainerdHostsDir(config []byte) (folder, warning string) {
 			folder = folders[0]
 		}
 	}
-	warning = fmt.Sprintf("config_path in /etc/containerd/config.toml %s: Kubernetes may bypass the mesh until you set\n  [plugins.%q.registry]\n    config_path = %q",
-		why, section, folder)
+	warning = fmt.Sprintf("config_path in %s %s: Kubernetes may bypass the mesh until you set\n  [plugins.%q.registry]\n    config_path = %q",
+		file, why, section, folder)
 	if mirrors, _ := lookupTree(all, "plugins", section, "registry", "mirrors").(map[string]any); len(mirrors) > 0 {
 		warning += "\ncontainerd refuses that beside registry.mirrors, so first move those to hosts.toml files"
 	}

@@ -7,6 +7,8 @@
 // A fragment is installed between two marker comments. Everything outside the markers
 // is preserved byte for byte, so removing the fragments restores the original file.
 //
+// [Managed] does the same for containerd without an operator, and also restores modes and directories.
+//
 //	runtimes.go      the supported runtimes; the fragments for BuildKit and Talos
 //	inspect.go       reading what others have set, and reporting how a setup affects it
 //	hosts.go         hosts.toml files, which containerd and Docker read
@@ -17,5 +19,7 @@
 //	k3s.go           registries.yaml
 //	fragment.go      inserting a fragment into TOML or YAML text, and removing it
 //	install.go       planning and writing the changes to files
+//	managed.go       keeping containerd's files current, one registry at a time
+//	managed_journal.go  the record of what those files were, from which they are restored
 //	print.go         fragments as whole files, for output
 package runtimeconfig

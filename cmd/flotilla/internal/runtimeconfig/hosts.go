@@ -70,6 +70,9 @@ func (s Setup) hostEntry(registry string, node *url.URL) (address, settings stri
 	if s.hasCA(node) {
 		settings += "ca = " + quoteString(s.CAFile) + "\n"
 	}
+	if s.SkipVerify && node.Scheme == "https" {
+		settings += "skip_verify = true\n"
+	}
 	if s.Username != "" { // an inline table, so that keys after the fragment do not become headers
 		settings += "header = { Authorization = " + quoteString("Basic "+s.basicCredentials()) + " }\n"
 	}

@@ -2,6 +2,7 @@ package runtimeconfig
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -22,7 +23,8 @@ type Change struct {
 	Removed bool   `json:"removed"`
 
 	content  []byte
-	isSecret bool // the content has a password
+	isSecret bool        // the content has a password
+	mode     fs.FileMode // permissions to set; zero keeps those of an existing file
 }
 
 // Install replaces the fragments in the runtime's files below root; without fragments it
@@ -168,6 +170,7 @@ func (c Change) apply() error {
 	if info, err := os.Stat(path); err == nil {
 		mode = info.Mode().Perm()
 	}
+	mode = cmp.Or(c.mode, mode)
 	folderMode := fs.FileMode(0o755)
 	if c.isSecret {
 		mode &= 0o600

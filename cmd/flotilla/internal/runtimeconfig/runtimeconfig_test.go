@@ -286,7 +286,7 @@ func TestContainerdHosts(t *testing.T) {
 		{"plugins = 1\n", defaultContainerdHostsDir, "is not set to a directory"},
 		{"=", defaultContainerdHostsDir, "cannot be read"},
 	} {
-		folder, warning := findContainerdHostsDir([]byte(row.config))
+		folder, warning := findContainerdHostsDir(DefaultContainerdConfig, []byte(row.config))
 		if folder != row.folder || (row.warning == "") != (warning == "") || !strings.Contains(warning, row.warning) {
 			t.Errorf("%q: %s, %q", row.config, folder, warning)
 		}

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"path"
-	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -29,14 +29,26 @@ type Setup struct {
 	TakenOver []string
 	// Unprefixed is the registry in TakenOver whose repositories have the same names in the mesh, or "".
 	Unprefixed string
+	// MeshOnly lists those Registries to which Only applies, such as the mesh's own name.
+	MeshOnly []string
+	// SkipVerify makes containerd and Docker accept any certificate from the nodes.
+	SkipVerify bool
 
 	inherited map[string]inheritedSettings // by registry; set by Runtime.Inspect
 }
 
+var registryHost = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1,5})?|\*)$`)
+
+// IsRegistryHost reports whether text is a registry host with an optional port, or "*". Only such
+// text may be in Setup.Registries, because it becomes the name of a directory.
+func IsRegistryHost(text string) bool { return registryHost.MatchString(text) }
+
 func (s Setup) isTakenOver(registry string) bool { return slices.Contains(s.TakenOver, registry) }
 
 // hasFallback reports whether the runtime asks the registry itself if no node can serve an image.
-func (s Setup) hasFallback(registry string) bool { return !s.Only && !s.isTakenOver(registry) }
+func (s Setup) hasFallback(registry string) bool {
+	return !s.Only && !s.isTakenOver(registry) && !slices.Contains(s.MeshOnly, registry)
+}
 
 // meshPath returns the path of a registry's repositories in the mesh, with a leading slash, or "".
 func (s Setup) meshPath(registry string) string {
@@ -84,11 +96,10 @@ var ErrUnknownRuntime = errors.New("unknown container runtime")
 func Lookup(name, root string) (Runtime, error) {
 	hostsDir, warning := defaultContainerdHostsDir, ""
 	if name == "containerd" {
-		config, err := readFileIfExists(filepath.Join(root, "etc/containerd/config.toml"))
-		if err != nil {
+		var err error
+		if hostsDir, warning, err = readContainerdHostsDir(root, DefaultContainerdConfig); err != nil {
 			return Runtime{}, err
 		}
-		hostsDir, warning = findContainerdHostsDir(config)
 	}
 	for _, runtime := range supportedRuntimes(hostsDir) {
 		if runtime.name == name {

@@ -1,0 +1,158 @@
+package mirroragent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
+)
+
+// firstRetryDelay follows a failed attempt. It doubles up to Config.Interval.
+const firstRetryDelay = time.Second
+
+// Config describes one machine and its mesh. The files are read again for each attempt, because
+// Kubernetes replaces the content of a mounted secret.
+type Config struct {
+	Server     *url.URL // where the machine reaches the mesh
+	CAFile     string   // certificate authorities of Server; "" for the system's
+	SkipVerify bool     // accept any certificate from Server
+
+	Username, PasswordFile string // the machine's account; "" for none
+
+	Containerd runtimeconfig.Managed
+	Interval   time.Duration // between attempts
+	Log        *slog.Logger
+
+	Kubernetes *Kubernetes // required with Service or DaemonSet
+	Service    string      // the Service whose cluster IP replaces the host of Server; optional
+	DaemonSet  string      // the DaemonSet whose deletion restores the files; optional
+}
+
+// Agent keeps a machine's files current. It is the handler of its own readiness probe.
+type Agent struct {
+	cfg Config
+
+	// These belong to the goroutine of Run.
+	clusterIP string   // of Config.Service; kept while the mesh answers there
+	warnings  []string // of the last attempt that reached the files
+
+	mu      sync.Mutex
+	problem error // result of the last attempt
+}
+
+// New returns an agent that has not started.
+func New(cfg Config) *Agent {
+	return &Agent{cfg: cfg, problem: errors.New("the agent is starting")}
+}
+
+// Run keeps the files current until ctx ends, and then restores them if the DaemonSet is being
+// deleted. It outlasts every failure, because an agent that is not running misses that deletion.
+func (a *Agent) Run(ctx context.Context) error {
+	retryDelay := firstRetryDelay
+	for {
+		err := a.reconcile(ctx)
+		if ctx.Err() != nil {
+			break
+		}
+		a.recordResult(err)
+		delay := a.cfg.Interval
+		if err != nil {
+			delay = min(retryDelay, delay)
+			retryDelay = 2 * delay
+		} else {
+			retryDelay = firstRetryDelay
+		}
+		if !sleep(ctx, delay) {
+			break
+		}
+	}
+	return a.restoreIfUninstalled(context.WithoutCancel(ctx))
+}
+
+// sleep reports false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+func (a *Agent) reconcile(ctx context.Context) error {
+	setup, err := a.fetchSetup(ctx)
+	if err != nil {
+		a.clusterIP = "" // the Service may have been created again
+		return err
+	}
+	changes, warnings, err := a.cfg.Containerd.Apply(setup)
+	a.logChanges(changes)
+	for _, warning := range warnings {
+		if !slices.Contains(a.warnings, warning) {
+			a.cfg.Log.Warn(warning)
+		}
+	}
+	a.warnings = warnings
+	return err
+}
+
+// recordResult sets the readiness, and logs when that or its reason changes.
+func (a *Agent) recordResult(err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case err == nil && a.problem != nil:
+		a.cfg.Log.Info("containerd pulls through the mesh")
+	case err != nil && (a.problem == nil || a.problem.Error() != err.Error()):
+		a.cfg.Log.Error("the agent is not ready", "error", err)
+	}
+	a.problem = err
+}
+
+func (a *Agent) logChanges(changes []runtimeconfig.Change) {
+	for _, change := range changes {
+		if change.Removed {
+			a.cfg.Log.Info("removed a file", "file", change.Path)
+		} else {
+			a.cfg.Log.Info("wrote a file", "file", change.Path)
+		}
+	}
+}
+
+// ServeHTTP answers 200 if the last attempt configured every registry, and otherwise 503 with the reason.
+func (a *Agent) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	a.mu.Lock()
+	problem := a.problem
+	a.mu.Unlock()
+	if problem != nil {
+		http.Error(w, problem.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ready")
+}
+
+func (a *Agent) restoreIfUninstalled(ctx context.Context) error {
+	if a.cfg.DaemonSet == "" {
+		return nil
+	}
+	isUninstalled, err := a.cfg.Kubernetes.isUninstalled(ctx, a.cfg.DaemonSet)
+	switch {
+	case err != nil:
+		a.cfg.Log.Warn("the files stay, because it is unknown whether the DaemonSet is being deleted", "error", err)
+		return nil
+	case !isUninstalled:
+		a.cfg.Log.Info("the files stay, because the DaemonSet still exists")
+		return nil
+	}
+	a.cfg.Log.Info("restoring the files, because the DaemonSet is being deleted")
+	changes, err := a.cfg.Containerd.Restore(false)
+	a.logChanges(changes)
+	return err
+}

@@ -1,0 +1,14 @@
+// Package mirroragent keeps the containerd of one machine pointed at a mesh: for the mesh's own
+// name, and for each of its upstreams.
+//
+// The agent is not on the path of a pull. It only writes files, and these outlive it, so that a
+// machine can pull after a reboot before any pod runs. It changes them only after the mesh has
+// answered at the address, and accepted the login, that they will contain.
+//
+// The agent restores the files when it is stopped because its DaemonSet is being deleted. Only the
+// Kubernetes API can tell that from a restart or an eviction. If the API does not answer, the files stay.
+//
+//	agent.go       the loop, its readiness, and what happens when it stops
+//	mesh.go        asks the mesh what to configure
+//	kubernetes.go  the address of a Service, and whether the release is being uninstalled
+package mirroragent
