@@ -39,7 +39,7 @@ var (
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "metadata/state", "node/durable", "node/filelock"},
-		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "api/textfile", "cmd/flotilla/internal/runtimeconfig"},
+		"cmd/flotilla/internal/mirroragent":   {"api/client", "api/textfile", "cmd/flotilla/internal/runtimeconfig"},
 		"cmd/flotilla/internal/runtimeconfig": {"node/durable"},
 		"cmd/flotilla/internal/cgroup":        {},
 		"cmd/flotilla/internal/systemd":       {},

@@ -61,6 +61,7 @@ func TestMirrorAgent(t *testing.T) {
 	command("tags registry.internal/team/app", digest.FromString(index).Encoded()[:12])
 	command("tag registry.internal/team/app:v1 registry.internal/team/app:v2", "")
 	command("mirror config containerd --root "+root, "registry.internal/hosts.toml")
+	command("mirror config podman --root "+root, "prefix = \"registry.internal\"\nlocation = \""+p.addr+"\"")
 	command("user add ann --admin --password-stdin", "ann was added\nwarning: clients without a login cannot pull images of a.example; flotilla status says what to do\n")
 	var anonymous struct{ Upstreams []any }
 	if _, answer := request("GET", p.addr+"/flotilla/v1/registries", "", ""); json.Unmarshal([]byte(answer), &anonymous) != nil || len(anonymous.Upstreams) > 0 {

@@ -257,7 +257,7 @@ func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) e
 func (m *mirrorConfig) addRegistryName(ctx context.Context, s *runtimeconfig.Setup) {
 	ours, _ := m.identify(ctx) // the request for the upstreams has reported a server that fails
 	if name := ours.RegistryName; name != "" && (len(m.registries) == 0 || slices.Contains(m.registries, name) || slices.Contains(m.registries, "*")) {
-		s.Registries, s.MeshOnly = append(s.Registries, name), []string{name}
+		s.Registries, s.Name = append(s.Registries, name), name
 	}
 }
 

@@ -25,7 +25,29 @@ machines:
   # policy, unless a rule names it. Default: true if robots or secretFrom is set.
   login: null
   secretFrom: null # SECRET with the secret of that robot; default: generated
-  repositories: ["**"]
+  repositories: ["**"] # every pod can run these images; see SECURITY.md
+  # URL at which the machines reach the mesh, such as http://127.0.0.1:30500 for a NodePort. The default is the Service's cluster IP.
+  # If it is set, the agents use the machines' network, and listen on readyPort there.
+  server: ""
+  readyPort: 5003
+  tls:
+    # Whether containerd verifies the mesh's certificate, which must then cover that address. Default: true if service.clusterIP is
+    # set, or server to other than a loopback address.
+    verify: null
+    secretName: "" # secret with the certificate authorities; default: tls.secretName
+    caKey: ca.crt # their key in it; "" for the machine's authorities
+  containerd:
+    directory: /etc/containerd # has config.toml; K3s: /var/lib/rancher/k3s/agent/etc/containerd
+    # Directory of the hosts.toml files. The default is config_path in config.toml, which must be set, and lie below directory.
+    hostsDirectory: ""
+  priorityClassName: system-node-critical
+  tolerations: [{ operator: Exists }]
+  nodeSelector: {}
+  podAnnotations: {}
+  seLinuxOptions: {} # {type: spc_t} where SELinux keeps pods from containerd's files
+  resources:
+    requests: { cpu: 5m, memory: 32Mi }
+    limits: { memory: 128Mi }
 
 # Number of nodes. Three or more survive the loss of one.
 nodes: 3

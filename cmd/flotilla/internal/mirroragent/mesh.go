@@ -13,7 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
@@ -39,8 +38,8 @@ func (a *Agent) fetchSetup(ctx context.Context) (s runtimeconfig.Setup, err erro
 	if err != nil {
 		return s, fmt.Errorf("ask the mesh at %s for its registries: %w", s.Nodes[0], err)
 	}
-	if list.Name != "" {
-		list.Upstreams = append(list.Upstreams, admin.Registry{Host: list.Name, TakenOver: true})
+	if s.Name = list.Name; s.Name != "" {
+		s.Registries = []string{s.Name}
 	}
 	for _, registry := range list.Upstreams {
 		s.Registries = append(s.Registries, registry.Host)

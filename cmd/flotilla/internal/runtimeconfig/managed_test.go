@@ -39,7 +39,7 @@ func must(t *testing.T, err error) {
 
 func managedSetup(t *testing.T, registries ...string) Setup {
 	return Setup{
-		Nodes: nodeURLs(t, "https://10.0.0.9:5000"), Registries: registries, MeshOnly: []string{"registry.internal"},
+		Nodes: nodeURLs(t, "https://10.0.0.9:5000"), Registries: registries, Name: "registry.internal",
 		Username: "machines", Password: "secret", CAPEM: "certificates\n",
 	}
 }

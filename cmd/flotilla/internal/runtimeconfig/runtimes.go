@@ -29,7 +29,9 @@ type Setup struct {
 	TakenOver []string
 	// Unprefixed is the registry in TakenOver whose repositories have the same names in the mesh, or "".
 	Unprefixed string
-	// MeshOnly lists those Registries to which Only applies, such as the mesh's own name.
+	// Name is the one of Registries that means the mesh's own repositories, or "". It has no fallback.
+	Name string
+	// MeshOnly lists further Registries to which Only applies.
 	MeshOnly []string
 	// SkipVerify makes containerd and Docker accept any certificate from the nodes.
 	SkipVerify bool
@@ -47,12 +49,12 @@ func (s Setup) isTakenOver(registry string) bool { return slices.Contains(s.Take
 
 // hasFallback reports whether the runtime asks the registry itself if no node can serve an image.
 func (s Setup) hasFallback(registry string) bool {
-	return !s.Only && !s.isTakenOver(registry) && !slices.Contains(s.MeshOnly, registry)
+	return !s.Only && registry != s.Name && !s.isTakenOver(registry) && !slices.Contains(s.MeshOnly, registry)
 }
 
 // meshPath returns the path of a registry's repositories in the mesh, with a leading slash, or "".
 func (s Setup) meshPath(registry string) string {
-	if registry == s.Unprefixed {
+	if registry == s.Unprefixed || registry == s.Name {
 		return ""
 	}
 	return "/" + strings.ReplaceAll(registry, ":", "_")
