@@ -2,6 +2,11 @@
 {{ (.Values.backup).existingClaim | default (printf "%s-backup" (include "flotilla.name" .)) }}
 {{- end -}}
 
+{{- /* "true" while a whole backup is being restored, else "". */ -}}
+{{- define "flotilla.restoresAll" -}}
+{{- if and (.Values.restore).directory (not (.Values.restore).repository) }}true{{ end -}}
+{{- end -}}
+
 {{- /* The template of a pod that runs a command with the backup volume at /backup, from (list . COMPONENT ARGS). ARGS is YAML. */ -}}
 {{- define "flotilla.backupPod" -}}
 {{- $root := first . -}}

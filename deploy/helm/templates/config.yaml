@@ -7,5 +7,8 @@ metadata:
     {{- include "flotilla.labels" $ | nindent 4 }}
 data:
   flotilla.yaml: |
+    {{- if include "flotilla.restoresAll" $ }}
+    # A backup is being restored. Without this line the file is a new version, which the nodes apply over the backup's.
+    {{- end }}
     {{- toYaml . | nindent 4 }}
 {{- end }}

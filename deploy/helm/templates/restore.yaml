@@ -1,6 +1,6 @@
 {{- if (.Values.restore).directory }}
 {{- $restore := .Values.restore }}
-{{- if and (not $restore.repository) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}
+{{- if and (include "flotilla.restoresAll" .) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}
 {{- fail (printf "backup.directory: %s belongs to the mesh that made the backups; give the restored mesh another directory" $restore.directory) }}
 {{- end }}
 {{- $args := list "restore" "--yes" (printf "/backup/%s" $restore.directory) }}
