@@ -113,6 +113,7 @@ type drainWatch struct {
 // watchDrain polls until the member has left, stays down, or cannot be observed through this server.
 // If ctx ends, it returns without an error, and the drain continues.
 func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ error) {
+	w.showProgress(admin.CopiesStatus{}) // the first status may take a while
 	for {
 		s, err := r.client().Status(ctx)
 		if ctx.Err() != nil {
