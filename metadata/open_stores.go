@@ -74,6 +74,13 @@ func (c *Catalog) openOrResyncStores(fatal func(error)) (*snapshotStore, error) 
 // be an empty mount point.
 func Exists(dir string) bool { return state.Find(filepath.Join(dir, "state")) == nil }
 
+// IsMissing reports whether dir certainly holds no Raft log and no state. Unlike the opposite of Exists,
+// it is false if dir cannot be read.
+func IsMissing(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, "raft"))
+	return errors.Is(err, fs.ErrNotExist) && errors.Is(state.Find(filepath.Join(dir, "state")), fs.ErrNotExist)
+}
+
 func (c *Catalog) raftDir() string { return filepath.Join(c.cfg.Dir, "raft") }
 
 // openStores opens the log, the state and the snapshots, and checks that they are consistent.

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -88,6 +89,18 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 		return Recovered{}, fmt.Errorf("recover: %w", err)
 	}
 	return out, nil
+}
+
+// LastLogEntry returns the position at which the log of a running node ends. A recovery should
+// continue with the node on which it is highest.
+func (c *Catalog) LastLogEntry(ctx context.Context) (term, index uint64, err error) {
+	_, leave, err := c.tasks.enter(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer leave()
+	end, err := c.lastLogPosition()
+	return end.Term, end.Index, wrapRead("the end of the log", err)
 }
 
 // SetAside renames the metadata directory of a stopped node, so that it can rejoin a recovered mesh

@@ -24,6 +24,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"scrub", 6 * time.Hour, n.scrubDue, n.scrubBlobs},
 		{"expire uploads", time.Minute, nil, func(context.Context) { n.disk.Sweep(time.Now()) }},
 		{"find an unknown leader", n.minTaskInterval(), nil, n.rejoin.Check},
+		{"recover on request", n.minTaskInterval() / 5, nil, n.checkFailover},
 		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},

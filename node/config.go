@@ -96,6 +96,12 @@ type Config struct {
 	AlwaysDelayStop bool
 	// Supervisor is told about starts and reloads. It is optional.
 	Supervisor Supervisor
+	// Managed says that an orchestrator runs the node, and never two of the same name. The node then
+	// replaces a dead member of its name, joins again after a removal, and idles after a drain.
+	Managed bool
+	// Recover requests a recovery from the loss of the quorum, and needs Managed. It is an ID of the
+	// operator's choice, and each ID acts at most once.
+	Recover string
 
 	sizes         parsedSizes         // the sizes and rates, parsed
 	network       hostNetwork         // the zero value selects the real network
@@ -264,7 +270,7 @@ var registryNamePattern = regexp.MustCompile(`^[a-z0-9]+(-+[a-z0-9]+)*((\.[a-z0-
 func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
 		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog,
-		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas, &c.RegistryName,
+		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas, &c.RegistryName, &c.Recover,
 	} {
 		*text = strings.TrimSpace(*text)
 	}
@@ -295,6 +301,12 @@ func (c Config) validate() error {
 	}
 	if c.FailureDomain != "" && !domainPattern.MatchString(c.FailureDomain) {
 		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 128", c.FailureDomain)
+	}
+	if c.Recover != "" && !namePattern.MatchString(c.Recover) {
+		bad("--recover %q: use letters, digits, dots, dashes and underscores, at most 63", c.Recover)
+	}
+	if c.Recover != "" && !c.Managed {
+		bad("--recover needs --managed; without an orchestrator, use flotilla recover")
 	}
 	for _, l := range c.listenFlags() {
 		if _, port, err := net.SplitHostPort(l.addr); err != nil {

@@ -31,6 +31,7 @@ import (
 //   - last-backup: the time of the last backup through this node
 //   - fenced: present if the mesh was recovered without this node
 //   - recoveries.json: where the log ended in recoveries that continued with it
+//   - failover.json: the IDs of --recover that this node has seen
 //   - expired.json: when this node last saw an account expire
 //   - raft/: the metadata
 type dataDir struct {
@@ -54,8 +55,10 @@ type nodeState struct {
 	Epoch   metadata.Epoch `json:"epoch,omitempty"`
 	// Founding is true from the decision to create Cluster until the metadata has stored it.
 	Founding bool `json:"founding,omitempty"`
-	// Returning is the ID of the mesh that this node must rejoin after a recovery, as a member
-	// without metadata.
+	// IsRetired is true from when a managed node knows that it needs a new ID until it has one.
+	IsRetired bool `json:"retired,omitempty"`
+	// Returning is the ID of the mesh that this node must rejoin without metadata, after a recovery
+	// or with a new ID.
 	Returning string `json:"returning,omitempty"`
 	// After is this node's epoch before the recovery. Peers that are still in that epoch missed the
 	// recovery.
@@ -141,6 +144,14 @@ func (f *dataDir) createIdentity() error {
 	if err := f.checkMounted(); err != nil {
 		return err
 	}
+	if err := f.createKey(); err != nil {
+		return err
+	}
+	return f.save(nodeState{ID: trust.NewID()})
+}
+
+// createKey generates the node's private key, and replaces node.key.
+func (f *dataDir) createKey() error {
 	seed := make([]byte, ed25519.SeedSize)
 	rand.Read(seed)
 	f.key = ed25519.NewKeyFromSeed(seed)
@@ -148,7 +159,7 @@ func (f *dataDir) createIdentity() error {
 	if err := durable.WriteFile(f.path("node.key"), b); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
-	return f.save(nodeState{ID: trust.NewID()})
+	return nil
 }
 
 // currentState returns a copy of the content of node.json.

@@ -237,12 +237,12 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 	}
 }
 
-// TestNameInUse: a newcomer with the name of a member learns what that may mean.
+// TestNameInUse: a newcomer with the name of a running member is not advised to remove it.
 func TestNameInUse(t *testing.T) {
 	c := newCluster(t, 1)
 	again := c.config(1)
 	again.Name = c.cfgs[0].Name
-	c.mustEnd(again, "another member is called n0: if this machine is n0 and its disk is not mounted, mount it; if that disk is lost, run flotilla remove n0; else choose another --name")
+	c.mustEnd(again, "another member is called n0, and is running at "+c.nodes[0].peerAddr+" in zone default: choose another --name")
 }
 
 // TestCallsGoOn: gossip needs seconds to see that a member is gone. Until then only an

@@ -17,11 +17,14 @@ import (
 // quorum, and would confirm pushes whenever they cannot reach the recovered mesh.
 const fenceFile = "fenced"
 
+// errFenced marks the error of a node whose fence is on disk.
+var errFenced = errors.New("this mesh was recovered without this node")
+
 // fencedError says that the mesh was recovered without this node, and what to do.
 func (f *dataDir) fencedError(epoch string) error {
-	return fmt.Errorf("this mesh was recovered without this node, and is of epoch %s now: run flotilla recover on this node too if --voters named it; "+
+	return fmt.Errorf("%w, and is of epoch %s now: run flotilla recover on this node too if --voters named it; "+
 		"else delete everything but mesh.secret and blobs/ in its data folder, and start it with --join (blobs/ may hold the only copy of an image); "+
-		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", epoch, f.path(fenceFile))
+		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", errFenced, epoch, f.path(fenceFile))
 }
 
 // fence records that the mesh has reached epoch without this node, and returns the error with which
@@ -34,7 +37,7 @@ func (f *dataDir) fence(epoch metadata.Epoch) error {
 	}
 	verdict := f.fencedError(epoch.String())
 	if err := durable.WriteFile(f.path(fenceFile), []byte(epoch.String()+"\n")); err != nil {
-		return fmt.Errorf("%w; do not restart the node as it is, because this could not be recorded: %w", verdict, err)
+		return fmt.Errorf("%s; do not restart the node as it is, because this could not be recorded: %w", verdict.Error(), err)
 	}
 	return verdict
 }

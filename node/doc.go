@@ -11,6 +11,7 @@
 //	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_rejoin.go          connects package rejoin
+//	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
@@ -39,6 +40,8 @@
 //	leave.go                  leaving after a drain, a removal or a recovery
 //	recover.go                offline recovery after permanent loss of quorum
 //	recover_loss.go           detects changes that a recovery would discard
+//	managed.go                --managed: new identities and recoveries without an operator
+//	managed_idle.go           what a managed node answers after a drain
 //	address.go                choosing and watching the advertised address
 //
 // Ports and admin API:

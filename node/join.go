@@ -98,6 +98,9 @@ func (n *Node) announceSelf(ctx context.Context) error {
 		}
 		err := n.catalog.Join(ctx, n.selfMember())
 		if errors.Is(err, oci.ErrDenied) {
+			if n.cfg.Managed && n.isRemoved(ctx) {
+				return permanentError{ErrRemoved}
+			}
 			return permanentError{fmt.Errorf("the mesh refuses this node: %w", err)}
 		}
 		return err
@@ -159,12 +162,10 @@ func (n *Node) isRejectedByMembers(ctx context.Context) bool {
 func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 	names := slices.Sorted(slices.Values(n.cfg.Expect))
 	seeds := n.expectedSeedAddrs(names)
-	createsMesh := false
+	createsMesh, failures := false, map[string]string{}
 	err := n.retryJoinStep(ctx, func(ctx context.Context) (err error) {
-		if len(seeds) > 0 {
-			if _, err := n.members.Join(ctx, seeds); errors.Is(err, mesh.ErrSecret) {
-				return permanentError{err}
-			}
+		if err := n.joinSeeds(ctx, seeds, failures); errors.Is(err, mesh.ErrSecret) {
+			return permanentError{err}
 		}
 		createsMesh, err = n.pollExpectedNodes(ctx, names)
 		return err
@@ -173,6 +174,28 @@ func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 		return n.createMesh(ctx)
 	}
 	return err
+}
+
+// joinSeeds gossips with all seeds, and returns their errors if none answers. It logs each seed that
+// fails, even if others answer, because that one may be the only way to an existing mesh. failures holds
+// the error that was last logged for each seed.
+func (n *Node) joinSeeds(ctx context.Context, seeds []string, failures map[string]string) error {
+	errs := make([]error, len(seeds))
+	var wg sync.WaitGroup
+	for i, seed := range seeds {
+		wg.Go(func() { _, errs[i] = n.members.Join(ctx, []string{seed}) })
+	}
+	wg.Wait()
+	for i, err := range errs {
+		if err != nil && !errors.Is(err, mesh.ErrOnlySelf) && !errors.Is(err, context.Canceled) && failures[seeds[i]] != err.Error() {
+			failures[seeds[i]] = err.Error()
+			n.log.Warn("cannot reach a seed address", "seed", seeds[i], "reason", err)
+		}
+	}
+	if slices.Contains(errs, nil) {
+		return nil
+	}
+	return errors.Join(errs...)
 }
 
 // expectedSeedAddrs returns the gossip addresses of the expected nodes: --join if set, otherwise
@@ -230,14 +253,12 @@ func (n *Node) pollExpectedNodes(ctx context.Context, names []string) (createsMe
 // A node that was a member before ignores unreachable --join addresses, which may belong to a lost
 // node, and tries the peers that it knows.
 func (n *Node) joinMesh(ctx context.Context) error {
+	failures := map[string]string{}
 	return n.retryJoinStep(ctx, func(ctx context.Context) error {
 		if len(n.catalog.Members()) > 0 {
 			return nil // the local log has been replayed by now and lists the members
 		}
-		var err error
-		if len(n.cfg.Join) > 0 {
-			_, err = n.members.Join(ctx, n.cfg.Join)
-		}
+		err := n.joinSeeds(ctx, n.cfg.Join, failures)
 		switch {
 		case err == nil:
 			err = errors.New("no member was found yet")
@@ -307,6 +328,8 @@ type helloResponse struct {
 type joinRequest struct {
 	metadata.Member
 	Blank bool `json:"blank"` // the sender has no Raft log and does not know where its log ended
+	// IsManaged lets the sender replace a dead member of its name. Older versions ignore it.
+	IsManaged bool `json:"managed,omitempty"`
 }
 
 // joinResponse tells an admitted node about the mesh and its members.
@@ -325,11 +348,11 @@ func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
 	if err := n.checkPeerIsRecovered(ctx, p); err != nil {
 		return err
 	}
-	req := joinRequest{Member: n.selfMember(), Blank: len(n.catalog.Status().Voters) == 0 && n.catalog.Renewing() == ""}
+	req := joinRequest{Member: n.selfMember(), Blank: len(n.catalog.Status().Voters) == 0 && n.catalog.Renewing() == "", IsManaged: n.cfg.Managed}
 	var admitted joinResponse
 	if err := n.callJoinEndpoint(ctx, http.MethodPost, p.ID, joinPath, req, &admitted); err != nil {
 		if errors.Is(err, oci.ErrDenied) {
-			return permanentError{fmt.Errorf("%s refuses this node: %w", p.Name, err)}
+			return n.explainRefusal(ctx, p, err)
 		}
 		return fmt.Errorf("ask %s at its peer port %s to join: %w", p.Name, p.Addr, explainAddressClash(p.Name, p.Addr, err))
 	}
@@ -343,6 +366,19 @@ func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
 	}
 	n.log.Info("joined a mesh", "mesh", admitted.Cluster.ID, "through", p.Name, "zone", n.cfg.Zone)
 	return nil
+}
+
+// explainRefusal returns the error for a join request that p has denied. A managed node keeps trying,
+// because the cause may pass, and an exit would only make the orchestrator restart it ever more slowly.
+func (n *Node) explainRefusal(ctx context.Context, p mesh.Peer, denial error) error {
+	err := fmt.Errorf("%s refuses this node: %w", p.Name, denial)
+	if !n.cfg.Managed {
+		return permanentError{err}
+	}
+	if hello, _ := n.fetchHello(ctx, p.ID); hello.Gone {
+		return permanentError{ErrRemoved}
+	}
+	return n.cfg.explainLevelRefusal(err)
 }
 
 // checkPeerIsRecovered keeps a recovered node from joining p if p missed the recovery. Such a peer
@@ -359,6 +395,8 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 		return fmt.Errorf("%s does not answer on its peer port: %w", p.Name, err)
 	case hello.Epoch == state.After || hello.Epoch.Recoveries() < state.After.Recoveries():
 		return fmt.Errorf("%s is of epoch %s of the mesh, from before the recovery", p.Name, hello.Epoch)
+	case hello.Gone && n.cfg.Managed:
+		return permanentError{ErrRemoved}
 	}
 	return n.checkRecoveryKeptChanges(state, hello)
 }

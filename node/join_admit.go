@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -21,7 +23,7 @@ const (
 )
 
 func isJoinPath(path string) bool {
-	return path == helloPath || path == joinPath || path == promisePath
+	return path == helloPath || path == joinPath || path == promisePath || path == failover.Path
 }
 
 // joinHandler serves the join protocol to nodes that have the mesh secret.
@@ -54,13 +56,18 @@ func (n *Node) joinHandler() http.Handler {
 		}
 		writeJSON(w, admitted)
 	})
+	mux.Handle(failover.Path, n.failover.Handler(func(r *http.Request) string { return callerFromContext(r.Context()).ID }, writePeerError))
 	return mux
 }
 
-// isFormerMember reports whether caller has a certificate of this mesh but has been removed from it.
-// It returns false when in doubt.
+// isFormerMember reports whether caller has been removed from this mesh. It returns false when in
+// doubt.
 func (n *Node) isFormerMember(ctx context.Context, caller trust.Identity) bool {
-	if caller.Member || caller.Cluster == "" || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
+	if caller.Cluster == "" { // the caller may have set its metadata aside for a recovery
+		isRemoved, err := n.catalog.WasRemoved(caller.ID)
+		return isRemoved && err == nil
+	}
+	if caller.Member || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
 		return false
 	}
 	return !slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == caller.ID })
@@ -93,11 +100,18 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 			return joinResponse{}, err
 		}
 	}
-	if err := n.checkNameUnused(m); err != nil {
+	replaced, err := n.findReplacedMember(r.Context(), m, req.IsManaged)
+	if err != nil {
 		return joinResponse{}, err
 	}
 	if err := n.checkMemberAddress(r.Context(), m); err != nil {
 		return joinResponse{}, err
+	}
+	if replaced != "" {
+		if err := n.catalog.Remove(r.Context(), replaced); err != nil {
+			return joinResponse{}, err
+		}
+		n.log.Warn("removed a dead member, because a new node has taken its name", "name", m.Name, "zone", m.Zone)
 	}
 	if err := n.catalog.Join(r.Context(), m); err != nil {
 		return joinResponse{}, err
@@ -126,30 +140,48 @@ func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 	return nil
 }
 
-// checkNameUnused rejects a name that another member has. The metadata would reject it too, but this
-// error tells the operator what to do: the other member may be this machine with its old disk.
-func (n *Node) checkNameUnused(m metadata.Member) error {
-	for _, other := range n.catalog.Members() {
-		if other.Name == m.Name && other.ID != m.ID {
-			return oci.ErrDenied.Because("another member is called %s: if this machine is %[1]s and its disk is not mounted, mount it; if that disk is lost, run flotilla remove %[1]s; else choose another --name", m.Name)
-		}
+// findReplacedMember returns the UUID of the member that must be removed to free m's name, or "" if
+// the name is free. Only a managed node replaces a member, and only a dead one of its own zone, because
+// an orchestrator vouches for no names but its own. Otherwise the error tells the operator what to do.
+func (n *Node) findReplacedMember(ctx context.Context, m metadata.Member, isManaged bool) (string, error) {
+	members := n.catalog.Members()
+	i := slices.IndexFunc(members, func(o metadata.Member) bool { return o.Name == m.Name && o.ID != m.ID })
+	if i < 0 {
+		return "", nil
 	}
-	return nil
+	other := members[i]
+	probe, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	switch {
+	case other.ID == n.id() || n.isMemberAtItsAddress(probe, other):
+		return "", oci.ErrDenied.Because("another member is called %s, and is running at %s in zone %s: choose another --name", m.Name, other.Address, other.Zone)
+	case other.Zone != m.Zone:
+		return "", oci.ErrDenied.Because("another member is called %s, in zone %s: choose another --name", m.Name, other.Zone)
+	case !isManaged:
+		return "", oci.ErrDenied.Because("another member is called %s: if this machine is %[1]s and its disk is not mounted, mount it; if that disk is lost, run flotilla remove %[1]s; else choose another --name", m.Name)
+	case !n.members.Down(other.ID):
+		return "", oci.ErrUnavailable.Because("another member is called %s, and is not known to be down yet", m.Name)
+	}
+	if isRemoved, err := n.catalog.WasRemoved(m.ID); isRemoved || err != nil { // the mesh would lose a member and gain none
+		return "", cmp.Or(err, error(oci.ErrDenied.Because("this node was removed from the mesh")))
+	}
+	return other.ID, nil
 }
 
-// checkMemberAddress verifies that m's address is well-formed, unused by other members, and answered
-// by m itself.
+// checkMemberAddress verifies that m's address is well-formed, unused by members that are up, and
+// answered by m itself.
 func (n *Node) checkMemberAddress(ctx context.Context, m metadata.Member) error {
 	if _, _, err := net.SplitHostPort(m.Address); err != nil {
 		return oci.ErrDenied.Because("%q is not an address", m.Address)
 	}
 	for _, other := range n.catalog.Members() {
-		if other.ID == m.ID {
+		if other.ID == m.ID || other.Address != m.Address || n.members.Down(other.ID) {
 			continue
 		}
-		if other.Address == m.Address {
-			return oci.ErrDenied.Because("%s is the address of %s: set --advertise, or, if that node is gone, run flotilla remove %[2]s", m.Address, other.Name)
+		if other.ID == n.id() || n.isMemberAtItsAddress(ctx, other) {
+			return oci.ErrDenied.Because("%s is the address of %s, which is running: set --advertise", m.Address, other.Name)
 		}
+		return oci.ErrUnavailable.Because("%s is the address of %s, which is not known to be down yet", m.Address, other.Name)
 	}
 	if err := rejectUnreachableLoopback(m, n.catalog.Members()); err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 // the mesh without this node.
 
 // ErrRemoved stops a node that is no longer a member of its mesh. Every later start fails with it
-// too.
+// too, unless the node is managed.
 var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join")
 
 // uploadIdleTimeout returns how long a drained node waits for the next request of an open upload.
@@ -84,9 +84,12 @@ func (n *Node) failIfRemoved(ctx context.Context) {
 	}
 }
 
-// isRemoved asks peers whether this node was removed. Three answers are enough, and one confirmation
-// decides, because a peer confirms only when it is certain.
+// isRemoved reports whether this node's own metadata or a peer says that it was removed. Three answers
+// are enough, and one confirmation decides, because a peer confirms only when it is certain.
 func (n *Node) isRemoved(ctx context.Context) bool {
+	if isRemoved, err := n.catalog.WasRemoved(n.id()); isRemoved && err == nil {
+		return true
+	}
 	const answers = 3
 	got := 0
 	for _, p := range n.members.Peers() {

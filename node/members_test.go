@@ -328,7 +328,7 @@ func TestRemove(t *testing.T) {
 	c.nodes[away].Stop()
 	replaced := c.cfgs[away]
 	replaced.Data += "-new"
-	c.mustEnd(replaced, "flotilla remove "+replaced.Name)
+	c.mustEnd(replaced, "its disk is not mounted, mount it; if that disk is lost, run flotilla remove "+replaced.Name)
 	c.operate(lead, http.StatusAccepted, http.MethodDelete, "members/"+c.cfgs[away].Name)
 	c.mustEnd(c.cfgs[away], ErrRemoved.Error())
 	old := c.cfgs[away]

@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
@@ -57,6 +58,7 @@ type Node struct {
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
+	failover *failover.Service
 
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
@@ -116,7 +118,8 @@ type Node struct {
 
 // Run starts a node and blocks until ctx has ended and the node has stopped, or returns the error
 // that made the node fail. It restarts the node when the machine's address changes, and when a
-// read-only or full disk takes writes again.
+// read-only or full disk takes writes again. A managed node is also restarted after a removal or for
+// a recovery, and idles after a drain.
 func Run(ctx context.Context, cfg Config) error {
 	for {
 		n, err := Start(ctx, cfg)
@@ -124,8 +127,11 @@ func Run(ctx context.Context, cfg Config) error {
 			return err
 		}
 		err = n.Wait(ctx)
+		if err == nil && ctx.Err() == nil && cfg.Managed { // only a drain ends a node in this way
+			return n.idleAfterDrain(ctx)
+		}
 		var moved addressChangedError
-		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) {
+		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) && !n.isRepairedAtStart(err) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -170,7 +176,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
 		return err
 	}
-	if err := n.dataDir.checkNotFenced(); err != nil {
+	recoveries, err := n.dataDir.prepareToStart(n.cfg.Managed, n.log)
+	if err != nil {
 		return err
 	}
 	if err := n.openTrust(); err != nil {
@@ -199,6 +206,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.census.Connect(n.censusConfig())
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
+	n.failover = n.openFailover(recoveries)
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
 	n.metrics = newMetrics(n)
@@ -285,6 +293,11 @@ func (n *Node) stopUnlessStuck() error {
 // stopAfterFailure stops the node after the fatal error err and returns the result for Wait, which
 // is nil if the error is the removal that completes a drain.
 func (n *Node) stopAfterFailure(err error) error {
+	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
+		if err := n.dataDir.retireIdentity(); err != nil {
+			n.log.Warn("could not record that this node has left the mesh; the next start finds that out again", "error", err)
+		}
+	}
 	if errors.Is(err, ErrRemoved) && n.isDrained.Load() {
 		n.log.Info("drained: this node has left the mesh")
 		n.stopOnce()
@@ -295,6 +308,11 @@ func (n *Node) stopAfterFailure(err error) error {
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
 		n.stopOnce()
 		return err
+	}
+	if n.isRepairedAtStart(err) {
+		n.log.Warn("this node was removed, or the mesh is being recovered; restarting the node")
+		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // the mesh no longer answers this node
+		return cmp.Or(n.stopUnlessStuck(), err)
 	}
 	if errors.Is(err, errWritableAgain) {
 		n.log.Info("the disk takes writes again; restarting the node")

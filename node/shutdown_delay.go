@@ -20,6 +20,10 @@ type shutdownDelay struct {
 // recentClientWindow is how long after the last client request a stop is still delayed.
 const recentClientWindow = time.Minute
 
+// failedProbesDelay is how long an orchestrator needs to see that a node which it is not stopping has
+// become unready: three probes, five seconds apart.
+const failedProbesDelay = 15 * time.Second
+
 // observeRequest records the time of a client request. Probes and operator requests do not count.
 func (n *shutdownDelay) observeRequest(s api.Served) {
 	switch s.Route {
@@ -42,9 +46,13 @@ func (n *shutdownDelay) beforeLeaving(ctx context.Context, cfg Config) {
 	if !n.isNeeded(cfg) || n.isLeaving.Swap(true) {
 		return
 	}
-	cfg.Log.Info("drained, and leaving soon: /readyz answers 503, new clients are still served", "for", cfg.StopDelay)
+	delay := cfg.StopDelay
+	if cfg.Managed && !cfg.Quick {
+		delay += failedProbesDelay
+	}
+	cfg.Log.Info("drained, and leaving soon: /readyz answers 503, new clients are still served", "for", delay)
 	select {
-	case <-time.After(cfg.StopDelay):
+	case <-time.After(delay):
 	case <-ctx.Done():
 	}
 }

@@ -38,7 +38,7 @@ func rootCommand() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand()}},
+		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand(), scaleCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), brokenCommand(), pinCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},

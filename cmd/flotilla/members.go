@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
@@ -24,8 +26,8 @@ func drainCommand() *cobra.Command {
 		Short: "Take a node out of service after the others have copied its blobs",
 		Long: `Take a node out of service. The other nodes take over the blobs that it owns,
 while it continues to serve clients. Then it leaves the mesh and its process
-exits. The command shows the progress. If you interrupt it, the drain continues;
-run the command again to see the progress.`,
+exits, or idles with --managed. The command shows the progress. If you interrupt
+it, the drain continues; run the command again to see the progress.`,
 		Args: oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, isServer, err := r.findMember(c.Context(), args[0])
@@ -159,7 +161,8 @@ func (w *drainWatch) showProgress(c admin.CopiesStatus) {
 
 func (w *drainWatch) handlePollError(pollErr error) (left bool, _ error) {
 	var network *net.OpError
-	if w.isServer && errors.As(pollErr, &network) && network.Op == "dial" {
+	isIdle := client.StatusCode(pollErr) == http.StatusGone // a managed node keeps its port open
+	if w.isServer && (isIdle || errors.As(pollErr, &network) && network.Op == "dial") {
 		return true, nil
 	}
 	w.failedPolls++

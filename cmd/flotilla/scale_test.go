@@ -1,0 +1,76 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node"
+)
+
+func TestScale(t *testing.T) {
+	dir := t.TempDir()
+	secret := filepath.Join(dir, "secret")
+	scale := func(server string, args ...string) (string, error) {
+		var out bytes.Buffer
+		root := rootCommand()
+		root.SetOut(&out)
+		root.SetArgs(append([]string{"scale", "set", "--server", server, "--secret-file", secret}, args...))
+		err := root.ExecuteContext(t.Context())
+		return out.String(), err
+	}
+	want := func(text, server string, args ...string) {
+		t.Helper()
+		if out, err := scale(server, args...); err != nil || !strings.Contains(out, text) {
+			t.Fatalf("scale %s: %v, want %q:\n%s", args, err, text, out)
+		}
+	}
+
+	closed := freePort(t)
+	want("no running node needs a drain", closed, "--nodes=1", "--headless")
+	if _, err := scale(closed, "--nodes=1"); err == nil {
+		t.Error("an unreachable server is a success without --headless")
+	}
+	if _, err := scale(closed); err == nil || !strings.Contains(err.Error(), "--nodes is required") {
+		t.Errorf("without --nodes: %v", err)
+	}
+
+	var nodes []*node.Node
+	for i, name := range []string{"set-0", "set-1.a", "set-2", "set-3"} {
+		cfg := node.Config{
+			Name: name, Data: filepath.Join(dir, name), SecretFile: secret, Weight: 1, Quick: true, Managed: true, Drain: time.Second,
+			Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
+			NoVote: i > 0, // so that a stop cannot cost the quorum
+		}
+		if i > 0 {
+			cfg.Join = []string{nodes[0].GossipAddr()}
+		}
+		n, err := node.Start(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(n.Stop)
+		await(t, name+" to be ready", n.Ready)
+		nodes = append(nodes, n)
+	}
+	server := nodes[0].Addr()
+	want("no member is beyond the first 5", server, "--nodes=5")
+	want("no member is beyond the first 1", server, "--nodes=1", "--zone=other")
+
+	nodes[3].Stop()
+	await(t, "the removal of the member that is down", func() error {
+		if out, err := scale(server, "--nodes=3", "--timeout=2s"); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
+
+	push(t, nodes[2].Addr(), []byte("pushed before"))
+	want("set-2 has left the mesh", server, "--nodes=1", "--headless")
+	if out, err := scale(server, "--nodes=1"); err != nil || out != "no member is beyond the first 1\n" {
+		t.Errorf("a second run: %v:\n%s", err, out)
+	}
+}

@@ -1,0 +1,192 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Catalog is this node's replica of the metadata.
+type Catalog interface {
+	Status() metadata.Status
+	Cluster() metadata.Cluster
+	Members() []metadata.Member
+	LastLogEntry(ctx context.Context) (term, index uint64, err error)
+	Sync(ctx context.Context) error
+}
+
+// Config configures a Service. All fields but Request are required.
+type Config struct {
+	ID, Name, Zone string // of this node
+	Request        string // the recovery ID in this node's settings, or ""
+	Records        *Records
+	Catalog        Catalog
+	Peers          func() []gossip.Peer // the live nodes of this mesh or of none, including this one
+	// Client reaches any node that has the mesh secret, whether or not it is a member.
+	Client *http.Client
+	// Restart stops the node and starts it again. It is called once Records has a Plan.
+	Restart func()
+	// SettleDelay is how long the same nodes must have been running without a leader before a recovery.
+	SettleDelay time.Duration
+	// IncompleteDelay replaces SettleDelay while a member is missing. That member may be slow to start,
+	// and have the newest log or restore the quorum.
+	IncompleteDelay time.Duration
+	Log             *slog.Logger
+}
+
+// Service acts on a request for a recovery, and answers the other nodes.
+type Service struct {
+	cfg Config
+	// request is Config.Request, or one that was taken over from a node of this zone. An orchestrator
+	// restarts nodes one at a time, and gets no further than the first while there is no quorum.
+	request atomic.Pointer[string]
+
+	// These fields belong to Check.
+	candidateAmong []string  // UUIDs of the nodes among which this one is the candidate
+	candidateSince time.Time // when candidateAmong last changed
+	lastReason     string    // the reason for waiting that was logged last
+}
+
+// New returns a Service. It only answers other nodes until Check is called.
+func New(cfg Config) *Service {
+	s := &Service{cfg: cfg}
+	s.request.Store(&cfg.Request)
+	return s
+}
+
+// Check takes the next step of a requested recovery. Call it periodically, from one goroutine. It sends
+// nothing to other nodes while there is a leader.
+func (s *Service) Check(ctx context.Context) {
+	raft := s.cfg.Catalog.Status()
+	if s.cfg.Records.Plan() != nil {
+		return
+	}
+	if raft.Leader != "" {
+		s.candidateAmong = nil
+		s.dismissRequest(ctx)
+		return
+	}
+	if raft.LastContact < s.cfg.SettleDelay || !s.hasMetadata() {
+		return
+	}
+	err := s.tryToRecover(ctx, raft.Voters)
+	if err != nil && ctx.Err() == nil && err.Error() != s.lastReason {
+		s.lastReason = err.Error()
+		s.cfg.Log.Warn("the requested recovery has not begun", "recovery", *s.request.Load(), "reason", err)
+	}
+}
+
+// openRequest returns the requested recovery ID if this node may still act on it, and otherwise "".
+func (s *Service) openRequest() string {
+	if id := *s.request.Load(); s.cfg.Records.isOpenTo(id, s.cfg.ID) {
+		return id
+	}
+	return ""
+}
+
+// dismissRequest uses up the requested ID if a quorum confirms the leader.
+func (s *Service) dismissRequest(ctx context.Context) {
+	id := s.openRequest()
+	if id == "" || s.cfg.Catalog.Sync(ctx) != nil {
+		return
+	}
+	if err := s.cfg.Records.Finish(id); err != nil {
+		s.cfg.Log.Warn("could not mark the recovery ID as used; retrying", "error", err)
+		return
+	}
+	s.cfg.Log.Info("the mesh has a leader, so the recovery ID has no effect from now on", "recovery", id)
+}
+
+// tryToRecover schedules the recovery if it is requested and this node is the one to carry it out. It
+// returns the reason why a requested recovery must wait.
+func (s *Service) tryToRecover(ctx context.Context, voters []string) error {
+	others, silent := s.fetchStates(ctx, s.peersToAsk())
+	id := s.openRequest()
+	if id == "" {
+		s.adoptRequest(others)
+		return nil
+	}
+	self, err := s.ownState(ctx)
+	if err != nil {
+		return err
+	}
+	v := survey{self: self, nodes: append([]nodeState{self}, others...), members: s.cfg.Catalog.Members(), voters: voters}
+	if err = silent; err == nil {
+		err = v.checkCandidate()
+	}
+	if err != nil {
+		s.candidateAmong = nil
+		return err
+	}
+	if err := s.checkSettled(v); err != nil {
+		return err
+	}
+	if err := s.collectPromises(ctx, id, v); err != nil {
+		return err
+	}
+	if err := s.cfg.Records.schedule(Plan{ID: id, Epoch: s.cfg.Catalog.Cluster().Epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
+		return err
+	}
+	s.cfg.Restart()
+	return nil
+}
+
+// peersToAsk returns the other live nodes. Without a request it returns only those of this zone, so
+// that an ordinary outage causes no traffic between zones.
+func (s *Service) peersToAsk() []gossip.Peer {
+	hasRequest := *s.request.Load() != ""
+	return slices.DeleteFunc(s.cfg.Peers(), func(p gossip.Peer) bool {
+		return p.ID == s.cfg.ID || !hasRequest && p.Zone != s.cfg.Zone
+	})
+}
+
+// adoptRequest takes over the request of a node of this zone, unless this node has used its ID.
+func (s *Service) adoptRequest(others []nodeState) {
+	for _, n := range others {
+		if n.Request != "" && n.Zone == s.cfg.Zone && s.cfg.Records.isOpenTo(n.Request, s.cfg.ID) {
+			s.request.Store(&n.Request)
+			s.cfg.Log.Warn("another node of this zone was started with --recover; taking part", "recovery", n.Request, "node", n.Name)
+			return
+		}
+	}
+}
+
+// checkSettled returns nil once this node has been the candidate among the same nodes for long enough.
+func (s *Service) checkSettled(v survey) error {
+	var ids []string
+	for _, n := range v.nodes {
+		ids = append(ids, n.ID)
+	}
+	if !slices.Equal(ids, s.candidateAmong) {
+		s.candidateAmong, s.candidateSince = ids, time.Now()
+	}
+	delay := s.cfg.SettleDelay
+	if !v.isComplete() {
+		delay = s.cfg.IncompleteDelay
+	}
+	if time.Since(s.candidateSince) < delay {
+		return errors.New("this node has the newest log, and recovers the mesh if no other node starts within " + delay.String())
+	}
+	return nil
+}
+
+// hasMetadata reports whether this node has metadata with which the mesh could continue.
+func (s *Service) hasMetadata() bool {
+	return s.cfg.Catalog.Cluster().ID != "" &&
+		slices.ContainsFunc(s.cfg.Catalog.Members(), func(m metadata.Member) bool { return m.ID == s.cfg.ID })
+}
+
+func (s *Service) ownState(ctx context.Context) (state nodeState, err error) {
+	state = nodeState{ID: s.cfg.ID, Name: s.cfg.Name, Zone: s.cfg.Zone, Request: s.openRequest(), HasLeader: s.cfg.Catalog.Status().Leader != ""}
+	if s.hasMetadata() {
+		state.Term, state.Index, err = s.cfg.Catalog.LastLogEntry(ctx)
+	}
+	return state, err
+}

@@ -1,0 +1,87 @@
+package failover
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestCheckCandidate(t *testing.T) {
+	var members []metadata.Member
+	for _, name := range []string{"a0", "a1", "a2", "b0", "b1"} {
+		members = append(members, metadata.Member{ID: name, Name: name, Zone: name[:1]})
+	}
+	survivor := func(name string, term, index uint64) nodeState {
+		return nodeState{ID: name, Name: name, Zone: name[:1], Term: term, Index: index}
+	}
+	empty := func(name, zone string) nodeState { return nodeState{ID: "new", Name: name, Zone: zone} }
+	for _, row := range []struct {
+		name  string
+		nodes []nodeState // the first one decides
+		want  string
+	}{
+		{"a survivor and an empty node", []nodeState{survivor("a0", 2, 9), empty("a1", "a")}, ""},
+		{"a survivor that is cut off", []nodeState{survivor("a0", 2, 9)}, "only 1 of the 3"},
+		{"an empty node of another zone", []nodeState{survivor("a0", 2, 9), empty("a1", "b")}, "only 1 of the 3"},
+		{"an empty node that was never a member", []nodeState{survivor("a0", 2, 9), empty("a7", "a")}, "only 1 of the 3"},
+		{"a zone without votes", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9)}, ""},
+		{"the same log and a later name", []nodeState{survivor("b1", 2, 9), survivor("b0", 2, 9)}, "b0 has the newest"},
+		{"a longer log of an earlier term", []nodeState{survivor("b0", 2, 9), survivor("b1", 3, 5)}, "b1 has the newest"},
+		{"a quorum", []nodeState{survivor("a0", 2, 9), survivor("a1", 2, 8)}, "most voters"},
+		{"a leader elsewhere", []nodeState{survivor("b0", 2, 9), {ID: "b1", Name: "b1", HasLeader: true}}, "b1 has a leader"},
+	} {
+		err := survey{self: row.nodes[0], nodes: row.nodes, members: members, voters: []string{"a0", "a1", "a2"}}.checkCandidate()
+		if (err == nil) != (row.want == "") || err != nil && !strings.Contains(err.Error(), row.want) {
+			t.Errorf("%s: %v, want %q", row.name, err, row.want)
+		}
+	}
+}
+
+// TestIDActsOnce checks that promises and used IDs outlast a restart, and that an empty node with a
+// used ID starts nothing.
+func TestIDActsOnce(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "failover.json")
+	open := func() *Records {
+		r, err := OpenRecords(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	mustPromise := func(id, node string, want bool) {
+		t.Helper()
+		if got, err := open().promise(id, node); got != want || err != nil {
+			t.Fatalf("promise of %s to %s: %t, %v", id, node, got, err)
+		}
+	}
+	mustPromise("first", "a", true)
+	mustPromise("first", "a", true)
+	mustPromise("first", "b", false)
+	if err := open().schedule(Plan{ID: "first", Epoch: 1}, "a"); err != nil {
+		t.Fatal(err)
+	}
+	mustPromise("second", "b", true)
+	if plan := open().Plan(); plan == nil || plan.ID != "first" {
+		t.Fatalf("the plan is %+v", plan)
+	}
+	if err := open().Finish("first"); err != nil || open().Plan() != nil {
+		t.Fatalf("the plan outlasts its end: %v", err)
+	}
+	mustPromise("first", "a", false)
+
+	s := New(Config{ID: "a", Zone: "z", Records: open()})
+	s.adoptRequest([]nodeState{{Zone: "z", Request: "first"}, {Zone: "other", Request: "third"}})
+	if id := s.openRequest(); id != "" {
+		t.Errorf("the node acts on %s", id)
+	}
+
+	for i := range maxRecords {
+		mustPromise(fmt.Sprint(i), "a", true)
+	}
+	if got := len(open().file.IDs); got != maxRecords {
+		t.Errorf("%d IDs are kept", got)
+	}
+}

@@ -1,0 +1,111 @@
+package failover
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
+)
+
+// Path is the peer route that returns a node's state (GET) and asks for its promise (POST). Callers
+// need the mesh secret, but not membership. Older versions do not serve it.
+const Path = "/node/failover"
+
+const (
+	requestTimeout = 15 * time.Second
+	maxPromiseSize = 256 // bytes; a recovery ID has at most 63
+)
+
+// promiseRequest asks a node to let only the caller act on a recovery ID.
+type promiseRequest struct {
+	ID string `json:"id"`
+}
+
+// promiseResponse is the answer to a promiseRequest.
+type promiseResponse struct {
+	IsPromised bool `json:"promised"`
+}
+
+// Handler serves Path. callerID returns the UUID of the node that sent a request.
+func (s *Service) Handler(callerID func(*http.Request) string, writeError func(http.ResponseWriter, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var answer any
+		var err error
+		if r.Method == http.MethodPost {
+			answer, err = s.servePromise(r, callerID(r))
+		} else {
+			answer, err = s.ownState(r.Context())
+		}
+		if err != nil {
+			writeError(w, err)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(answer) // if the caller is gone, it will retry
+	}
+}
+
+func (s *Service) servePromise(r *http.Request, caller string) (answer promiseResponse, err error) {
+	var req promiseRequest
+	if json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxPromiseSize)).Decode(&req) != nil || req.ID == "" {
+		return answer, oci.ErrDenied.Because("invalid recovery request")
+	}
+	answer.IsPromised, err = s.cfg.Records.promise(req.ID, caller)
+	return answer, err
+}
+
+// fetchStates asks peers for their states in parallel, and returns those that arrived. The error
+// names a silent node that belongs to this mesh: it may have a newer log, or be of a later epoch.
+func (s *Service) fetchStates(ctx context.Context, peers []gossip.Peer) (states []nodeState, silent error) {
+	all, errs := make([]nodeState, len(peers)), make([]error, len(peers))
+	var requests sync.WaitGroup
+	for i, p := range peers {
+		requests.Go(func() { errs[i] = s.call(ctx, http.MethodGet, p.ID, nil, &all[i]) })
+	}
+	requests.Wait()
+	for i, p := range peers {
+		switch all[i].ID = p.ID; {
+		case errs[i] == nil:
+			states = append(states, all[i])
+		case p.Cluster != "":
+			silent = fmt.Errorf("%s is running, but does not report its log: %w", p.Name, errs[i])
+		}
+	}
+	return states, silent
+}
+
+// collectPromises asks each node of v to let this node act on id. It returns nil if more than half of
+// the zone agrees and no node refuses.
+func (s *Service) collectPromises(ctx context.Context, id string, v survey) error {
+	var promised []nodeState
+	for _, n := range v.nodes {
+		var answer promiseResponse
+		var err error
+		if n.ID == s.cfg.ID {
+			answer.IsPromised, err = s.cfg.Records.promise(id, n.ID)
+		} else {
+			err = s.call(ctx, http.MethodPost, n.ID, promiseRequest{ID: id}, &answer)
+		}
+		switch {
+		case err != nil:
+			s.cfg.Log.Warn("a node gave no promise for the recovery", "node", n.Name, "error", err)
+		case !answer.IsPromised:
+			return fmt.Errorf("%s has already used this ID, or promised it to another node: if the mesh stays without a leader, set another ID", n.Name)
+		default:
+			promised = append(promised, n)
+		}
+	}
+	return v.checkZoneMajority(promised)
+}
+
+func (s *Service) call(ctx context.Context, method, node string, in, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return peer.Call(ctx, s.cfg.Client, peer.Request{Method: method, Node: node, Path: Path, JSON: in, Join: true}, out)
+}

@@ -1,0 +1,119 @@
+package failover
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// maxRecords is how many IDs a node remembers.
+const maxRecords = 32
+
+// Plan is a recovery that this node must carry out before it starts Raft again.
+type Plan struct {
+	ID    string         `json:"id"`
+	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
+	Keep  []string       `json:"keep"`  // UUIDs of the other members that stay
+}
+
+// record says who may act on a recovery ID.
+type record struct {
+	ID         string `json:"id"`
+	PromisedTo string `json:"promisedTo,omitempty"` // UUID of that node; "" if the ID is used up
+}
+
+// recordsFile is the stored form of Records.
+type recordsFile struct {
+	IDs  []record `json:"ids"` // oldest first
+	Plan *Plan    `json:"plan,omitempty"`
+}
+
+// Records is a node's durable memory of recovery IDs. It is safe for concurrent use.
+type Records struct {
+	path string
+
+	mu   sync.Mutex // guards file
+	file recordsFile
+}
+
+// OpenRecords reads the file at path, which need not exist.
+func OpenRecords(path string) (*Records, error) {
+	r := &Records{path: path}
+	b, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return r, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
+	if err := json.Unmarshal(b, &r.file); err != nil {
+		return nil, fmt.Errorf("%s is damaged: unset --recover, and delete the file: %w", path, err)
+	}
+	return r, nil
+}
+
+// Plan returns the recovery that is due, or nil.
+func (r *Records) Plan() *Plan {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.file.Plan
+}
+
+// Finish uses up id, and drops the plan.
+func (r *Records) Finish(id string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.save(record{ID: id}, nil)
+}
+
+// isOpenTo reports whether node may still act on id.
+func (r *Records) isOpenTo(id, node string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.allows(id, node)
+}
+
+// promise durably lets only node act on id. It returns false if the ID is used up, or promised to
+// another node.
+func (r *Records) promise(id, node string) (bool, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.allows(id, node) {
+		return false, nil
+	}
+	return true, r.save(record{ID: id, PromisedTo: node}, r.file.Plan)
+}
+
+// schedule stores the plan of the node self.
+func (r *Records) schedule(plan Plan, self string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.save(record{ID: plan.ID, PromisedTo: self}, &plan)
+}
+
+// allows is isOpenTo for a caller that holds r.mu.
+func (r *Records) allows(id, node string) bool {
+	return !slices.ContainsFunc(r.file.IDs, func(o record) bool { return o.ID == id && o.PromisedTo != node })
+}
+
+// save writes rec and plan to disk before they take effect. The caller holds r.mu.
+func (r *Records) save(rec record, plan *Plan) error {
+	ids := append(slices.DeleteFunc(slices.Clone(r.file.IDs), func(o record) bool { return o.ID == rec.ID }), rec)
+	next := recordsFile{IDs: ids[max(0, len(ids)-maxRecords):], Plan: plan}
+	b, err := json.Marshal(next)
+	if err == nil {
+		err = durable.WriteFile(r.path, b)
+	}
+	if err != nil {
+		return fmt.Errorf("record recovery %s: %w", rec.ID, err)
+	}
+	r.file = next
+	return nil
+}

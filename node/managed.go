@@ -1,0 +1,169 @@
+package node
+
+// With Config.Managed, an orchestrator runs the node, and no operator is there to prepare its data
+// directory. The node takes those steps itself, at startup and before any component is open. A running
+// node that needs one records that on disk and stops, and Run starts it again.
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// failoverFile holds the failover.Records.
+const failoverFile = "failover.json"
+
+// errRecoveryDue stops the node that has been chosen to recover the mesh.
+var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and does so when it starts again")
+
+// isRepairedAtStart reports whether the next start removes the cause of err, with which the node has
+// stopped.
+func (n *Node) isRepairedAtStart(err error) bool {
+	return n.cfg.Managed && (errors.Is(err, errRecoveryDue) || errors.Is(err, errFenced) ||
+		errors.Is(err, ErrRemoved) && n.dataDir.currentState().IsRetired)
+}
+
+// prepareToStart carries out what is due before the node starts, and returns the records of --recover.
+func (f *dataDir) prepareToStart(isManaged bool, log *slog.Logger) (*failover.Records, error) {
+	records, err := failover.OpenRecords(f.path(failoverFile))
+	if err != nil {
+		return nil, err
+	}
+	if !isManaged {
+		if f.currentState().IsRetired {
+			return nil, ErrRemoved
+		}
+		return records, f.checkNotFenced()
+	}
+	if err := f.recoverAsPlanned(records, log); err != nil {
+		return nil, err
+	}
+	if err := f.followRecovery(log); err != nil {
+		return nil, err
+	}
+	// A member that has lost its log may have voted, and must not do so again under the same ID.
+	if state := f.currentState(); state.Cluster != "" && !state.Founding && metadata.IsMissing(f.path(catalogDir)) {
+		if err := f.retireIdentity(); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.renewRetiredIdentity(log); err != nil {
+		return nil, err
+	}
+	return records, f.checkNotFenced()
+}
+
+// recoverAsPlanned starts a new epoch with this node's metadata, if the nodes have agreed on that. The
+// plan stays until node.json has the new epoch, so an interrupted recovery is repeated.
+func (f *dataDir) recoverAsPlanned(records *failover.Records, log *slog.Logger) error {
+	plan, state := records.Plan(), f.currentState()
+	if plan == nil {
+		return nil
+	}
+	if plan.Epoch != state.Epoch || f.checkNotFenced() != nil { // finished, or another recovery came first
+		return records.Finish(plan.ID)
+	}
+	cfg := metadata.RecoverConfig{Dir: f.path(catalogDir), ID: state.ID, DryRun: true, Log: log}
+	found, err := metadata.Recover(cfg)
+	if err != nil {
+		return err
+	}
+	var removed []string
+	for _, m := range found.Buried {
+		if slices.Contains(plan.Keep, m.ID) {
+			cfg.Keep = append(cfg.Keep, m.ID)
+		} else {
+			removed = append(removed, m.Name)
+		}
+	}
+	cfg.DryRun = false
+	epoch, err := f.startNewEpoch(cfg, found, state.Epoch)
+	if err != nil {
+		return err
+	}
+	log.Warn("recovered the mesh with this node's metadata; changes that it had not received are lost",
+		"recovery", plan.ID, "epoch", epoch.String(), "written", found.LogTime, "removed", removed)
+	return records.Finish(plan.ID)
+}
+
+// followRecovery prepares a fenced node to join the recovered mesh, as Recover does on a node that is
+// not first. The fence goes last, when the node can no longer run in the old epoch. If the recovery has
+// removed this node, it learns that when it joins, and gets a new identity then.
+func (f *dataDir) followRecovery(log *slog.Logger) error {
+	if !errors.Is(f.checkNotFenced(), errFenced) {
+		return nil
+	}
+	state, dir := f.currentState(), f.path(catalogDir)
+	if state.Cluster != "" {
+		found, err := metadata.Recover(metadata.RecoverConfig{Dir: dir, ID: state.ID, DryRun: true, Log: log})
+		if err != nil {
+			log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
+			found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
+		}
+		if err := f.copyIdentityTo(dir); err != nil {
+			return err
+		}
+		if err := f.savePendingRejoin(found, false); err != nil {
+			return err
+		}
+	}
+	aside, err := metadata.SetAside(dir)
+	if err != nil {
+		return err
+	}
+	log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
+	return f.unfence()
+}
+
+// copyIdentityTo copies node.json and node.key into dir, so that an operator can undo a mistaken
+// recovery even after the identity was renewed.
+func (f *dataDir) copyIdentityTo(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	for _, name := range []string{"node.json", "node.key"} {
+		b, err := os.ReadFile(f.path(name))
+		if err == nil {
+			err = durable.WriteFile(filepath.Join(dir, name), b)
+		}
+		if err != nil {
+			return fmt.Errorf("data folder: %w", err)
+		}
+	}
+	return nil
+}
+
+// retireIdentity records that this node must not run under its ID again.
+func (f *dataDir) retireIdentity() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := f.state
+	next.IsRetired = true
+	return f.saveIfChanged(next)
+}
+
+// renewRetiredIdentity turns a retired node into a new one, which keeps the blobs and can join only the
+// same mesh. node.json is replaced last, so an interrupted renewal is repeated.
+func (f *dataDir) renewRetiredIdentity(log *slog.Logger) error {
+	old := f.currentState()
+	if !old.IsRetired {
+		return nil
+	}
+	if err := cmp.Or(os.RemoveAll(f.path(catalogDir)), durable.SyncFolder(f.dir)); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	if err := f.createKey(); err != nil {
+		return err
+	}
+	log.Info("this node is no longer a member, or has lost its metadata; joining as a new member, with its blobs", "former", old.ID)
+	return f.save(nodeState{ID: trust.NewID(), Returning: old.meshID(), After: old.After})
+}
