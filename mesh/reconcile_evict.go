@@ -12,16 +12,20 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// evictionRanker is an Outside that knows which mirrored blobs matter in an outage.
-type evictionRanker interface {
-	// EvictionRanks returns rankUntagged, rankTagged or rankIrreplaceable for each of ds.
-	EvictionRanks(ds []digest.Digest) ([]int, error)
+// EvictionRanker is an Outside that knows which mirrored blobs matter in an outage.
+type EvictionRanker interface {
+	// EvictionRanks returns the rank of each of ds.
+	EvictionRanks(ds []digest.Digest) ([]EvictionRank, error)
 }
 
+// EvictionRank says how much the eviction of a mirrored blob would cost.
+type EvictionRank int
+
+// The ranks, from the lowest cost.
 const (
-	rankUntagged      = iota // no tag leads to the blob; it may still be pulled by digest
-	rankTagged               // a tag leads to the blob
-	rankIrreplaceable        // the upstream no longer has the blob, or is no longer asked
+	RankUntagged      EvictionRank = iota // no tag leads to the blob; it may still be pulled by digest
+	RankTagged                            // the blob belongs to the image that a tag names during an outage
+	RankIrreplaceable                     // the upstream no longer has the blob, or is no longer asked
 )
 
 // compareForEviction orders surplus copies: the longest unused first, and those that cannot be
@@ -49,12 +53,12 @@ func (p *reconcilePass) queueSurplus(batch []blobState) error {
 		}
 		rank, isRanked := ranks[v.digest]
 		age := p.startedAt.Sub(v.lastUsed)
-		if isRanked && rank == rankUntagged && age > 0 {
+		if isRanked && rank == RankUntagged && age > 0 {
 			age = max(age, 2*age) // the product overflows after 146 years
 		}
 		p.surplus.add(blobState{
 			digest: v.digest, size: v.size, lastUsed: v.lastUsed, held: true, refState: v.refState,
-			isIrreplaceable: rank == rankIrreplaceable, evictionAge: age,
+			isIrreplaceable: rank == RankIrreplaceable, evictionAge: age,
 		})
 	}
 	return nil
@@ -62,14 +66,14 @@ func (p *reconcilePass) queueSurplus(batch []blobState) error {
 
 // rankMirroredBlobs returns the eviction ranks of the surplus copies in batch that an upstream is
 // expected to have. Other surplus copies need no rank: they go only if another node has the blob.
-func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]int, error) {
+func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]EvictionRank, error) {
 	var ds []digest.Digest
 	for _, v := range batch {
 		if v.isSurplus() && v.refState == refCached {
 			ds = append(ds, v.digest)
 		}
 	}
-	ranker, ok := b.upstreams.(evictionRanker)
+	ranker, ok := b.upstreams.(EvictionRanker)
 	if !ok || len(ds) == 0 {
 		return nil, nil
 	}
@@ -77,7 +81,7 @@ func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]int, err
 	if err != nil {
 		return nil, fmt.Errorf("rank mirrored blobs for eviction: %w", err)
 	}
-	ranks := make(map[digest.Digest]int, len(ds))
+	ranks := make(map[digest.Digest]EvictionRank, len(ds))
 	for i, d := range ds {
 		ranks[d] = list[i]
 	}

@@ -27,14 +27,14 @@ func roomForThree(node int, cfg *disk.Config) {
 // rankedMirrors is an Outside whose blobs a tag leads to, except those in ranks.
 type rankedMirrors struct {
 	mirrors
-	ranks map[digest.Digest]int
+	ranks map[digest.Digest]mesh.EvictionRank
 }
 
-func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []int, err error) {
+func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionRank, err error) {
 	for _, d := range ds {
 		rank, ok := m.ranks[d]
 		if !ok {
-			rank = 1
+			rank = mesh.RankTagged
 		}
 		ranks = append(ranks, rank)
 	}
@@ -76,7 +76,7 @@ func TestWriteEvicts(t *testing.T) {
 	for _, row := range []struct {
 		name      string
 		ages      []time.Duration
-		ranks     map[int]int
+		ranks     map[int]mesh.EvictionRank
 		wanted    []int // blobs that a push or a pin needs
 		unapplied []int // blobs whose link is only in the log
 		settle    time.Duration
@@ -94,14 +94,14 @@ func TestWriteEvicts(t *testing.T) {
 		{name: "nothing for a blob that cannot fit", size: 4 * cachedSize, isRefused: true, held: []int{0, 1, 2}},
 		{name: "no blob that must stay", wanted: []int{1}, held: []int{1, 2}},
 		{name: "nothing if too much must stay", wanted: []int{0, 1}, size: 2 * cachedSize, isRefused: true, held: []int{0, 1, 2}},
-		{name: "an irreplaceable blob last", ranks: map[int]int{1: 2}, size: 2 * cachedSize, held: []int{1}},
-		{name: "an irreplaceable blob if need be", ranks: map[int]int{1: 2}, size: 3 * cachedSize},
-		{name: "an untagged blob early", ranks: map[int]int{0: 0}, held: []int{1, 2}},
-		{name: "but not one in use", ages: []time.Duration{time.Hour, 4 * day, day}, ranks: map[int]int{0: 0}, held: []int{0, 2}},
+		{name: "an irreplaceable blob last", ranks: map[int]mesh.EvictionRank{1: mesh.RankIrreplaceable}, size: 2 * cachedSize, held: []int{1}},
+		{name: "an irreplaceable blob if need be", ranks: map[int]mesh.EvictionRank{1: mesh.RankIrreplaceable}, size: 3 * cachedSize},
+		{name: "an untagged blob early", ranks: map[int]mesh.EvictionRank{0: mesh.RankUntagged}, held: []int{1, 2}},
+		{name: "but not one in use", ages: []time.Duration{time.Hour, 4 * day, day}, ranks: map[int]mesh.EvictionRank{0: mesh.RankUntagged}, held: []int{0, 2}},
 		{name: "blobs that a wrong clock dated ahead before the one in use", ages: []time.Duration{-decade, time.Minute, -decade}, size: 2 * cachedSize, held: []int{1}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			upstreams := rankedMirrors{mirrors{asked: true}, map[digest.Digest]int{}}
+			upstreams := rankedMirrors{mirrors{asked: true}, map[digest.Digest]mesh.EvictionRank{}}
 			for i, rank := range row.ranks {
 				upstreams.ranks[digest.FromBytes(cachedContent(i))] = rank
 			}

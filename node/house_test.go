@@ -91,7 +91,7 @@ var (
 		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
 		"node/loglimit":           {},
 		"node/mirror": {
-			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/ring", "mesh/upstream", "metadata",
+			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
 			"node/durable", "node/internal/upstreams",
 		},
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},

@@ -13,6 +13,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
@@ -93,7 +94,7 @@ func TestLastCompleteImage(t *testing.T) {
 	mustServe("with the new image complete", next, nextImages[:2]...)
 
 	superseded := c.parts(0, path, oldImages[0].Digest)[1].Digest
-	awaitRanks := func(want ...int) {
+	awaitRanks := func(want ...mesh.EvictionRank) {
 		t.Helper()
 		c.await("the eviction ranks", func() error {
 			c.do(0, http.StatusOK, http.MethodHead, path("/manifests/v"), nil)
@@ -103,12 +104,12 @@ func TestLastCompleteImage(t *testing.T) {
 			return nil
 		})
 	}
-	awaitRanks(0, 1)
+	awaitRanks(mesh.RankUntagged, mesh.RankTagged)
 	s.Break(registrytest.Fault{})
 	s.Tag("app", "v", "")
-	awaitRanks(0, 2)
+	awaitRanks(mesh.RankUntagged, mesh.RankIrreplaceable)
 	s.Tag("app", "v", next.Digest)
-	awaitRanks(0, 1)
+	awaitRanks(mesh.RankUntagged, mesh.RankTagged)
 }
 
 // Only a registry's own refusals withdraw copies, and only those of a private repository.

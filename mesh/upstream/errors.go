@@ -132,7 +132,7 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	case a.status == http.StatusNotFound:
 		return nil, q.notFound.Wrap(a)
 	case a.isMeshVerdict:
-		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, printable(cmp.Or(a.message, "no reason given"))).After(time.Until(a.retryAt)).Wrap(a)
+		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, stripUnprintable(cmp.Or(a.message, "no reason given"))).After(time.Until(a.retryAt)).Wrap(a)
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
 	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden):
@@ -142,8 +142,8 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	return nil, oci.ErrUnavailable.Because("%s answered %d", r.cfg.Host, a.status).Wrap(a)
 }
 
-// printable removes control characters and invalid bytes from an upstream's text.
-func printable(text string) string {
+// stripUnprintable removes control characters and invalid bytes from an upstream's text.
+func stripUnprintable(text string) string {
 	return strings.Map(func(c rune) rune {
 		if !unicode.IsPrint(c) || c == unicode.ReplacementChar {
 			return -1

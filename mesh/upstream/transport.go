@@ -157,7 +157,7 @@ func (n *guardedTransport) sendAs(req *http.Request, timeout time.Duration, isAu
 	timer := time.AfterFunc(timeout, cancel)
 	resp, err := n.roundTrip(req.WithContext(ctx))
 	if err != nil && ctx.Err() == nil {
-		err = offer.explain(err)
+		err = offer.addLikelyCause(err)
 	}
 	if !timer.Stop() {
 		if err == nil {

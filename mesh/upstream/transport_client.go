@@ -43,9 +43,9 @@ func selectClientCertificate(info *tls.CertificateRequestInfo) (*tls.Certificate
 	return &offer.certificate, nil
 }
 
-// explain adds the likely cause to the error of a request that got no response. In TLS 1.3 the
+// addLikelyCause adds the likely cause to the error of a request that got no response. In TLS 1.3 the
 // refusal of a certificate arrives after the handshake, and often looks like any broken connection.
-func (o *certificateOffer) explain(err error) error {
+func (o *certificateOffer) addLikelyCause(err error) error {
 	switch {
 	case !o.wasAsked.Load():
 		return err

@@ -229,7 +229,7 @@ func (l *evictionLoop) removePartialsFor(n int64) bool {
 // would be refused in any case, and the cache can still serve pulls.
 func (l *evictionLoop) keepRoom(ctx context.Context) {
 	s := l.store
-	isTight := func(r room) bool { return r.spare() < r.headroom()/2 || r.inodes < 1 }
+	isTight := func(r room) bool { return r.bytesBeforeLimit() < r.headroom()/2 || r.inodes < 1 }
 	if r, err := s.measureRoom(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
 		s.evictions.isBelowFloor.Store(false)
 		return
@@ -252,14 +252,14 @@ func (l *evictionLoop) keepRoom(ctx context.Context) {
 		return EvictionGoal{Bytes: max(missing, 0), Files: r.missingInodes()}, missing > 0 || r.inodes < 1
 	})
 	evict(forHeadroom, func(r room) (EvictionGoal, bool) {
-		return EvictionGoal{Bytes: -r.spare()}, r.spare() >= 0 && r.spare() < r.headroom()/2
+		return EvictionGoal{Bytes: -r.bytesBeforeLimit()}, r.bytesBeforeLimit() >= 0 && r.bytesBeforeLimit() < r.headroom()/2
 	})
 	r, err := s.measureRoom()
 	s.evictions.isBelowFloor.Store(err == nil && r.aboveFloor < 0)
 }
 
-// spare returns the bytes that can be written before the first limit is reached, the floor included.
-func (r room) spare() int64 { return min(r.writable(), r.aboveFloor) }
+// bytesBeforeLimit returns the bytes that can be written before the first limit is reached, the floor included.
+func (r room) bytesBeforeLimit() int64 { return min(r.writable(), r.aboveFloor) }
 
 // headroom returns how many bytes eviction keeps free ahead of writes.
 func (r room) headroom() int64 { return min(r.size/20, maxHeadroom) }

@@ -103,7 +103,7 @@ func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() e
 		if isRateLimited(err) {
 			return s.waitWithReason(ctx, delay, s.u.Host+" asks to wait")
 		}
-		return s.waitWithReason(ctx, delay, summarizeError(err))
+		return s.waitWithReason(ctx, delay, SummarizeError(err))
 	}
 	return policy.do(ctx, func() error {
 		if err := s.checkCurrent(); err != nil {
@@ -147,7 +147,7 @@ func (s *copySession) waitForBackoff(ctx context.Context) error {
 	for {
 		left, why := time.Until(s.client.registry.Budget().Until), s.u.Host+" asks to wait"
 		if err := s.client.backoffError(); left <= 0 && err != nil {
-			left, why = s.client.staleResultTTL(), summarizeError(err)
+			left, why = s.client.staleResultTTL(), SummarizeError(err)
 		}
 		if left <= 0 {
 			return nil
@@ -225,8 +225,8 @@ func (s *copySession) headManifest(ctx context.Context, upstreamRepo, reference 
 	})
 }
 
-// summarizeError returns the text of err for a status: without internal causes, and of bounded length.
-func summarizeError(err error) string {
+// SummarizeError returns the text of err for a status: without internal causes, and of bounded length.
+func SummarizeError(err error) string {
 	text := err.Error()
 	if known := (*oci.Error)(nil); errors.As(err, &known) {
 		text = known.Message

@@ -247,44 +247,27 @@ func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.D
 	return nil
 }
 
-// maxAttachmentDepth bounds chains of attachments, such as the signature of an image's SBOM.
-const maxAttachmentDepth = 3
-
 // copyAttachments copies the referrers and attachment tags of the subjects, and theirs in turn.
 // Subjects that the mesh already had are checked too, because they may have been signed since.
 func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Digest) error {
-	seen := map[digest.Digest]bool{}
-	for range maxAttachmentDepth {
-		var next []digest.Digest
-		for _, d := range subjects {
-			if seen[d] {
-				continue
-			}
-			seen[d] = true
-			copied, err := c.copyReferrers(ctx, d)
-			if err != nil {
-				return err
-			}
-			sboms, err := c.copyAttachmentTags(ctx, d)
-			if err != nil {
-				return err
-			}
-			next = slices.Concat(next, copied, sboms)
+	return WalkAttachments(subjects, func(subject digest.Digest) ([]digest.Digest, error) {
+		referrers, err := c.copyReferrers(ctx, subject)
+		if err != nil {
+			return nil, err
 		}
-		subjects = next
-	}
-	return nil
+		sboms, err := c.copyAttachmentTags(ctx, subject)
+		return append(referrers, sboms...), err
+	})
 }
 
 // copyAttachmentTags copies those attachment tags of subject that the upstream lists. It returns the
 // SBOMs among them, which cosign signs like images.
 func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) (sboms []digest.Digest, err error) {
-	for _, tag := range oci.AttachmentTags(subject) {
-		mayExist := c.upstreamHasTag(tag) || c.hasNoTagList && tag != oci.ReferrersTag(subject)
-		if !mayExist || c.rule.selectsTag(tag) {
+	for _, tag := range CandidateAttachmentTags(subject, c.upstreamTags, !c.hasNoTagList) {
+		if c.rule.selectsTag(tag) {
 			continue
 		}
-		if _, err := c.copyTag(ctx, tag); err != nil && !isSkippableAttachment(err) {
+		if _, err := c.copyTag(ctx, tag); err != nil && !IsSkippableAttachment(err) {
 			return nil, fmt.Errorf("%s: %w", tag, err)
 		}
 		if strings.HasSuffix(tag, ".sbom") {
@@ -305,12 +288,12 @@ func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (c
 		referrers, err = c.client.registry.Referrers(ctx, c.upstreamRepo, subject)
 		return err
 	})
-	if err != nil && !isSkippableAttachment(err) {
+	if err != nil && !IsSkippableAttachment(err) {
 		return nil, fmt.Errorf("what refers to %s: %w", subject, err)
 	}
 	for _, referrer := range referrers {
 		manifests, err := c.copyImage(ctx, referrer.Digest)
-		if err != nil && !isSkippableAttachment(err) {
+		if err != nil && !IsSkippableAttachment(err) {
 			return nil, fmt.Errorf("%s, which refers to %s: %w", referrer.Digest, subject, err)
 		}
 		if err == nil && !c.isPermanent {
@@ -319,12 +302,6 @@ func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (c
 		copied = append(copied, manifests...)
 	}
 	return copied, nil
-}
-
-// isSkippableAttachment reports whether an attachment failed permanently, so that its image is
-// copied without it: it was deleted, or has a format that registries no longer accept.
-func isSkippableAttachment(err error) bool {
-	return isManifestUnknown(err) || errors.Is(err, oci.ErrManifestInvalid)
 }
 
 // readOrFetchManifest returns a manifest from the mesh, or else downloads it, which counts

@@ -30,6 +30,7 @@
 //	syncs.go              validating a sync, and its stored form and outcome
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_tag.go         copies a tag from the upstream, with its signatures
+//	attachments.go        how syncs and pins search an upstream for signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
 //	pinned.go             manifests and blobs of pinned images
 //	links.go              making provisional and permanent links

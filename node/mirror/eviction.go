@@ -5,20 +5,15 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// The results of EvictionRanks.
-const (
-	rankUntagged      = iota // an upstream has the blob, and no tag leads to it
-	rankTagged               // the blob belongs to the image that a tag names during an outage
-	rankIrreplaceable        // no upstream supplies the blob any more
-)
+var _ mesh.EvictionRanker = (*Mirror)(nil)
 
-// EvictionRanks tells for each cached blob how much its eviction would cost: 0 if no tag leads to it,
-// 1 if one does, and 2 if it cannot be fetched again. It reads only the local replica.
-func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]int, error) {
+// EvictionRanks implements mesh.EvictionRanker. It reads only the local replica.
+func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) {
 	all, err := m.upstreams.Load() // before Homes, which holds a lock that reading the settings needs
 	if err != nil {
 		return nil, err
@@ -44,15 +39,15 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]int, error) {
 		}
 		return metadata.Further
 	})
-	ranks := make([]int, len(ds))
+	ranks := make([]mesh.EvictionRank, len(ds))
 	for i, f := range found {
 		switch {
 		case f.hasLiveTag:
-			ranks[i] = rankTagged
+			ranks[i] = mesh.RankTagged
 		case f.hasDeletedTag || f.isNamed && !f.isOnline:
-			ranks[i] = rankIrreplaceable
+			ranks[i] = mesh.RankIrreplaceable
 		default:
-			ranks[i] = rankUntagged
+			ranks[i] = mesh.RankUntagged
 		}
 	}
 	return ranks, err

@@ -100,7 +100,7 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 	f, err := m.askCoordinator(ctx, u, q)
 	switch {
 	case err != nil && f.IsDenied:
-		err = oci.ErrDenied.Because("%s", summarizeError(err))
+		err = oci.ErrDenied.Because("%s", SummarizeError(err))
 	case err == nil && f.Warning != "":
 		err = oci.ErrUnavailable.Because("%s does not answer now", u.Host)
 	}

@@ -161,23 +161,23 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	if err != nil {
 		return err
 	}
-	idle := without(unrequired, g.blobsOf(g.withDependents(moving)))
+	idle := setDifference(unrequired, g.blobsOf(g.withDependents(moving)))
 	isDeferred := len(idle) < len(unrequired)
 	irreplaceable, err := r.findIrreplaceable(ctx, g, idle)
 	if err != nil {
 		return err
 	}
-	for blob := range within(candidates, irreplaceable) { // so that the upstream is not asked again
+	for blob := range setIntersection(candidates, irreplaceable) { // so that the upstream is not asked again
 		if err := r.m.links.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
 	}
-	idle = without(idle, irreplaceable)
+	idle = setDifference(idle, irreplaceable)
 	var version uint64
 	var keptForMoves digestSet
 	for i, blob := range slices.Sorted(maps.Keys(idle)) {
 		if now := r.m.Catalog.SettingsVersion(); i == 0 || now != version {
-			if unrequired, keptForMoves, err = r.recheck(ctx, idle); err != nil {
+			if unrequired, keptForMoves, err = r.recheckCandidates(ctx, idle); err != nil {
 				return err
 			}
 			version = now
@@ -195,10 +195,10 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	return nil
 }
 
-// recheck returns the candidates that may be unlinked as of the latest commit, except for those of
+// recheckCandidates returns the candidates that may be unlinked as of the latest commit, except for those of
 // moving tags, which it returns too. It asks for the moves first, so that one which ends meanwhile
 // shows in the tags.
-func (r release) recheck(ctx context.Context, candidates digestSet) (unrequired, moving digestSet, err error) {
+func (r release) recheckCandidates(ctx context.Context, candidates digestSet) (unrequired, moving digestSet, err error) {
 	images, err := r.listMovingImages(ctx)
 	if err == nil {
 		err = r.m.Catalog.Sync(ctx)

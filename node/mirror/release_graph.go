@@ -15,15 +15,15 @@ import (
 // digestSet is a set of manifests or of blobs.
 type digestSet = map[digest.Digest]bool
 
-// without returns a copy of set that lacks the members of others.
-func without(set, others digestSet) digestSet {
+// setDifference returns a copy of set that lacks the members of others.
+func setDifference(set, others digestSet) digestSet {
 	rest := maps.Clone(set)
 	maps.DeleteFunc(rest, func(d digest.Digest, _ bool) bool { return others[d] })
 	return rest
 }
 
-// within returns the members of set that others has too.
-func within(set, others digestSet) digestSet {
+// setIntersection returns the members of set that others has too.
+func setIntersection(set, others digestSet) digestSet {
 	common := maps.Clone(set)
 	maps.DeleteFunc(common, func(d digest.Digest, _ bool) bool { return !others[d] })
 	return common
@@ -133,9 +133,9 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 	if err != nil {
 		return nil, err
 	}
-	unrequired := without(candidates, g.blobsOf(pinned))
+	unrequired := setDifference(candidates, g.blobsOf(pinned))
 	if len(g.syncs) > 0 {
-		unrequired = without(unrequired, g.blobsOfKind(metadata.LinkUnclassified))
+		unrequired = setDifference(unrequired, g.blobsOfKind(metadata.LinkUnclassified))
 	}
 	for _, s := range g.syncs {
 		for d, node := range g.manifests {
@@ -166,8 +166,8 @@ func (g *repoGraph) unclassifiedOnlyIn(manifests digestSet) digestSet {
 			others = append(others, d)
 		}
 	}
-	blobs := without(g.blobsOf(manifests), g.blobsOf(g.withDependents(others)))
-	return within(blobs, g.blobsOfKind(metadata.LinkUnclassified))
+	blobs := setDifference(g.blobsOf(manifests), g.blobsOf(g.withDependents(others)))
+	return setIntersection(blobs, g.blobsOfKind(metadata.LinkUnclassified))
 }
 
 // blobsOfKind returns the blobs whose links have this kind.

@@ -33,9 +33,9 @@ type refusal struct {
 	last     time.Time     // of the last counted refusal; zero if another failure came after it
 }
 
-// after returns the record that follows from the result err of a request at the time now.
+// withResult returns the record that follows from the result err of a request at the time now.
 // Refusals within gap of each other count as one, since one pull makes several requests.
-func (r refusal) after(err error, now time.Time, gap time.Duration) refusal {
+func (r refusal) withResult(err error, now time.Time, gap time.Duration) refusal {
 	switch {
 	case err == nil, isManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown):
 		return refusal{}
@@ -49,7 +49,7 @@ func (r refusal) after(err error, now time.Time, gap time.Duration) refusal {
 	return r
 }
 
-func (r refusal) outlasts(grace time.Duration) bool {
+func (r refusal) exceedsGracePeriod(grace time.Duration) bool {
 	return r.count >= minRefusals && r.duration > grace
 }
 
@@ -169,7 +169,7 @@ func (o *upstreamClient) trackRefusal(repo string, err error) {
 	o.refusalsMu.Lock()
 	defer o.refusalsMu.Unlock()
 	old, _ := o.refusals.get(repo)
-	r := old.after(err, time.Now(), o.m.Pause)
+	r := old.withResult(err, time.Now(), o.m.Pause)
 	if r.count == 0 || !o.isPrivate(repo) {
 		o.refusals.remove(repo)
 		return
@@ -184,7 +184,7 @@ func (o *upstreamClient) trackRefusal(repo string, err error) {
 // isRevoked reports whether the upstream has refused repo for longer than the grace period.
 func (o *upstreamClient) isRevoked(repo string) bool {
 	r, _ := o.refusals.get(repo)
-	return r.outlasts(o.m.Withdrawn)
+	return r.exceedsGracePeriod(o.m.Withdrawn)
 }
 
 // revokedError returns the error for copies whose grace period has ended.

@@ -53,10 +53,10 @@ func TestOnlyRepeatedRefusalsWithdraw(t *testing.T) {
 			if event == '.' {
 				now = now.Add(13 * time.Hour)
 			} else {
-				state = state.after(results[event], now, defaultBackoff)
+				state = state.withResult(results[event], now, defaultBackoff)
 			}
 		}
-		if got := state.outlasts(defaultGracePeriod); got != want {
+		if got := state.exceedsGracePeriod(defaultGracePeriod); got != want {
 			t.Errorf("%s: withdrawn is %v", history, got)
 		}
 	}

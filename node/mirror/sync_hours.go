@@ -31,8 +31,8 @@ func parseDailyWindow(text string) (dailyWindow, error) {
 	return w, nil
 }
 
-// next returns t if it is in the window, and otherwise the time at which the window opens.
-func (w dailyWindow) next(t time.Time) time.Time {
+// nextOpenTime returns t if it is in the window, and otherwise the time at which the window opens.
+func (w dailyWindow) nextOpenTime(t time.Time) time.Time {
 	sinceOpened := (t.Sub(t.Truncate(oneDay)) - w.opens + oneDay) % oneDay
 	if w.length == 0 || sinceOpened < w.length {
 		return t
@@ -40,4 +40,4 @@ func (w dailyWindow) next(t time.Time) time.Time {
 	return t.Add(oneDay - sinceOpened)
 }
 
-func (w dailyWindow) contains(t time.Time) bool { return w.next(t).Equal(t) }
+func (w dailyWindow) contains(t time.Time) bool { return w.nextOpenTime(t).Equal(t) }

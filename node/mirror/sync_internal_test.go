@@ -64,8 +64,8 @@ func TestDailyWindow(t *testing.T) {
 		{"", 12, 12}, {"22:00-06:00", 22, 22}, {"22:00-06:00", 5.5, 5.5}, {"22:00-06:00", 6, 22},
 		{"01:30-03:00", 1, 1.5}, {"01:30-03:00", 4, 25.5}, {"20:00-24:00", 23.5, 23.5}, {"20:00-24:00", 0, 20},
 	} {
-		if w, err := parseDailyWindow(tc.hours); err != nil || !w.next(atHour(tc.now)).Equal(atHour(tc.want)) {
-			t.Errorf("%+v: %s, %v", tc, w.next(atHour(tc.now)), err)
+		if w, err := parseDailyWindow(tc.hours); err != nil || !w.nextOpenTime(atHour(tc.now)).Equal(atHour(tc.want)) {
+			t.Errorf("%+v: %s, %v", tc, w.nextOpenTime(atHour(tc.now)), err)
 		}
 	}
 }

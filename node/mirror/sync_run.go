@@ -139,7 +139,7 @@ func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	})
 	switch {
 	case runErr != nil:
-		s.State, s.Why = api.SyncBehind, summarizeError(runErr)
+		s.State, s.Why = api.SyncBehind, SummarizeError(runErr)
 	case s.Failed > 0:
 		s.State = api.SyncBehind
 	default:
@@ -159,7 +159,7 @@ func (r *syncRun) recordFailure(repo, tag string, err error) {
 	defer r.statusMu.Unlock()
 	r.retrySoon = r.retrySoon || isUnavailable(err)
 	r.status.Failed++
-	failure := api.SyncFailure{Repo: repo, Tag: tag, Why: summarizeError(err)}
+	failure := api.SyncFailure{Repo: repo, Tag: tag, Why: SummarizeError(err)}
 	failure.Skipped = errors.Is(err, oci.ErrManifestInvalid) || errors.Is(err, oci.ErrManifestTooLarge)
 	if failure.Skipped {
 		r.status.Skipped++

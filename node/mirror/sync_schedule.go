@@ -348,12 +348,12 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 	for _, p := range plans {
 		now := time.Now()
 		s := p.storedStatus(now)
-		s.Next = p.hours.next(p.nextRunTime())
+		s.Next = p.hours.nextOpenTime(p.nextRunTime())
 		if live, isRunning := running[p.key]; isRunning {
 			live.Succeeded, live.Added, live.Overdue = s.Succeeded, s.Added, s.Overdue
 			s = live
 		} else if p.isDue() && !p.hours.contains(now) {
-			if s.Next = p.hours.next(now); s.State == api.SyncDue {
+			if s.Next = p.hours.nextOpenTime(now); s.State == api.SyncDue {
 				s.State, s.Why = api.SyncWaiting, "its hours are "+p.Hours+" UTC"
 			}
 		} else if p.isDue() {

@@ -17,7 +17,7 @@ func (p *syncPlan) isOverdue(now time.Time) bool {
 	if p.last.Of != p.revision && p.added.Sub(now) <= maxClockSkew {
 		due = p.added // zero if an older version stored the sync: unknown is not ok
 	}
-	return now.After(p.hours.next(due).Add(overdueDelay))
+	return now.After(p.hours.nextOpenTime(due).Add(overdueDelay))
 }
 
 // storedStatus returns what the settings alone tell of the sync, with the counters of its last run.

@@ -172,7 +172,7 @@ func (m *Mirror) adoptAndReport(ctx context.Context, u *upstreamConfig) (notes [
 	incomplete, err := m.adoptRepositories(ctx, u)
 	if err != nil {
 		m.Log.Warn("a take-over is not finished, and is retried", "upstream", u.Host, "error", err)
-		return []string{"clients can pull and push now, but not all cached layers have their copies yet; the mesh retries: " + summarizeError(err)}
+		return []string{"clients can pull and push now, but not all cached layers have their copies yet; the mesh retries: " + SummarizeError(err)}
 	}
 	m.Log.Info("a take-over is finished", "upstream", u.Host, "incomplete", incomplete)
 	if incomplete > 0 {

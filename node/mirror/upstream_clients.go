@@ -128,7 +128,7 @@ func (o *upstreamClient) grantToken(ctx context.Context, q lookupRequest) (f loo
 		o.recordResult(err)
 	}
 	if upstream.IsAccountFailure(err) && !errors.Is(err, oci.ErrDenied) { // only the kind of error reaches the fetcher, which must go on anonymously
-		err = oci.ErrDenied.Because("%s", summarizeError(err))
+		err = oci.ErrDenied.Because("%s", SummarizeError(err))
 	}
 	f.Budget = o.registry.Budget()
 	return f, err

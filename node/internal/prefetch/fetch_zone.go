@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // FetchPath is the peer route at which a member asks another to fetch blobs for its zone. Nodes
@@ -86,7 +87,7 @@ func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Ref
 		location, err := s.WhereFor(ctx, repo, ref, platform)
 		if isFetchFailure := errors.As(fetchErr, new(*oci.Error)); isFetchFailure && (isNotStored(err) || len(location.Absent()) > 0) {
 			if errors.Is(fetchErr, oci.ErrDenied) { // the refusal is about the mesh's account, not the client's
-				return nil, oci.ErrUnavailable.Because("%s", describeError(fetchErr))
+				return nil, oci.ErrUnavailable.Because("%s", mirror.SummarizeError(fetchErr))
 			}
 			return nil, fetchErr
 		}

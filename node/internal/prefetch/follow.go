@@ -81,10 +81,10 @@ func (f *follower) enqueueDue() {
 	}
 }
 
-// follow handles a taskFollow. It checks the rule if that is due, or if its tags in the mesh have
+// checkRule handles a taskFollow. It checks the rule if that is due, or if its tags in the mesh have
 // changed, as when a client has pulled a new one. A failed check is not an error of the task: its
 // schedule repeats it, with a back-off that ends at the interval.
-func (f *follower) follow(ctx context.Context, t task, _ bool) error {
+func (f *follower) checkRule(ctx context.Context, t task, _ bool) error {
 	set, err := f.currentPins()
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (f *follower) follow(ctx context.Context, t task, _ bool) error {
 	if stored, err = f.storedTags(ctx, p); err != nil {
 		return err
 	}
-	outcome := last.after(&check, checkErr)
+	outcome := last.withCheckResult(&check, checkErr)
 	if outcome.IsIncomplete || outcome.NeedsSync {
 		if outcome.Contents, err = f.fingerprintContents(ctx, p); err != nil {
 			return err

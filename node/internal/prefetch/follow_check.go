@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // These limits bound the requests of one check. An image that is new to the mesh costs more, once.
@@ -75,7 +76,7 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 		if errors.Is(err, oci.ErrUnavailable) || errors.Is(err, oci.ErrDenied) {
 			failures++
 		}
-		if failure := annotate(err, "%s:%s", tag.repo, tag.name); isKnownMissing(failure) {
+		if failure := prefixError(err, "%s:%s", tag.repo, tag.name); isKnownMissing(failure) {
 			incomplete = cmp.Or(incomplete, failure)
 		} else {
 			unknown = cmp.Or(unknown, failure)
@@ -84,7 +85,7 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	for _, repo := range slices.Sorted(maps.Keys(c.fetchers)) {
 		c.listedTags += len(c.fetchers[repo].tags)
 		if err := c.fetchers[repo].checkNoTagMoving(); err != nil {
-			incomplete = cmp.Or(incomplete, annotate(err, "%s", repo))
+			incomplete = cmp.Or(incomplete, prefixError(err, "%s", repo))
 		}
 	}
 	isUnstored := func(tag repoTag) bool { return c.stored[tag] == "" && c.current[tag] == "" }
@@ -94,10 +95,10 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	return cmp.Or(incomplete, unknown)
 }
 
-// annotate returns the description of err behind a prefix. The result is a missingError if err is
+// prefixError returns the description of err behind a prefix. The result is a missingError if err is
 // one, or if the upstream refuses the mesh: unlike an outage, that lasts until an operator acts.
-func annotate(err error, format string, args ...any) error {
-	annotated := fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), describeError(err))
+func prefixError(err error, format string, args ...any) error {
+	annotated := fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), mirror.SummarizeError(err))
 	if isKnownMissing(err) || errors.Is(err, oci.ErrDenied) {
 		return missingError{annotated}
 	}
@@ -119,7 +120,7 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run this release; until then, pin each repository by its name")}
 		}
 		if repos, c.caveat, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
-			return nil, annotate(err, "cannot list the repositories of the upstream")
+			return nil, prefixError(err, "cannot list the repositories of the upstream")
 		}
 	}
 	if len(repos) > maxFollowedTags {
@@ -130,7 +131,7 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 		tags := []string{c.pin.Tag}
 		if !c.pin.isExact() {
 			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !isNotStored(err) {
-				return nil, annotate(err, "cannot list the tags of %s at the upstream", repo)
+				return nil, prefixError(err, "cannot list the tags of %s at the upstream", repo)
 			}
 		}
 		for _, tag := range tags {

@@ -154,7 +154,7 @@ func (f *followedPin) check() followStatus {
 	check := upstreamCheck{cfg: &f.follower.cfg, pin: f.pin, stored: f.followedTags(), checked: schedule.checked, cursor: schedule.cursor}
 	f.lookups = 0
 	err := check.run(f.t.Context())
-	f.outcome = f.outcome.after(&check, err)
+	f.outcome = f.outcome.withCheckResult(&check, err)
 	f.follower.reschedule(rule, schedule, &check, f.followedTags(), err == nil)
 	return f.status()
 }

@@ -51,9 +51,9 @@ func outcomeTable() settings.Table[followOutcome] {
 	return settings.Table[followOutcome]{Prefix: "followed/", Noun: "results of pins", Max: 2 * MaxPins}
 }
 
-// after returns the outcome that follows o, given a check and its error. An outage changes nothing
+// withCheckResult returns the outcome that follows o, given a check and its error. An outage changes nothing
 // but Failure: the zone can still run what it has.
-func (o followOutcome) after(check *upstreamCheck, err error) followOutcome {
+func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOutcome {
 	switch {
 	case errors.Is(err, errTooManyTags):
 		return followOutcome{NeedsSync: true}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 const (
@@ -43,9 +44,9 @@ func (l *Locator) WhereInZone(ctx context.Context, repo string, ref oci.Referenc
 	}
 	switch {
 	case isKnownMissing(fetchErr):
-		location.Unconfirmed = describeError(fetchErr)
+		location.Unconfirmed = mirror.SummarizeError(fetchErr)
 	case fetchErr != nil && !isLinked:
-		location.Unconfirmed = "cannot ask the upstream for its signatures: " + describeError(fetchErr)
+		location.Unconfirmed = "cannot ask the upstream for its signatures: " + mirror.SummarizeError(fetchErr)
 	}
 	return location, nil
 }

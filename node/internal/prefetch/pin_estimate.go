@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // maxLinkFailures limits the images whose failure a node remembers.
@@ -32,7 +33,7 @@ func (l *linkFailures) record(image task, unlinked []oci.Descriptor, err error) 
 		l.byImage = map[task]mesh.Failure{}
 	}
 	if len(unlinked) > 0 && len(l.byImage) < maxLinkFailures {
-		l.byImage[image] = mesh.Failure{Digest: unlinked[len(unlinked)-1].Digest, Why: describeError(err), At: time.Now()}
+		l.byImage[image] = mesh.Failure{Digest: unlinked[len(unlinked)-1].Digest, Why: mirror.SummarizeError(err), At: time.Now()}
 	}
 }
 

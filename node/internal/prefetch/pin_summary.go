@@ -60,9 +60,9 @@ func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown
 	return c.incomplete, c.isKnown
 }
 
-// summarize handles a taskSummary. A zone that is down makes no pin incomplete here, because the
+// summarizePins handles a taskSummary. A zone that is down makes no pin incomplete here, because the
 // status names its members anyway.
-func (s *Service) summarize(ctx context.Context, _ task, _ bool) error {
+func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 	began, applied := time.Now(), s.cfg.Catalog.Applied()
 	set, err := s.currentPins()
 	if err != nil {

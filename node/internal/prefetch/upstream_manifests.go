@@ -11,14 +11,11 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-const (
-	// maxAttachmentDepth bounds chains of attachments, such as the signature of an image's SBOM.
-	maxAttachmentDepth = 3
-	// maxAttachments limits the manifests that are fetched or located as attachments of one image.
-	maxAttachments = 2000
-)
+// maxAttachments limits the manifests that are fetched or located as attachments of one image.
+const maxAttachments = 2000
 
 // errOtherPlatforms means that an index has no image for the selected platforms.
 var errOtherPlatforms = errors.New("it has no image for the selected platforms")
@@ -34,15 +31,6 @@ type missingError struct{ error }
 func (e missingError) Unwrap() error { return e.error }
 
 func isKnownMissing(err error) bool { return errors.As(err, new(missingError)) }
-
-// describeError returns the text of err for a status: without internal causes, and of bounded length.
-func describeError(err error) string {
-	text := err.Error()
-	if known := (*oci.Error)(nil); errors.As(err, &known) {
-		text = known.Message
-	}
-	return fmt.Sprintf("%.300s", text)
-}
 
 // manifestFetcher stores the manifests of mirrored images in the mesh, with those of their attachments.
 // It fetches no blobs. It serves one repository and one check, and is not safe for concurrent use.
@@ -148,39 +136,30 @@ func (f *manifestFetcher) fetchTree(ctx context.Context, root digest.Digest, pla
 // upstream has deleted, or that have a format which registries no longer accept.
 func (f *manifestFetcher) fetchAttachments(ctx context.Context, subjects []digest.Digest, budget *int) error {
 	seen := map[digest.Digest]bool{}
-	for range maxAttachmentDepth {
-		var next []digest.Digest
-		for _, subject := range subjects {
-			attached, err := f.findAttachments(ctx, subject, budget)
-			if err != nil {
-				return err
-			}
-			for _, d := range attached {
-				if seen[d] {
-					continue
-				}
-				if seen[d] = true; len(seen) > maxAttachments {
-					return missingError{fmt.Errorf("more than %d artifacts are attached to the image", maxAttachments)}
-				}
-				manifests, _, err := f.fetchTree(ctx, d, nil)
-				if err != nil && !isGoneOrInvalid(err) {
-					return err
-				}
-				next = append(next, manifests...)
-			}
+	return mirror.WalkAttachments(subjects, func(subject digest.Digest) (fetched []digest.Digest, err error) {
+		attached, err := f.findAttachments(ctx, subject, budget)
+		if err != nil {
+			return nil, err
 		}
-		slices.Sort(next)
-		subjects = slices.Compact(next)
-	}
-	return nil
+		for _, d := range attached {
+			if seen[d] {
+				continue
+			}
+			if seen[d] = true; len(seen) > maxAttachments {
+				return nil, missingError{fmt.Errorf("more than %d artifacts are attached to the image", maxAttachments)}
+			}
+			manifests, _, err := f.fetchTree(ctx, d, nil)
+			if err != nil && !mirror.IsSkippableAttachment(err) {
+				return nil, err
+			}
+			fetched = append(fetched, manifests...)
+		}
+		return fetched, nil
+	})
 }
 
-func isGoneOrInvalid(err error) bool {
-	return isNotStored(err) || errors.Is(err, oci.ErrManifestInvalid)
-}
-
-// spend reports whether the budget allows one more lookup, and counts it. A nil budget allows all.
-func spend(budget *int) bool {
+// takeFromBudget reports whether the budget allows one more lookup, and counts it. A nil budget allows all.
+func takeFromBudget(budget *int) bool {
 	if budget == nil {
 		return true
 	}
@@ -192,32 +171,27 @@ func spend(budget *int) bool {
 // attachment tags, which it stores.
 func (f *manifestFetcher) findAttachments(ctx context.Context, subject digest.Digest, budget *int) (attached []digest.Digest, err error) {
 	listed, listErr := f.listTags(ctx)
-	for _, tag := range oci.AttachmentTags(subject) {
-		_, isListed := slices.BinarySearch(listed, tag)
-		// Without a list, each tag is tried, except the referrers tag: GitLab reads that as the digest.
-		if !isListed && (listErr == nil || tag == oci.ReferrersTag(subject)) {
-			continue
-		}
+	for _, tag := range mirror.CandidateAttachmentTags(subject, listed, listErr == nil) {
 		_, err := f.cfg.Catalog.Manifest(ctx, f.repo, oci.Reference{Tag: tag})
-		isNew := isListed && isNotStored(err)
-		if !isNew && !spend(budget) {
+		isNew := listErr == nil && isNotStored(err)
+		if !isNew && !takeFromBudget(budget) {
 			continue
 		}
 		switch d, err := f.resolve(ctx, oci.Reference{Tag: tag}); {
 		case err == nil:
 			attached = append(attached, d)
-		case isGoneOrInvalid(err):
+		case mirror.IsSkippableAttachment(err):
 		case isNew:
 			return nil, missingError{err}
 		default:
 			return nil, err
 		}
 	}
-	if !spend(budget) {
+	if !takeFromBudget(budget) {
 		return attached, nil
 	}
 	referrers, err := f.cfg.Mirror.UpstreamReferrers(ctx, f.repo, subject)
-	if err != nil && !isGoneOrInvalid(err) {
+	if err != nil && !mirror.IsSkippableAttachment(err) {
 		return nil, err
 	}
 	for _, referrer := range referrers {

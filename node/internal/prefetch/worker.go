@@ -117,14 +117,14 @@ func (s *Service) Run(ctx context.Context) {
 			})
 		})
 	}
-	start(taskScan, "could not compare the pins with the stored images", w.scan)
+	start(taskScan, "could not compare the pins with the stored images", w.scanPins)
 	start(taskResolve, "could not get a pinned image from its upstream", w.resolvePinnedTag)
 	start(taskImage, "a pinned image is still incomplete", w.fetchImage)
 	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnrequired)
 	start(taskScanRepo, "could not compare the pins with the stored images", w.scanRepo)
-	start(taskSummary, "could not compare the pins with the stored images", s.summarize)
+	start(taskSummary, "could not compare the pins with the stored images", s.summarizePins)
 	for range parallelFollows {
-		start(taskFollow, "could not compare a pin with its upstream", w.follower.follow)
+		start(taskFollow, "could not compare a pin with its upstream", w.follower.checkRule)
 	}
 	for range parallelBlobFetches {
 		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
@@ -166,9 +166,9 @@ func (now scanInputs) needsFullScan(before scanInputs) bool {
 	return !equalPins(now.all, before.all) || !maps.Equal(now.upstreams, before.upstreams)
 }
 
-// scan follows every change of the settings. Most changes do not concern pins: they cause no reads
+// scanPins follows every change of the settings. Most changes do not concern pins: they cause no reads
 // of images, and end no back-off.
-func (w *worker) scan(ctx context.Context, _ task, _ bool) error {
+func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 	set, err := w.currentPins()
 	if err != nil {
 		return err
