@@ -52,6 +52,9 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 		return s.addAuthChallenge(w, r, err, auth.Scope{})
 	}
 	prefix := s.takenOverPrefix(r)
+	if pattern := r.URL.Query().Get("pattern"); pattern != "" {
+		s.setCachedOnlyHeader(w, prefix+pattern, isVisible)
+	}
 	if p.Last != "" {
 		p.Last = prefix + p.Last
 	}
@@ -67,6 +70,20 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 	return writeJSON(w, http.StatusOK, struct {
 		Repositories []string `json:"repositories"`
 	}{emptyIfNil(repos.Items)})
+}
+
+// patternClassifier is a Mirror that knows where the repositories of a pattern come from.
+type patternClassifier interface {
+	ClassifyPattern(pattern string) (isMirrored, isSynced bool)
+}
+
+// setCachedOnlyHeader tells a mesh behind this one whether the catalog may lack repositories that match
+// pattern. A sync counts only if the sender may list the whole pattern, because its name is private.
+func (s *server) setCachedOnlyHeader(w http.ResponseWriter, pattern string, isVisible func(repo string) bool) {
+	if classifier, ok := s.Mirror.(patternClassifier); ok {
+		isMirrored, isSynced := classifier.ClassifyPattern(pattern)
+		w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(pattern))))
+	}
 }
 
 // listReferrers handles GET referrers (end-12a, end-12b), and responds with an image index. An

@@ -55,23 +55,56 @@ func TestMissingSignatureInOutage(t *testing.T) {
 	c.do(0, http.StatusServiceUnavailable, http.MethodGet, path("/manifests/sha256-"+strings.Repeat("0", 64)+".sig"), nil)
 }
 
-// TestPatternsBehindAMesh: a pin says that the centre lists only what it has cached.
+// TestPatternsBehindAMesh: a pattern of names that the centre mirrors is complete only once the centre
+// has synced it. Until then the site holds what the centre has cached.
 func TestPatternsBehindAMesh(t *testing.T) {
 	t.Parallel()
 	centre, site := newCluster(t, 1), newCluster(t, 1)
 	s := centre.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "far.example" })
 	image := s.Image("app", "amd64", []int{1000}, "v1")
+	s.Image("unpulled", "arm64", []int{1001}, "v1")
 	if err := centre.pullMirrored(0, asNamed("far.example", "app"), "v1", image.Digest); err != nil {
 		t.Fatal(err)
 	}
-	site.addUpstream(0, Upstream{Host: "*", URL: centre.url(0, "")})
-	site.pin(0, Pin{Zone: defaultZone, Repo: "far.example/**", Tag: "v1"})
-	site.await("the warning", func() error {
-		if got := site.pinStatus(0); !strings.Contains(got.Warning, "that it has cached") {
+	centre.push(0, "team.own/app", "v1", newImage(100))
+	site.addUpstream(0, Upstream{Host: "*", URL: centre.url(0, ""), CheckAfter: time.Millisecond})
+	const pattern, reason = "far.example/**", "that it has cached"
+	for repos, hasWarning := range map[string]bool{"team.own/**": false, "**": true} {
+		pin := Pin{Zone: defaultZone, Repo: repos, Tag: "v1"}
+		site.pin(0, pin)
+		site.await("a complete pin of "+repos, func() error {
+			if got := site.pinStatus(0); !got.Holds || strings.Contains(got.Warning, reason) != hasWarning {
+				return fmt.Errorf("%+v", got)
+			}
+			return nil
+		})
+		site.unpin(0, pin)
+	}
+
+	site.pin(0, Pin{Zone: defaultZone, Repo: pattern, Tag: "v1"})
+	site.awaitPinReason(reason)
+	site.sync(0, Sync{Repo: pattern})
+	if got := site.synced(0, pattern); got.State != SyncBehind || got.Tags != 1 || !strings.Contains(fmt.Sprint(got.Failures), reason) {
+		t.Errorf("the sync: %+v", got)
+	}
+
+	centre.sync(0, Sync{Repo: pattern})
+	centre.synced(0, pattern)
+	site.await("both images, without a warning", func() error {
+		if got := site.pinStatus(0); !got.Holds || got.Images != 2 || got.Warning != "" {
 			return fmt.Errorf("%+v", got)
 		}
 		return nil
 	})
+	site.sync(0, Sync{Repo: pattern, Every: time.Hour})
+	if got := site.synced(0, pattern); got.State != SyncCurrent || got.Tags != 2 {
+		t.Errorf("the sync: %+v", got)
+	}
+
+	centre.restrictTo("far.example/app")
+	if a := centre.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog?pattern="+pattern, nil); a.header.Get(oci.CachedOnlyHeader) != "true" {
+		t.Errorf("a client that may not list the pattern learns of its sync: %v", a.header)
+	}
 }
 
 // TestPatternsWithExpiredPassword: a pin and a sync name the cause, and a new password restarts the sync.

@@ -24,6 +24,10 @@ func RequestID(ctx context.Context) string {
 // order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"
 
+// CachedOnlyHeader is a mesh's answer to the parameter "pattern" of a catalog request. It is "true" if
+// the mesh mirrors the matching repositories and lists only those that it has cached, and otherwise "false".
+const CachedOnlyHeader = "Flotilla-Cached-Only"
+
 // SizeHeader is set on a delta response, and gives the size of the blob that the delta reconstructs.
 const SizeHeader = "Flotilla-Size"
 

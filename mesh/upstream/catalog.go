@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"iter"
 	"net/http"
+	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -44,4 +46,23 @@ func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 			return json.Unmarshal(body, &struct{ Repositories *entryDecoder[string] }{&add})
 		}, oci.CheckName)
 	}
+}
+
+// ListsOnlyCached reports whether the registry is a mesh that mirrors the repositories of a pattern, so
+// that Repositories lacks those which nobody has pulled there. isKnown is false for a mesh that is too
+// old to tell.
+func (r *Registry) ListsOnlyCached(ctx context.Context, pattern string) (isCachedOnly, isKnown bool, err error) {
+	if !r.IsMesh(ctx) {
+		return false, true, nil
+	}
+	u := *r.base
+	u.Path += "/v2/_catalog"
+	u.RawQuery = url.Values{"n": {"1"}, "pattern": {r.remoteName(pattern)}}.Encode()
+	resp, err := r.do(ctx, request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound})
+	if err != nil {
+		return false, false, err
+	}
+	drainAndClose(resp)
+	isCachedOnly, parseErr := strconv.ParseBool(resp.Header.Get(oci.CachedOnlyHeader))
+	return isCachedOnly, parseErr == nil, nil
 }

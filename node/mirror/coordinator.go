@@ -91,6 +91,8 @@ type lookupResult struct {
 	Tags      []string        `json:"tags,omitempty"`
 	Referrers []v1.Descriptor `json:"referrers,omitempty"`
 	Moving    []digest.Digest `json:"moving,omitempty"`
+	// IsPartial is set if the upstream says that its list of repositories is not complete.
+	IsPartial bool `json:"partial,omitempty"`
 
 	Granted upstream.Token  `json:"granted,omitzero"`
 	Budget  upstream.Budget `json:"budget,omitzero"`

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // The lookups in this file let pins follow an upstream. Unlike those for clients, they never fall
@@ -80,15 +81,37 @@ func (m *Mirror) UpstreamReferrers(ctx context.Context, repo string, subject dig
 	return f.Referrers, err
 }
 
-// UpstreamRepositories returns the mesh's names of the upstream's repositories that match a pattern.
-// The caveat, if any, says why the list may lack some. It needs feature level 7.
-func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) (repos []string, caveat string, err error) {
+// RepositoryList has the mesh's names of an upstream's repositories that match a pattern.
+type RepositoryList struct {
+	Names     []string
+	Caveat    string // why Names may lack some; empty if the upstream has listed all
+	IsPartial bool   // the upstream has said that its list is not complete
+}
+
+// UpstreamRepositories lists the upstream's repositories that match a pattern. It needs feature level 7.
+func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) (RepositoryList, error) {
 	u := m.upstreams.Current().Lookup(pattern)
 	if u == nil {
-		return nil, "", oci.ErrNameUnknown
+		return RepositoryList{}, oci.ErrNameUnknown
 	}
 	f, err := m.askCoordinator(ctx, u, lookupRequest{Repo: pattern, List: listRepositories, Cause: CauseKeep})
-	return f.Tags, f.Warning, err
+	return RepositoryList{Names: f.Tags, Caveat: f.Warning, IsPartial: f.IsPartial}, err
+}
+
+// ClassifyPattern reports whether the repositories of a pattern come from an upstream that is online, and
+// whether a sync has copied all of them, so that this mesh's catalog names them.
+func (m *Mirror) ClassifyPattern(pattern string) (isMirrored, isSynced bool) {
+	if _, err := oci.ParsePattern(pattern); err != nil || m.OnlineRepos(pattern) == nil {
+		return false, false
+	}
+	plans, _ := m.syncPlans() // after an error, no sync is found
+	set := m.upstreams.Current()
+	return true, slices.ContainsFunc(plans, func(p *syncPlan) bool { return p.coversRepoPattern(set, pattern) && !p.last.Succeeded.IsZero() })
+}
+
+// cachedOnlyReason explains that the upstream mesh u lists only a part of the repositories of a pattern.
+func cachedOnlyReason(u *upstreamConfig) string {
+	return u.Host + " is a mesh, and lists only those mirrored repositories that it has cached: add a sync for the pattern there, or name each repository"
 }
 
 func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResult, error) {
@@ -135,9 +158,15 @@ func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f loo
 			f.Tags = append(f.Tags, repo)
 		}
 	}
-	// A mesh's mirrored names begin with a host, which has a dot, or an underscore before its port.
-	if first, _, _ := strings.Cut(u.RemoteName(q.Repo), "/"); strings.ContainsAny(first, "._*") && o.registry.IsMesh(ctx) {
-		f.Warning = u.Host + " is a mesh, and lists only those mirrored repositories that it has cached: sync the others there, or pin each by its name"
+	isCachedOnly, isKnown, err := o.registry.ListsOnlyCached(ctx, u.RemoteName(q.Repo))
+	if err != nil {
+		return lookupResult{}, clientError(u, err)
+	}
+	// A mesh's mirrored names begin with a host, which has a dot, or an underscore before its port. A
+	// pattern that begins with a wildcard names no host, and asks only for what that mesh has.
+	first, _, _ := strings.Cut(u.RemoteName(q.Repo), "/")
+	if isCachedOnly || !isKnown && strings.ContainsAny(first, "._") || strings.Contains(first, "*") && o.registry.IsMesh(ctx) {
+		f.Warning, f.IsPartial = cachedOnlyReason(u), isCachedOnly
 	}
 	return f, nil
 }
@@ -162,10 +191,7 @@ func (m *Mirror) CoveringSync(repoPattern, tagPattern string, platforms []v1.Pla
 	plans, _ := m.syncPlans() // after an error, no sync is found
 	set := m.upstreams.Current()
 	for _, p := range plans {
-		// A wildcard of the pin is matched as text, which only a wildcard of the sync can do.
-		hasRepos := p.repos.Match(oci.Components(repoPattern)) && (!strings.Contains(repoPattern, "**") || strings.Contains(p.Repo, "**"))
-		isSameUpstream := p.upstreamIn(set) == upstreamOfPattern(set, repoPattern)
-		if hasRepos && isSameUpstream && p.coversTagPattern(tagPattern) && p.coversPlatforms(platforms) {
+		if p.coversRepoPattern(set, repoPattern) && p.coversTagPattern(tagPattern) && p.coversPlatforms(platforms) {
 			if p.last.Of == p.revision {
 				last = p.last.SyncStatus
 			}
@@ -174,6 +200,13 @@ func (m *Mirror) CoveringSync(repoPattern, tagPattern string, platforms []v1.Pla
 		}
 	}
 	return last, false
+}
+
+// coversRepoPattern reports whether the sync is certain to select every repository that matches pattern.
+func (p *syncPlan) coversRepoPattern(set upstreams.Set, pattern string) bool {
+	// A wildcard of pattern is matched as text, which only a wildcard of the sync can do.
+	hasRepos := p.repos.Match(oci.Components(pattern)) && (!strings.Contains(pattern, "**") || strings.Contains(p.Repo, "**"))
+	return hasRepos && p.upstreamIn(set) == upstreamOfPattern(set, pattern)
 }
 
 // coversTagPattern reports whether the sync is certain to select every tag that matches pattern.

@@ -267,7 +267,8 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 	isSelected := func(name string) bool {
 		return r.plan.coversRepo(set, r.u.LocalName(name)) && r.u.Allows(name)
 	}
-	err = r.callUpstream(ctx, func() error {
+	isCachedOnly := false
+	err = r.callUpstream(ctx, func() (err error) {
 		shadowed := 0
 		defer r.updateStatus(func(s *api.SyncStatus) { s.Shadowed = shadowed })
 		names = nil
@@ -281,8 +282,12 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 				shadowed++ // the name belongs to the mesh or to another upstream
 			}
 		}
-		return nil
+		isCachedOnly, _, err = r.client.registry.ListsOnlyCached(ctx, r.u.RemoteName(r.plan.Repo))
+		return err
 	})
+	if err == nil && isCachedOnly {
+		r.recordFailure(r.plan.Repo, "", oci.ErrNotFound.Because("%s", cachedOnlyReason(r.u)))
+	}
 	if !errors.Is(err, oci.ErrNotFound) && !errors.Is(err, oci.ErrDenied) {
 		return names, err
 	}

@@ -45,7 +45,7 @@ type upstreamCheck struct {
 	verified   map[digest.Digest]bool // result: the images that were fetched without a failure
 	listedTags int                    // result: total length of the upstream's tag lists
 	matches    int                    // result: tags with an image for the pin's platforms
-	caveat     string                 // result: why the upstream's list of repositories may lack some
+	repos      mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
 }
 
 // run performs the check. A failure of one tag does not stop the others. Of several failures it
@@ -119,9 +119,10 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 		if c.cfg.FeatureLevel() < levelFollowing {
 			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run this release; until then, pin each repository by its name")}
 		}
-		if repos, c.caveat, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
+		if c.repos, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
 			return nil, prefixError(err, "cannot list the repositories of the upstream")
 		}
+		repos = c.repos.Names
 	}
 	if len(repos) > maxFollowedTags {
 		return nil, errTooManyTags

@@ -61,7 +61,10 @@ func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOu
 		o.Failure, o.IsIncomplete = err.Error(), o.IsIncomplete || isKnownMissing(err)
 		return o
 	}
-	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: check.caveat}
+	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: check.repos.Caveat}
+	if check.repos.IsPartial {
+		next.Failure, next.IsIncomplete = check.repos.Caveat, true
+	}
 	if len(check.current) > 0 && check.matches == 0 {
 		next.Failure, next.IsIncomplete = "the upstream has no image for "+check.pin.Platform, true
 	}

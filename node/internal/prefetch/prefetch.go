@@ -61,7 +61,7 @@ type Mirror interface {
 
 	OnlineRepos(pattern string) func(repo string) bool
 	FetchManifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, error)
-	UpstreamRepositories(ctx context.Context, pattern string) (repos []string, caveat string, err error)
+	UpstreamRepositories(ctx context.Context, pattern string) (mirror.RepositoryList, error)
 	UpstreamTags(ctx context.Context, repo string) ([]string, error)
 	UpstreamReferrers(ctx context.Context, repo string, subject digest.Digest) ([]v1.Descriptor, error)
 	CoveringSync(repoPattern, tagPattern string, platforms []v1.Platform) (last admin.SyncStatus, found bool)
