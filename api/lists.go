@@ -82,7 +82,8 @@ type patternClassifier interface {
 func (s *server) setCachedOnlyHeader(w http.ResponseWriter, pattern string, isVisible func(repo string) bool) {
 	if classifier, ok := s.Mirror.(patternClassifier); ok {
 		isMirrored, isSynced := classifier.ClassifyPattern(pattern)
-		w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(pattern))))
+		sampleRepo := strings.NewReplacer("**", "any/name", "*", "any").Replace(pattern)
+		w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(sampleRepo))))
 	}
 }
 

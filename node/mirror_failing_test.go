@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -74,7 +75,7 @@ func TestPatternsBehindAMesh(t *testing.T) {
 		site.pin(0, pin)
 		site.await("a complete pin of "+repos, func() error {
 			if got := site.pinStatus(0); !got.Holds || strings.Contains(got.Warning, reason) != hasWarning {
-				return fmt.Errorf("%+v", got)
+				return fmt.Errorf("%#v", got)
 			}
 			return nil
 		})
@@ -92,7 +93,7 @@ func TestPatternsBehindAMesh(t *testing.T) {
 	centre.synced(0, pattern)
 	site.await("both images, without a warning", func() error {
 		if got := site.pinStatus(0); !got.Holds || got.Images != 2 || got.Warning != "" {
-			return fmt.Errorf("%+v", got)
+			return fmt.Errorf("%#v", got)
 		}
 		return nil
 	})
@@ -101,9 +102,11 @@ func TestPatternsBehindAMesh(t *testing.T) {
 		t.Errorf("the sync: %+v", got)
 	}
 
-	centre.restrictTo("far.example/app")
-	if a := centre.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog?pattern="+pattern, nil); a.header.Get(oci.CachedOnlyHeader) != "true" {
-		t.Errorf("a client that may not list the pattern learns of its sync: %v", a.header)
+	centre.restrictTo("far.example/team/**")
+	for repos, want := range map[string]string{"far.example/team/**": "false", pattern: "true", "far.example/%zz": "false"} {
+		if a := centre.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog?pattern="+url.QueryEscape(repos), nil); a.header.Get(oci.CachedOnlyHeader) != want {
+			t.Errorf("%s, for a client that may list only a part: %v", repos, a.header)
+		}
 	}
 }
 

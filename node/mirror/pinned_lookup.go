@@ -205,7 +205,8 @@ func (m *Mirror) CoveringSync(repoPattern, tagPattern string, platforms []v1.Pla
 // coversRepoPattern reports whether the sync is certain to select every repository that matches pattern.
 func (p *syncPlan) coversRepoPattern(set upstreams.Set, pattern string) bool {
 	// A wildcard of pattern is matched as text, which only a wildcard of the sync can do.
-	hasRepos := p.repos.Match(oci.Components(pattern)) && (!strings.Contains(pattern, "**") || strings.Contains(p.Repo, "**"))
+	// oci.Components would refuse it.
+	hasRepos := p.repos.Match(strings.Split(pattern, "/")) && (!strings.Contains(pattern, "**") || strings.Contains(p.Repo, "**"))
 	return hasRepos && p.upstreamIn(set) == upstreamOfPattern(set, pattern)
 }
 

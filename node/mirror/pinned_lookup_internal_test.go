@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // oneSync is the metadata of a mesh with one sync of registry.example.
@@ -56,5 +57,25 @@ func TestCoveringSync(t *testing.T) {
 			t.Errorf("%+v: found is %v", row, found)
 		}
 		m.Close()
+	}
+}
+
+func TestSyncCoversRepoPattern(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		sync, pin string
+		isCovered bool
+	}{
+		{"r.example/**", "r.example/**", true},
+		{"r.example/**", "r.example/team/*", true},
+		{"r.example/team/*", "r.example/team/app-*", true},
+		{"r.example/team/*", "r.example/team/**", false},
+		{"r.example/team/app-*", "r.example/team/*", false},
+		{"r.example/team/app", "r.example/team/*", false},
+	} {
+		plan, err := compileSync(admin.Sync{Repo: row.sync})
+		if err != nil || plan.coversRepoPattern(upstreams.Set{}, row.pin) != row.isCovered {
+			t.Errorf("%+v: %v", row, err)
+		}
 	}
 }
