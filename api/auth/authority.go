@@ -74,7 +74,8 @@ type Authority struct {
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
 
-	expiryMark atomic.Pointer[ExpiryMark] // never nil
+	expiryMark   atomic.Pointer[ExpiryMark] // never nil
+	lastMarkedAt atomic.Int64               // the wall clock at the last MarkExpiredAccounts, in Unix seconds
 
 	snapshots settings.Cache[*snapshot]
 

@@ -44,6 +44,9 @@ func (a *Authority) expiryTimeFor(acc *account) time.Time {
 
 // MarkExpiredAccounts updates the ExpiryMark if an account has expired that it does not cover, and
 // returns it for the caller to store. Call it periodically.
+//
+// A clock that is behind at a boot has lost its time, but one that is set back while the node runs
+// has been corrected. The second voids a mark that lies ahead, unless the new time is older than all accounts.
 func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
 	old, now := *a.expiryMark.Load(), a.now()
 	s, err := a.currentSnapshot()
@@ -51,17 +54,21 @@ func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
 		return old, false
 	}
 	mark = ExpiryMark{At: now.UTC()}
+	wasSetBack := now.Add(clockLeeway).Unix() < a.lastMarkedAt.Swap(now.Unix())
+	isCorrected := false
 	isOldMarkWrong := old.At.Sub(now) > maxClockSetback // it would take effect once the clock comes near it
 	for _, acc := range s.accounts {
 		if acc.isCreatedAfter(now) {
 			isOldMarkWrong = false // the clock itself is wrong
+		} else if wasSetBack && old.At.After(now) {
+			isCorrected = true
 		}
 		if !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt) {
 			mark.Revision = max(mark.Revision, acc.revision)
 			hasChanged = hasChanged || acc.revision > old.Revision || acc.expiresAt.After(old.At)
 		}
 	}
-	if !hasChanged && (!isOldMarkWrong || len(s.accounts) == 0) {
+	if !hasChanged && !isCorrected && (!isOldMarkWrong || len(s.accounts) == 0) {
 		return old, false
 	}
 	a.expiryMark.Store(&mark)

@@ -48,7 +48,35 @@ func TestExpiryAfterBootWithWrongClock(t *testing.T) {
 	}
 }
 
-// A clock that was only months ahead cannot be told from a right one. Rotating the robot repairs it.
+// A clock that was months ahead is corrected while the node runs. A step back to 1970 is no correction.
+func TestCorrectedClockUndoesExpiryMark(t *testing.T) {
+	const day = 24 * time.Hour
+	n := house(t)
+	made, secrets := n.clock.now(), map[string]string{}
+	for name, span := range map[string]time.Duration{"daily": day, "quarterly": 90 * day} {
+		_, secret, _, err := n.AddRobot(ctxOf(t), "test", name, made.Add(span), false)
+		wantErr(t, "add "+name, err, nil)
+		secrets[name] = secret
+	}
+	for _, step := range []struct {
+		to           time.Time
+		quarterlyErr *oci.Error
+	}{
+		{made.Add(200 * day), oci.ErrUnauthorized},
+		{time.Unix(60, 0), oci.ErrUnauthorized},
+		{made.Add(200 * day), oci.ErrUnauthorized},
+		{made.Add(2 * day), nil},
+		{time.Unix(60, 0), nil},
+	} {
+		n.clock.pass(step.to.Sub(n.clock.now()))
+		n.MarkExpiredAccounts()
+		wantErr(t, "daily at "+step.to.String(), n.may(basic("daily", secrets["daily"]), "shared/x", auth.Pull), oci.ErrUnauthorized)
+		wantErr(t, "quarterly at "+step.to.String(), n.may(basic("quarterly", secrets["quarterly"]), "shared/x", auth.Pull), step.quarterlyErr)
+	}
+}
+
+// A clock that was months ahead and is right at the next boot looks like one that has lost its time.
+// Rotating the robot repairs that.
 func TestRotationUndoesWrongExpiryMark(t *testing.T) {
 	n := house(t)
 	_, _, _, err := n.AddRobot(ctxOf(t), "test", "ci", n.clock.now().Add(time.Hour), false)
