@@ -117,6 +117,21 @@ func TestMirrorHabits(t *testing.T) {
 				t.Errorf("%v: %s", a.header, a.body)
 			}
 		},
+		"a list that outlasts its client": func() {
+			s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = "slow-list.example", time.Hour })
+			s.Host = "slow-list.example"
+			mustPull(s, "app", "v", s.Image("app", "amd64", []int{1003}, "v", "never-pulled"))
+			path, hold := asNamed(s.Host, "app")("/tags/list"), make(chan struct{})
+			s.Break(registrytest.Fault{Hold: hold, On: []string{"tags"}})
+			if a := c.do(0, http.StatusOK, http.MethodGet, path, nil); a.header.Get("Warning") == "" {
+				t.Errorf("the mesh's own list has no warning: %s", a.body)
+			}
+			close(hold)
+			wantText(t, c.do(0, http.StatusOK, http.MethodGet, path, nil).body, "never-pulled")
+			if n := s.Counts().Requests["GET tags"]; n != 1 {
+				t.Errorf("%d requests for one list", n)
+			}
+		},
 		"non-distributable layers from an old registry": func() {
 			s := c.outside(0, registrytest.Legacy)
 			const foreign = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip"

@@ -32,6 +32,12 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 		r.refusesBlobHead.Store(err == nil)
 		return size, err
 	}
+	// A pull-through cache such as Harbor's may fetch a blob only for a GET, and deny it until then.
+	if errors.Is(err, oci.ErrBlobUnknown) && !r.detector.isMesh.Load() {
+		if size, err := r.blobSizeByGet(ctx, q); err == nil {
+			return size, nil
+		}
+	}
 	if err != nil {
 		return 0, err
 	}

@@ -93,6 +93,19 @@ func TestHeadBlobAtEverySystem(t *testing.T) {
 	}
 }
 
+func TestHeadBlobAtCacheThatFetchesOnGet(t *testing.T) {
+	r := clientOfHandler(t, func(w http.ResponseWriter, q *http.Request) {
+		if q.Method == http.MethodHead {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		_, _ = io.WriteString(w, "blob")
+	})
+	if size, err := r.HeadBlob(t.Context(), "app", digest.FromString("blob")); err != nil || size != 4 {
+		t.Errorf("size %d, %v", size, err)
+	}
+}
+
 // Lists and pulls at Azure share one token once the first list has widened its scope.
 func TestListScopeIsKept(t *testing.T) {
 	s, app := start(t, registrytest.Azure)

@@ -145,6 +145,16 @@ func TestRetryAfterHeader(t *testing.T) {
 	}
 }
 
+func TestRetryAfterDateWithWrongClock(t *testing.T) {
+	sent := time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
+	header := http.Header{"Date": {sent.Format(http.TimeFormat)}, "Retry-After": {sent.Add(time.Minute).Format(http.TimeFormat)}}
+	for _, now := range []time.Time{time.Unix(60, 0), sent, sent.AddDate(10, 0, 0)} {
+		if wait := parseRetryAfter(header, now).Sub(now); wait != time.Minute {
+			t.Errorf("at %v: would wait %v", now, wait)
+		}
+	}
+}
+
 // TestPatienceIsBounded: a registry cannot turn itself off for ever by a slip.
 func TestPatienceIsBounded(t *testing.T) {
 	var r Registry

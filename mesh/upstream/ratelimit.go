@@ -105,13 +105,17 @@ func parseRateLimit(s string) (n int, window time.Duration, ok bool) {
 	return n, window, true
 }
 
-// parseRetryAfter returns the time that the Retry-After header names, or the zero time.
+// parseRetryAfter returns the time that the Retry-After header names, or the zero time. A date is
+// read relative to the response's own, because this machine's clock may be wrong.
 func parseRetryAfter(h http.Header, now time.Time) time.Time {
 	text := strings.TrimSpace(h.Get("Retry-After"))
 	if wait := parseSeconds(text); wait > 0 {
 		return now.Add(wait)
 	}
 	t, err := http.ParseTime(text)
+	if sent, dateErr := http.ParseTime(h.Get("Date")); dateErr == nil {
+		t = now.Add(t.Sub(sent))
+	}
 	if err != nil || !t.After(now) {
 		return time.Time{}
 	}
