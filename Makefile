@@ -94,7 +94,7 @@ upgrade: ## upgrade a mesh of each released build to this one, with clients at w
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 	@deploy/test/kill.sh
 
-small-machines: ## run a node on a small file system that is full, out of inodes or shared (as root; SMALL_CASES)
+small-machines: ## run a node on a small file system that is full, out of inodes or shared, and with wrong clocks (as root; SMALL_CASES)
 	@deploy/test/small-machines.sh $(SMALL_CASES)
 
 faults: ## break networks, disks, clocks and processes under clients, and check every answer (FAULT_SEED, FAULT_MINUTES)

@@ -9,11 +9,13 @@ fi
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-cases=(cache_fills full_card no_inodes shared_disk damaged_copy read_only_boot)
+cases=(cache_fills full_card no_inodes shared_disk damaged_copy read_only_boot wrong_clocks)
 (($# == 0)) || cases=("$@")
 upstreams=${UPSTREAMS:-$root/bin/upstreams} # UPSTREAMS names the program that was built from cmd/upstreams
-[[ -n ${FLOTILLA:-} && -n ${UPSTREAMS:-} ]] || build_all
+leap=${LEAP:-$root/bin/leap}                # and LEAP that from cmd/faults/leap
+[[ -n ${FLOTILLA:-} && -n ${UPSTREAMS:-} && -n ${LEAP:-} ]] || build_all
 need jq
+need openssl
 nodes=(1)
 card=$work/data
 
@@ -51,10 +53,10 @@ pull() {
 push_blob() {
   head -c "$(($1 << 20))" /dev/urandom >"$work/blob"
   ask -s -o "$work/answer" -w '%{http_code}' -H 'Content-Type: application/octet-stream' --data-binary "@$work/blob" \
-    "http://${public[1]}/v2/own/blobs/uploads/?digest=$(hash "$work/blob")"
+    "$scheme://${public[1]}/v2/own/blobs/uploads/?digest=$(hash "$work/blob")"
 }
 
-is_writable() { ask -sf "http://${public[1]}/readyz?write"; }
+is_writable() { ask -sf "$scheme://${public[1]}/readyz?write"; }
 status_says() { ask -sf "http://${public[1]}/flotilla/v1/status" | grep -qF -- "$1"; }
 cut_power() { end node1 KILL || true; }
 boot() { node_start 1 && node_ready 1; }
@@ -164,6 +166,84 @@ case_read_only_boot() {
   pull 1
   say "serves from a read-only card, names the cause, and takes pushes once the card is writable" >"$work/summary"
 }
+
+# boot_at SECONDS: cuts the power, and boots with the wall clock at so many seconds since 1970. Sets $node_pid.
+boot_at() {
+  local binary=$flotilla offset=$(($1 - EPOCHSECONDS)) shown
+  # shellcheck disable=SC2317 # node_start calls it
+  with_wrong_clock() { exec "$leap" -run "${offset}s" "$binary" "$@"; }
+  [[ -z ${node_pid:-} ]] || { kill -KILL "$node_pid" && await 30 test ! -e "/proc/$node_pid"; }
+  cut_power
+  flotilla=with_wrong_clock boot
+  node_pid=$(cat /proc/"${pid[node1]}"/task/*/children | tr -d ' ')
+  shown=$(date -d "$(ask -sI "$scheme://${public[1]}/readyz" | sed -n 's/^date: //Ip')" +%s)
+  ((shown >= $1 - 2 && shown < $1 + 600))
+}
+
+correct_clock() { "$leap" -wall 0s "$node_pid"; }
+
+# login_gets NAME CODE: the robot's request for the pushed image gets this status.
+login_gets() {
+  equal "$(ask -s -o /dev/null -w '%{http_code}' -u "$1:$(<"$work/$1.secret")" "$scheme://${public[1]}/v2/own/manifests/v1")" "$2"
+}
+
+# serves_all: a user pulls the pushed and the mirrored image with a password and with a token, and can push.
+serves_all() {
+  local token
+  walk "${public[1]}" own v1 >"$work/pulled"
+  pull 1
+  token=$(ask -sf "$scheme://${public[1]}/token?scope=repository:own:pull" | jq -r .token)
+  curl -sf --cacert "$work/ca.crt" -o /dev/null -H "Authorization: Bearer $token" "$scheme://${public[1]}/v2/own/manifests/v1"
+  await 30 is_writable
+  equal "$(push_blob 1)" 201
+}
+
+case_wrong_clocks() {
+  local day=86400 ahead
+  insert_card size=256m
+  authority ca
+  certificate ca node serverAuth IP:127.0.0.1
+  export SSL_CERT_FILE=$work/ca.crt
+  scheme=https asking=(--cacert "$work/ca.crt") every=(--tls-cert "$work/node.crt" --tls-key "$work/node.key")
+  mirror_start 2 1000
+  manage user add ann --admin --password-stdin <<<"a long password"
+  manage robot add expired --admin --expires 2s >"$work/expired.secret"
+  manage robot add quarterly --admin --expires 90d >"$work/quarterly.secret"
+  asking+=(-u "ann:a long password")
+  equal "$(push_blob 1)" 201
+  printf '{"schemaVersion":2,"config":%s,"layers":[]}' "$(descriptor application/octet-stream "$(hash "$work/blob")" $((1 << 20)))" |
+    ask -sf -X PUT -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' --data-binary @- "https://${public[1]}/v2/own/manifests/v1"
+  serves_all
+  await 30 test -s "$card/1/expired.json"
+
+  boot_at 60
+  serves_all
+  pull 2
+  end upstream
+  login_gets expired 401
+  login_gets quarterly 200
+  correct_clock
+  serves_all
+
+  for ahead in $((EPOCHSECONDS + 200 * day)) $((EPOCHSECONDS + 3650 * day)); do
+    cp "$card/1/expired.json" "$work/mark"
+    boot_at "$ahead"
+    serves_all
+    login_gets quarterly 401
+    await 30 has_changed "$card/1/expired.json" "$work/mark"
+    correct_clock
+    await 30 login_gets quarterly 200
+    login_gets expired 401
+    serves_all
+  done
+  boot_at "$EPOCHSECONDS"
+  serves_all
+  pull 2
+  login_gets quarterly 200
+  say "serves and takes pushes over TLS after boots in 1970, 200 days and ten years ahead; robots keep their expiry" >"$work/summary"
+}
+
+has_changed() { ! cmp -s "$1" "$2"; }
 
 # run_case NAME runs in a subshell of try, so it ends its own processes.
 run_case() {

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -59,6 +61,34 @@ func (n *Node) Age(by time.Duration) error {
 // Leap sets both clocks of any process so far ahead of the machine's.
 func Leap(pid int, ahead time.Duration) error {
 	return clocks{wall: int64(ahead / time.Second), monotonic: int64(ahead / time.Second)}.set(pid)
+}
+
+// SetWallClock sets the wall clock of any process so far ahead of the machine's.
+func SetWallClock(pid int, ahead time.Duration) error {
+	return clocks{wall: int64(ahead / time.Second)}.set(pid)
+}
+
+// RunWithWallClock runs a program whose wall clock is so far ahead of the machine's from its first
+// instruction on. The program is killed if this process ends.
+func RunWithWallClock(cmd *exec.Cmd, ahead time.Duration) error {
+	runtime.LockOSThread() // the tracer and the parent of Pdeathsig are this thread
+	defer runtime.UnlockOSThread()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Ptrace: true, Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	pid := cmd.Process.Pid
+	_, err := syscall.Wait4(pid, nil, 0, nil) // a traced process stops at the end of its execve
+	if err == nil {
+		err = SetWallClock(pid, ahead)
+	}
+	if err == nil {
+		err = syscall.PtraceDetach(pid)
+	}
+	if err != nil {
+		err = errors.Join(err, cmd.Process.Kill())
+	}
+	return errors.Join(err, cmd.Wait())
 }
 
 func (n *Node) step(change func(*clocks)) error {

@@ -4,6 +4,7 @@ package rig
 
 import (
 	"errors"
+	"os/exec"
 	"time"
 )
 
@@ -19,5 +20,11 @@ func (n *Node) Age(time.Duration) error { return errors.New(clockLacks()) }
 
 // Leap sets both clocks of a process ahead, where it can.
 func Leap(int, time.Duration) error { return errors.New(clockLacks()) }
+
+// SetWallClock sets the wall clock of a process ahead, where it can.
+func SetWallClock(int, time.Duration) error { return errors.New(clockLacks()) }
+
+// RunWithWallClock runs a program whose wall clock is ahead, where it can.
+func RunWithWallClock(*exec.Cmd, time.Duration) error { return errors.New(clockLacks()) }
 
 type clocks struct{}
