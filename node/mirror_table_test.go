@@ -221,7 +221,7 @@ func TestMirrorTable(t *testing.T) {
 			if a := s.ask(1, http.StatusOK, http.MethodGet, "/blobs/"+digest.FromBytes(shared).String()); string(a.body) != string(shared) {
 				s.t.Errorf("got %q", a.body)
 			}
-			if s.asked("GET blobs") != 0 {
+			if s.outer.Counts().Bytes != 0 {
 				s.t.Errorf("bytes crossed that the mesh has: %+v", s.outer.Counts())
 			}
 		},
