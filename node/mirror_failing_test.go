@@ -110,6 +110,32 @@ func TestPatternsBehindAMesh(t *testing.T) {
 	}
 }
 
+// TestPatternsAtFilteredWildcard: a pattern follows the upstream for all names unless its filters leave
+// out every match.
+func TestPatternsAtFilteredWildcard(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain, func(u *Upstream) {
+		u.Host, u.Allow, u.Deny = "*", []string{"apps/**", "tools/*-cli"}, []string{"apps/local/**", "apps/flat/*"}
+	})
+	for pattern, want := range map[string]bool{
+		"**": true, "apps/**": true, "apps/t*": true, "*/till": true, "tools/a*": true, "apps/flat/**": true,
+		"own/**": false, "tools/*/x": false, "apps/local/**": false, "apps/local/a*": false, "apps/flat/*": false,
+	} {
+		if _, got := c.nodes[0].mirror.Resolve("", pattern); got != want {
+			t.Errorf("%s is mirrored: %t", pattern, got)
+		}
+	}
+	s.Image("apps/till", "amd64", []int{1000}, "v1")
+	s.Image("apps/local/till", "arm64", []int{1001}, "v1")
+	c.pin(0, Pin{Zone: defaultZone, Repo: "apps/**"})
+	c.awaitPinComplete(2)
+	c.sync(0, Sync{Repo: "apps/**"})
+	if got := c.synced(0, "apps/**"); got.State != SyncCurrent || got.Repositories != 1 {
+		t.Errorf("the sync: %+v", got)
+	}
+}
+
 // TestPatternsWithExpiredPassword: a pin and a sync name the cause, and a new password restarts the sync.
 func TestPatternsWithExpiredPassword(t *testing.T) {
 	t.Parallel()

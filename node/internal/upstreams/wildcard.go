@@ -31,7 +31,8 @@ type exceptions struct {
 	Left []string `json:"left,omitempty"` // no longer match, but hold images from the upstream
 }
 
-// covers reports whether the wildcard upstream u, which may be nil, serves a repository.
+// covers reports whether the wildcard upstream u, which may be nil, serves a repository, or may serve
+// one that matches a pattern.
 func (u *Upstream) covers(repo string) bool {
 	if u == nil || u.Adopted {
 		return false
@@ -40,7 +41,36 @@ func (u *Upstream) covers(repo string) bool {
 		return true
 	}
 	_, isOwn := slices.BinarySearch(u.Own, repo)
+	if strings.Contains(repo, "*") {
+		return !u.Removed && u.mayAllowPattern(repo)
+	}
 	return !isOwn && !u.Removed && u.Allows(repo)
+}
+
+// mayAllowPattern reports whether Allows may admit a repository that matches the pattern of a pin or sync.
+func (u *Upstream) mayAllowPattern(pattern string) bool {
+	parts := strings.Split(pattern, "/")
+	for i, deny := range u.deny {
+		// A wildcard of pattern is matched as text, which only a wildcard of deny can do.
+		if deny.Match(parts) && (!strings.Contains(pattern, "**") || strings.HasSuffix(u.Deny[i], "**")) {
+			return false
+		}
+	}
+	return len(u.Allow) == 0 || slices.ContainsFunc(u.Allow, func(allow string) bool { return mayOverlap(parts, strings.Split(allow, "/")) })
+}
+
+// mayOverlap returns false only if no repository matches both patterns, which are split into components.
+func mayOverlap(a, b []string) bool {
+	for i := range min(len(a), len(b)) {
+		switch {
+		case a[i] == "**" || b[i] == "**":
+			return true
+		case strings.Contains(a[i], "*") && strings.Contains(b[i], "*"):
+		case !oci.MatchTag(a[i], b[i]) && !oci.MatchTag(b[i], a[i]):
+			return false
+		}
+	}
+	return len(a) == len(b) || slices.Contains(a, "**") || slices.Contains(b, "**")
 }
 
 // wildcardHost returns the host of the wildcard upstream's URL. Messages use it, and so do clients
