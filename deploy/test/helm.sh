@@ -60,9 +60,13 @@ cat >"$work/live/templates/_lookup.tpl" <<'END'
 END
 installed() { say "$3" >"$work/live/objects/$1.$2"; }
 
-# The example at the top of the manual's page.
-awk '/^```/ && inside { exit } inside; /^```yaml/ { inside = 1 }' "$root/docs/kubernetes.md" >"$work/manual.yaml"
-check "the manual's values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
+# The examples of the manual. The first is the base of other cases.
+awk -v to="$work/example" '/^```/ { inside = 0 } inside { print >(to n) } /^```yaml/ { inside = 1; n++ }' "$root/docs/kubernetes.md"
+cp "$work/example1" "$work/manual.yaml"
+check "the manual's first values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
+for example in "$work"/example*; do
+  grep -q '^apiVersion:' "$example" || understood "the manual's ${example##*/}" -f "$example"
+done
 
 # Values of released charts.
 understood "one node on the oldest Kubernetes" --set nodes=1 --kube-version 1.25.0
@@ -118,6 +122,8 @@ holds "the first three found the mesh" 'FLOTILLA_EXPECT, value: "release-flotill
 holds "the disruption budget is one" 'maxUnavailable: 1'
 holds "a node knows its machine" 'FLOTILLA_FAILURE_DOMAIN.*spec.nodeName'
 holds "nodes avoid sharing an availability zone" 'topologyKey: topology.kubernetes.io/zone'
+holds "the mesh follows the StatefulSet" 'FLOTILLA_MANAGED, value: "true"'
+holds "and is drained before it shrinks" '- --nodes=3$'
 holds "the kubelet does not evict them" 'priorityClassName: system-cluster-critical'
 holds "a job creates the secret" '"create-secrets","release-flotilla-mesh/secret"\]'
 lacks "no secret, document or test is rendered" '^kind: (Secret|ConfigMap|DaemonSet|Pod)$|FLOTILLA_APPLY'
@@ -158,6 +164,8 @@ release=flotilla-$(printf 'x%.0s' {1..44})
 understood "all jobs" "${all[@]}"
 holds "the backup is incremental" '- --incremental$'
 holds "one repository is restored" '- --repo=team/app$'
+holds "the machines log in" '- --username=machines$'
+holds "the nodes know the mesh's name" 'FLOTILLA_REGISTRY_NAME, value: "registry.internal"'
 holds "helm test runs its image" 'image: "registry.internal/flotilla-test:latest"'
 render "${all[@]}"
 check "two renderings are equal" cmp "$work/before.yaml" "$work/out.yaml"
@@ -189,7 +197,7 @@ spread: required
 recover: 20260301
 END
 sed -i 's/^version: .*/version: 0.1.0+abc/' "$work/live/Chart.yaml"
-chart=$work/live understood "ordinary values" -f "$work/ordinary.yaml" --kube-version 1.34.0-gke.1
+chart=$work/live understood "ordinary values" -f "$work/ordinary.yaml" --api-versions networking.gke.io/v1
 holds "the image has its digest" "flotilla:latest@$digest"
 holds "a large number has no exponent" 'FLOTILLA_ZONE_RATE, value: "2000000"'
 holds "nor has the ID of a recovery" 'FLOTILLA_RECOVER, value: "20260301"'
@@ -200,7 +208,7 @@ holds "GKE admits the critical pods" '^kind: ResourceQuota$'
 
 # The document replaces only the sections that the values set.
 understood "a mirror alone" --set 'upstreams[0].host=docker.io'
-lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|settings):|expectLogin'
+lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|settings):|expectLogin|--username'
 understood "a section that is emptied" --set-json 'pins=[]'
 holds "is in the document" '^    pins: \[\]$'
 understood "a rule of one's own for the machines" -f "$work/manual.yaml" \

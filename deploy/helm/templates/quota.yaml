@@ -1,5 +1,7 @@
 {{- $wanted := .Values.priorityClassQuota }}
-{{- $needed := and (contains "gke" .Capabilities.KubeVersion.Version) (hasPrefix "system-" (.Values.priorityClassName | default "")) }}
+{{- /* Some tools pass the version without its suffix, but with the API groups. */}}
+{{- $isGKE := or (contains "gke" .Capabilities.KubeVersion.Version) (.Capabilities.APIVersions.Has "networking.gke.io/v1") }}
+{{- $needed := and $isGKE (or (hasPrefix "system-" (.Values.priorityClassName | default "")) (include "flotilla.machinesEnabled" .)) }}
 {{- if kindIs "bool" $wanted | ternary $wanted $needed }}
 # GKE admits critical pods only to namespaces that have a quota for them.
 apiVersion: v1
