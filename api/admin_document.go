@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -17,8 +18,9 @@ const defaultSections = 2
 
 // Document returns the configuration document of a mesh. featureSections is Admin.Sections.
 func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
-	sections := append([]settings.Section{a.PolicySection(func() uint32 { return MeshLevel(c) })}, featureSections...)
-	return settings.Document{Store: Settings(c), Sections: sections}
+	policy := a.PolicySection(func() uint32 { return MeshLevel(c) })
+	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{meshSection{c}})
+	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
 }
 
 func (s *server) document() settings.Document { return Document(s.Catalog, s.Auth, s.Admin.Sections) }
@@ -39,7 +41,7 @@ func MeshLevel(c *metadata.Catalog) uint32 {
 func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 	document := s.document()
 	if !r.URL.Query().Has("all") {
-		document.Sections = document.Sections[:min(defaultSections, len(document.Sections))]
+		document.Sections = document.Sections[:min(defaultSections, 1+len(s.Admin.Sections))]
 	}
 	text, etag, err := document.Export()
 	if err != nil {

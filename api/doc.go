@@ -34,7 +34,9 @@
 //	admin.go            members, garbage collection and scrubbing
 //	admin_backup.go     backup, and restore of a mesh or of one repository
 //	admin_accounts.go   accounts and tokens
-//	admin_document.go   the configuration document: the access policy, upstreams, syncs and pins
+//	admin_document.go   the configuration document: its sections and routes
+//	document_settings.go its section with the settings of the mesh
+//	document_schema.go   its JSON Schema, and its checks without a mesh
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back

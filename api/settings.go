@@ -39,9 +39,13 @@ func (s catalogStore) List(prefix string) ([]settings.Record, error) {
 
 // Change implements settings.Store.
 func (s catalogStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
+	return s.SettingsCatalog.Change(ctx, actor, toCatalogChanges(changes)...)
+}
+
+func toCatalogChanges(changes []settings.Change) []metadata.Change {
 	converted := make([]metadata.Change, len(changes))
 	for i, change := range changes {
 		converted[i] = metadata.Change(change)
 	}
-	return s.SettingsCatalog.Change(ctx, actor, converted...)
+	return converted
 }

@@ -251,8 +251,8 @@ func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err 
 // SetPolicy sets the retention of untagged manifests. It must be 0 or at least Timing.LinkAge,
 // because a push may take that long to reference a manifest that it uploaded.
 func (c *Catalog) SetPolicy(ctx context.Context, p Policy) error {
-	if least := c.cfg.Timing.LinkAge; p.UntaggedAfter != 0 && p.UntaggedAfter < least {
-		return fmt.Errorf("set policy: %w", oci.ErrUnsupported.Because("manifests without a tag are kept for %v at least", least))
+	if err := c.checkRetention(p.UntaggedAfter); err != nil {
+		return fmt.Errorf("set policy: %w", err)
 	}
 	op := &wire.Policy{UntaggedAfter: int64(p.UntaggedAfter)}
 	_, err := c.write(ctx, &wire.Command{Op: &wire.Command_Policy{Policy: op}})

@@ -29,15 +29,20 @@ type Change struct {
 // hold more than 10,000 settings or 16 MiB. It returns ErrUnsupported while a member below level 3
 // remains.
 func (c *Catalog) Change(ctx context.Context, actor string, changes ...Change) (everywhere bool, err error) {
-	op := &wire.Settings{Changes: make([]*wire.Setting, len(changes))}
-	for i, ch := range changes {
-		op.Changes[i] = &wire.Setting{Key: ch.Key, Value: ch.Value, Revision: ch.If}
-	}
+	op := &wire.Settings{Changes: toWireSettings(changes)}
 	if err := state.CheckChanges(op.Changes); err != nil { // keep malformed changes out of the log
 		return false, fmt.Errorf("change settings: %w", err)
 	}
 	cmd := &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}}
 	return c.writeAndAwaitMembers(ctx, "change settings", cmd)
+}
+
+func toWireSettings(changes []Change) []*wire.Setting {
+	converted := make([]*wire.Setting, len(changes))
+	for i, ch := range changes {
+		converted[i] = &wire.Setting{Key: ch.Key, Value: ch.Value, Revision: ch.If}
+	}
+	return converted
 }
 
 // Settings returns copies of the settings whose keys start with prefix, in key order, from the local

@@ -14,8 +14,8 @@ import (
 // SetReplicas sets the number of copies of each blob. Once nodes learn of it, they create missing
 // copies and may evict surplus ones. It returns ErrUnsupported while a member below level 6 remains.
 func (c *Catalog) SetReplicas(ctx context.Context, actor string, n int) error {
-	if n < 1 || n > state.MaxReplicas {
-		return fmt.Errorf("set the number of copies: %w", oci.ErrUnsupported.Because("the number of copies must be from 1 to %d", state.MaxReplicas))
+	if err := checkReplicaCount(n); err != nil {
+		return fmt.Errorf("set the number of copies: %w", err)
 	}
 	copies := int64(n)
 	return wrapWrite("set the number of copies", c.writePolicy(ctx, actor, &wire.Policy{Replicas: &copies}))

@@ -33,7 +33,7 @@ var (
 		"api/web":      {},
 
 		"cmd/flotilla": {
-			"api/admin", "api/auth", "api/client", "api/oci", "api/textfile", "node", "node/durable",
+			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/textfile", "node", "node/durable",
 			"cmd/flotilla/bench", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
 			"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/systemd",
 		},

@@ -8,7 +8,7 @@ type AccountKind string
 // The kinds of account.
 const (
 	UserAccount  AccountKind = "user"  // a person, who chooses a password
-	RobotAccount AccountKind = "robot" // a program; the registry generates its secret, which may expire
+	RobotAccount AccountKind = "robot" // a program; its secret is random, and may expire
 	FileAccount  AccountKind = "file"  // an entry in a node's htpasswd file
 )
 
@@ -40,7 +40,7 @@ type AccountList struct {
 type NewAccount struct {
 	Name     string      `json:"name"`
 	Kind     AccountKind `json:"kind"`               // UserAccount or RobotAccount
-	Password string      `json:"password,omitempty"` // users only; the registry generates a robot's secret
+	Password string      `json:"password,omitempty"` // for a robot, its secret; if empty, the registry generates one
 	Admin    bool        `json:"admin,omitempty"`
 	Expires  time.Time   `json:"expires,omitzero"` // robots only; zero means never
 }
@@ -48,9 +48,10 @@ type NewAccount struct {
 // NewSecret is the request body of POST /flotilla/v1/accounts/NAME/secret, which replaces
 // a user's password or a robot's secret.
 type NewSecret struct {
-	Password string    `json:"password,omitempty"` // empty for a robot
-	Expires  time.Time `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
-	Forever  bool      `json:"forever,omitempty"`  // robots only; the new secret never expires
+	Password string      `json:"password,omitempty"` // if empty, the registry generates a robot's secret
+	Kind     AccountKind `json:"kind,omitempty"`     // RobotAccount if Password is a robot's secret
+	Expires  time.Time   `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
+	Forever  bool        `json:"forever,omitempty"`  // robots only; the new secret never expires
 }
 
 // MadeAccount is the response to creating an account, replacing its secret or changing its role.

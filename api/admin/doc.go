@@ -8,6 +8,7 @@
 //	storage.go    garbage collection, restore and the state hash
 //	backup.go     the entries and the report of a backup, and the restore of one repository
 //	accounts.go   accounts, and the result of applying a configuration document
+//	document.go   accounts, robots and mesh settings in a configuration document
 //	images.go     repositories, tags and their history
 //	where.go      which nodes hold an image
 //	broken.go     images that cannot be pulled

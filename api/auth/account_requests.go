@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Add creates a user or a robot, depending on in.Kind; see AddUser and AddRobot.
+// Add creates a user or a robot, depending on in.Kind; see AddUser and AddRobot. A robot gets
+// in.Password as its secret, if that is set.
 func (a *Authority) Add(ctx context.Context, actor string, in admin.NewAccount) (made admin.MadeAccount, err error) {
 	switch in.Kind {
 	case admin.UserAccount:
@@ -17,7 +18,10 @@ func (a *Authority) Add(ctx context.Context, actor string, in admin.NewAccount) 
 		made.Account, made.Everywhere, err = a.AddUser(ctx, actor, in.Name, in.Password, in.Admin)
 	case admin.RobotAccount:
 		if in.Password != "" {
-			return made, oci.ErrUnsupported.Because("the registry makes the secret of a robot account; send no password")
+			if err = checkRobotSecret(in.Password); err == nil {
+				made.Account, made.Everywhere, err = a.addAccount(ctx, actor, in.Name, in.Password, accountRecord{Kind: in.Kind, Admin: in.Admin, Expires: in.Expires})
+			}
+			return made, err
 		}
 		made.Account, made.Secret, made.Everywhere, err = a.AddRobot(ctx, actor, in.Name, in.Expires, in.Admin)
 	default:
@@ -26,11 +30,17 @@ func (a *Authority) Add(ctx context.Context, actor string, in admin.NewAccount) 
 	return made, err
 }
 
-// Rotate sets a user's password to in.Password. If in.Password is empty, it generates a new secret
-// for a robot.
+// Rotate sets a user's password to in.Password, or a robot's secret if in.Kind says so. If
+// in.Password is empty, it generates a new secret for a robot.
 func (a *Authority) Rotate(ctx context.Context, actor, name string, in admin.NewSecret) (made admin.MadeAccount, err error) {
 	if in.Password == "" {
 		return a.rotateRobot(ctx, actor, name, in)
+	}
+	if in.Kind == admin.RobotAccount {
+		if err = checkRobotSecret(in.Password); err == nil {
+			made.Account, made.Everywhere, err = a.replacePassword(ctx, actor, name, in.Kind, in.Password, in)
+		}
+		return made, err
 	}
 	if !in.Expires.IsZero() {
 		return made, oci.ErrUnsupported.Because("only robot accounts can expire")

@@ -17,12 +17,14 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// robotSecretPrefix starts every robot secret, so that people and secret scanners can recognise one.
+// robotSecretPrefix starts every generated secret, so that people and secret scanners can recognise one.
 const robotSecretPrefix = "flr_"
 
 // OperatorName stands for holders of the mesh's secret in the history and the audit log. No
 // new account may have this name. One that already has it keeps working.
 const OperatorName = "operator"
+
+var errReservedName = oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", OperatorName)
 
 // maxAccountNameLength is in bytes.
 const maxAccountNameLength = 64
@@ -161,7 +163,7 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		return admin.Account{}, false, err
 	}
 	if name == OperatorName {
-		return admin.Account{}, false, oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", name)
+		return admin.Account{}, false, errReservedName
 	}
 	if !rec.Expires.IsZero() {
 		if err := validateExpiry(rec.Expires, a.now()); err != nil {
@@ -180,7 +182,7 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 			return nil, oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
 		rec.Admin = wantAdmin || len(s.accounts) == 0
-		return accountAndRosterChanges(s, name, 0, &rec)
+		return accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
@@ -283,7 +285,7 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 			return nil, oci.ErrConflict.Because("%s is the last administrator; make another account an administrator first", name)
 		}
 		// Writing the roster makes concurrent demotions conflict, so they cannot both succeed.
-		return accountAndRosterChanges(s, name, acc.revision, &rec)
+		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, &rec)
 	})
 	if err != nil {
 		return admin.Account{}, false, err
@@ -313,14 +315,14 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 		if len(s.accounts) == 1 && !last {
 			return nil, oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
 		}
-		return accountAndRosterChanges(s, name, acc.revision, nil)
+		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, nil)
 	})
 }
 
 // accountAndRosterChanges returns the changes that store rec, or delete the account if rec is nil.
 // They include a compare-and-set of rosterKey, so that concurrent additions and removals conflict.
 // That keeps the checks for the first account and for the last one free of races.
-func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *accountRecord) ([]settings.Change, error) {
+func accountAndRosterChanges(rosterRevision uint64, name string, revision uint64, rec *accountRecord) ([]settings.Change, error) {
 	account := settings.Change{Key: accountPrefix + name, If: &revision}
 	if rec != nil {
 		var err error
@@ -328,7 +330,7 @@ func accountAndRosterChanges(s *snapshot, name string, revision uint64, rec *acc
 			return nil, fmt.Errorf("encode account: %w", err)
 		}
 	}
-	return []settings.Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.rosterRevision}}, nil
+	return []settings.Change{account, {Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &rosterRevision}}, nil
 }
 
 // updateSettings commits the changes that planChanges returns. After a conflicting change, it calls

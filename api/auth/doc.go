@@ -29,6 +29,8 @@
 //
 //	document.go             the access policy as operators write it, and its validation
 //	document_section.go     the access policy as a section of the configuration document
+//	document_accounts.go    users and robots as sections of the configuration document
+//	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators
 //	policy.go               the compiled access policy
 //	policy_explain.go       warnings about rules, and explanations of decisions
 //

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// Document is the access policy of a mesh, as "flotilla policy apply" reads it and "flotilla policy
-// get" prints it. It contains no secrets. The zero value allows nothing, except to administrators.
+// Document is the access policy of a mesh, as "flotilla apply" reads it and "flotilla get" prints
+// it. It contains no secrets. The zero value allows nothing, except to administrators.
 type Document struct {
 	Rules     []Rule      `json:"rules,omitempty" yaml:"rules,omitempty"`
 	Anonymous Anonymous   `json:"anonymous,omitzero" yaml:"anonymous,omitempty"`
@@ -77,7 +77,7 @@ func ParseDocument(b []byte) (Document, error) {
 		err = src.Decode(settings.FieldsOf(&d))
 	}
 	if err == nil {
-		err = d.normalize(src)
+		err = d.Normalize(src)
 	}
 	if err != nil {
 		return Document{}, err
@@ -85,9 +85,9 @@ func ParseDocument(b []byte) (Document, error) {
 	return d, nil
 }
 
-// normalize converts the actions of a document that was decoded from src to lower case, and
+// Normalize converts the actions of a document that was decoded from src to lower case, and
 // validates the document.
-func (d Document) normalize(src *settings.Source) error {
+func (d Document) Normalize(src *settings.Source) error {
 	for _, r := range d.Rules {
 		for i, action := range r.Allow {
 			r.Allow[i] = strings.ToLower(action)

@@ -41,20 +41,38 @@ func (s policySection) NewDraft() settings.Draft {
 	var d Document
 	fields := settings.FieldsOf(&d)
 	delete(fields, "upstreams") // a section of its own
-	return settings.Draft{Fields: fields, Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
-		if err := d.normalize(src); err != nil {
-			return nil, err
-		}
-		return d.diffLines(), s.stagePolicy(p, d)
-	}}
+	return settings.Draft{
+		Fields: fields,
+		Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+			if err := d.Normalize(src); err != nil {
+				return nil, err
+			}
+			return d.diffLines(), src.Locate("rules", s.stagePolicy(p, d))
+		},
+		Verify: func(p *settings.Plan, _ *settings.Source) error { return s.warnOfRules(p, d) },
+	}
+}
+
+// warnOfRules judges the rules by the accounts that the whole document leaves. Taking admin from the
+// last rule is only a warning here, because a mesh with htpasswd accounts may be managed with its
+// secret alone. A document that also has accounts is refused by verifyAccountChanges.
+func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
+	before, after, err := s.authority.loadSnapshots(p)
+	if err != nil {
+		return err
+	}
+	for _, warning := range s.authority.adviseOnRules(after, d) {
+		p.Warnf("%s", warning)
+	}
+	if s.authority.hasAdministrator(before) && !s.authority.hasAdministrator(after) {
+		p.Warnf(noAdministratorWarning)
+	}
+	return nil
 }
 
 func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 	if names := d.BeyondAccounts(); len(names) > 0 && s.meshLevel() < levelHtpasswdNames {
 		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run this release", names[0])
-	}
-	for _, warning := range s.authority.Advise(d) {
-		p.Warnf("%s", warning)
 	}
 	stored, revision, err := loadPolicy(p)
 	if err != nil || slices.Equal(stored.diffLines(), d.diffLines()) {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -106,6 +107,41 @@ func checkNewPassword(password string) error {
 		return oci.ErrUnsupported.Because("a password must be UTF-8 without control characters")
 	}
 	return nil
+}
+
+// These constants set the least strength of a robot's secret that an operator supplies. It is hashed
+// with bcrypt like a password, but is rarely changed and sits in many places, so it must be too long to
+// guess even with the hash from a backup.
+const (
+	minRobotSecretLength  = 16
+	minRobotSecretVariety = 6 // different characters; refuses placeholders such as xxxxxxxxxxxxxxxx
+)
+
+// checkRobotSecret returns ErrUnsupported unless secret is acceptable for a robot.
+func checkRobotSecret(secret string) error {
+	characters := []byte(secret)
+	slices.Sort(characters)
+	if len(secret) < minRobotSecretLength || len(secret) > maxPasswordLength || len(slices.Compact(characters)) < minRobotSecretVariety ||
+		strings.ContainsFunc(secret, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return oci.ErrUnsupported.Because("a robot's secret must have %d to %d printable ASCII characters, at least %d of them different; openssl rand -hex 24 generates one",
+			minRobotSecretLength, maxPasswordLength, minRobotSecretVariety)
+	}
+	return nil
+}
+
+// isCurrentPassword reports whether acc has this password. It is for administrators' requests, so
+// it neither queues nor hides its timing. It shares the cache of logins, which makes it cheap to
+// apply a document again.
+func (p *passwordChecker) isCurrentPassword(acc *account, name, password string) bool {
+	key := p.loginCacheKey(acc, name, password)
+	if _, ok := p.validLogins.get(key); ok {
+		return true
+	}
+	if bcrypt.CompareHashAndPassword(acc.hash, []byte(password)) != nil {
+		return false
+	}
+	p.validLogins.getOrAdd(key, struct{}{})
+	return true
 }
 
 // hashPassword returns the bcrypt hash to store.

@@ -30,6 +30,11 @@ func (a *Authority) Advise(d Document) (warnings []string) {
 	if err != nil {
 		return nil
 	}
+	return a.adviseOnRules(s, d)
+}
+
+// adviseOnRules is Advise with the accounts of s.
+func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 	reported := map[string]bool{anyAccount: true}
 	for i, r := range d.Rules {
 		for _, name := range r.Who {

@@ -56,14 +56,15 @@ func (c *Client) RevokeTokens(ctx context.Context) (admin.Done, error) {
 }
 
 // Policy returns the configuration document as YAML: the access policy and the upstreams, and
-// with allSections also the syncs and pins. Its first line is a comment with the revision.
+// with allSections also the other sections. Its first line is a comment with the revision.
 func (c *Client) Policy(ctx context.Context, allSections bool) ([]byte, error) {
 	return c.callBytes(ctx, request{method: http.MethodGet, path: policyPath, query: switchQuery("all", allSections)})
 }
 
 // ApplyPolicy applies a configuration document in YAML or JSON, and returns the changes. With dryRun
 // nothing is changed. A document that still has the revision comment from Policy fails with
-// status 412 if the configuration has changed since.
+// status 412 if it would change a section that has changed since. The node does not resolve
+// references; settings.LoadFile does.
 func (c *Client) ApplyPolicy(ctx context.Context, document []byte, dryRun bool) (admin.Applied, error) {
 	return callJSON[admin.Applied](ctx, c, request{
 		method: http.MethodPut, path: policyPath, query: switchQuery("dry-run", dryRun),

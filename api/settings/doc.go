@@ -1,5 +1,5 @@
 // Package settings reads and changes the settings that all nodes of a mesh share, such as the
-// access policy, upstreams, syncs and pins. Raft stores each setting as a small value under a key.
+// accounts, access policy, upstreams, syncs and pins. Raft stores each as a small value under a key.
 //
 //	store.go       the key-value store that Raft replicates
 //	cache.go       a parsed view of the store, refreshed when the store changes
@@ -9,6 +9,7 @@
 //	document.go    the configuration document: all sections in one plan
 //	yaml.go        the strict YAML decoder, which reports problems with their lines
 //	references.go  reading a document from a file, with the secrets that it refers to
+//	schema.go      the JSON Schema of a document, derived from its Go types
 //	diff.go        the changes between two versions of a section, as text
 //
 // A feature stores its settings in a [Table] and validates them in a [Kind]. Its routes call the

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -38,13 +39,15 @@ type Draft struct {
 	Fields map[string]any
 	// Stage validates the decoded fields, stages the changes, and returns the new Content.Lines.
 	Stage func(ctx context.Context, p *Plan, src *Source) (lines []string, err error)
+	// Verify, if set, checks the plan after all sections of the document are staged.
+	Verify func(p *Plan, src *Source) error
 }
 
 // Document reads and replaces several sections of the settings at once.
 type Document struct {
 	Store Store
 	// Sections are staged in order, so a section can depend on the ones before it. Revisions are
-	// compared by position, so add new sections at the end. A document without any field
+	// compared by position, so released sections keep their places. A document without any field
 	// replaces the first section.
 	Sections []Section
 }
@@ -104,41 +107,20 @@ type ApplyOptions struct {
 }
 
 // Apply replaces the sections that text contains, in one atomic commit, and leaves the others
-// alone. It returns the changes in the format of Diff. The error is ErrOutdated if one of these
-// sections no longer has the revision in IfMatch.
+// alone. It returns the changes in the format of Diff. The error is ErrOutdated if the document
+// would change a section that no longer has the revision in IfMatch.
 func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (changes string, result Result, err error) {
 	src, err := Parse(text)
 	if err != nil {
 		return "", result, err
 	}
-	drafts, fields := make([]Draft, len(d.Sections)), map[string]any{}
-	for i, section := range d.Sections {
-		drafts[i] = section.NewDraft()
-		maps.Copy(fields, drafts[i].Fields)
-	}
+	drafts, fields := d.newDrafts()
 	if err := src.Decode(fields); err != nil {
 		return "", result, err
 	}
-	stage := func(p *Plan) error {
-		changes = ""
-		for i, draft := range drafts {
-			if !src.hasSection(draft.Fields, i == 0) {
-				continue
-			}
-			current, err := d.Sections[i].Export(p)
-			if err != nil {
-				return err
-			}
-			if !matchesRevision(opts.IfMatch, i, current.Revision) {
-				return oci.ErrOutdated.Because("the settings have changed since you read revision %.60s, or you did not read all the sections that the document replaces", opts.IfMatch)
-			}
-			lines, err := draft.Stage(ctx, p, src)
-			if err != nil {
-				return err
-			}
-			changes += Diff(current.Lines, lines)
-		}
-		return nil
+	stage := func(p *Plan) (err error) {
+		changes, err = d.stageDrafts(ctx, p, src, drafts, opts.IfMatch)
+		return err
 	}
 	if !opts.DryRun {
 		result, err = Update(ctx, d.Store, opts.Actor, stage)
@@ -148,8 +130,57 @@ func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (ch
 		return "", result, err
 	}
 	p := NewPlan(d.Store)
+	p.actor = opts.Actor
 	err = stage(p)
 	return changes, Result{Everywhere: true, Warnings: p.warnings}, err
+}
+
+// Fields returns the top-level fields of all sections, as Source.Decode takes them.
+func (d Document) Fields() map[string]any {
+	_, fields := d.newDrafts()
+	return fields
+}
+
+func (d Document) newDrafts() (drafts []Draft, fields map[string]any) {
+	fields = map[string]any{}
+	for _, section := range d.Sections {
+		draft := section.NewDraft()
+		drafts = append(drafts, draft)
+		maps.Copy(fields, draft.Fields)
+	}
+	return drafts, fields
+}
+
+// stageDrafts stages and verifies the sections that src contains, and returns the changes.
+func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts []Draft, ifMatch string) (changes string, err error) {
+	var verifiers []func(*Plan, *Source) error
+	for i, draft := range drafts {
+		if !src.hasSection(draft.Fields, i == 0) {
+			continue
+		}
+		current, err := d.Sections[i].Export(p)
+		if err != nil {
+			return "", err
+		}
+		lines, err := draft.Stage(ctx, p, src)
+		// A section without changes overwrites nothing, so its revision does not matter.
+		if (err != nil || !slices.Equal(current.Lines, lines)) && !matchesRevision(ifMatch, i, current.Revision) {
+			return "", oci.ErrOutdated.Because("the settings have changed since you read revision %.100s, or you did not read all the sections that the document replaces; read them again with flotilla get --all, or delete the line with the revision", ifMatch)
+		}
+		if err != nil {
+			return "", err
+		}
+		changes += Diff(current.Lines, lines)
+		if draft.Verify != nil {
+			verifiers = append(verifiers, draft.Verify)
+		}
+	}
+	for _, verify := range verifiers {
+		if err := verify(p, src); err != nil {
+			return "", err
+		}
+	}
+	return changes, nil
 }
 
 // matchesRevision reports whether an entity tag has revision at the position of a section.

@@ -20,6 +20,7 @@ type Kind[T any] interface {
 	// List returns the settings without their secrets.
 	List(p *Plan) ([]T, error)
 	// Normalize validates a setting and returns it in the form in which List would return it.
+	// It keeps a secret only if that differs from the stored one.
 	Normalize(p *Plan, item T) (T, error)
 	// Describe returns the identity of a normalized setting, and one line that shows all its
 	// fields but no secret. A document leaves a setting alone if its line is unchanged.
@@ -72,8 +73,12 @@ func (s listSection[T]) Export(p *Plan) (Content, error) {
 		values = append(values, stored[id].value)
 	}
 	lines := sortedLines(stored)
-	revision := digest.FromString(strings.Join(lines, "\n") + "\n").Encoded()[:12]
-	return Content{Value: map[string][]T{s.field: values}, Lines: lines, Revision: revision}, nil
+	return Content{Value: map[string][]T{s.field: values}, Lines: lines, Revision: RevisionOf(lines)}, nil
+}
+
+// RevisionOf returns a Content.Revision that changes with the lines.
+func RevisionOf(lines []string) string {
+	return digest.FromString(strings.Join(lines, "\n") + "\n").Encoded()[:12]
 }
 
 // NewDraft implements Section.
@@ -111,7 +116,7 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 	for i, value := range values {
 		path := fmt.Sprintf("%s[%d]", s.field, i)
 		if value, err = s.kind.Normalize(p, value); err != nil {
-			return nil, src.locate(path, err)
+			return nil, src.Locate(path, err)
 		}
 		id, line := s.kind.Describe(value)
 		if earlier, ok := wanted[id]; ok {
@@ -122,14 +127,14 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 	for _, id := range slices.Sorted(maps.Keys(stored)) {
 		if _, ok := wanted[id]; !ok {
 			if err := s.kind.Delete(ctx, p, stored[id].value); err != nil {
-				return nil, err
+				return nil, src.Locate(s.field, err)
 			}
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(wanted)) {
 		if item := wanted[id]; item.line != stored[id].line {
 			if err := s.kind.Put(ctx, p, item.value); err != nil {
-				return nil, src.locate(item.path, err)
+				return nil, src.Locate(item.path, err)
 			}
 		}
 	}

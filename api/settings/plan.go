@@ -83,13 +83,9 @@ func (p *Plan) sortedChanges() []Change {
 // List returns the settings under prefix as they will be after the commit, sorted by key. A staged
 // setting has the revision of the one that it replaces, or 0 if it is new.
 func (p *Plan) List(prefix string) ([]Record, error) {
-	snapshot, ok := p.snapshots[prefix]
-	if !ok {
-		var err error
-		if snapshot, err = p.store.List(prefix); err != nil {
-			return nil, err
-		}
-		p.snapshots[prefix] = snapshot
+	snapshot, err := p.ListStored(prefix)
+	if err != nil {
+		return nil, err
 	}
 	records := slices.DeleteFunc(slices.Clone(snapshot), func(r Record) bool {
 		_, isStaged := p.staged[r.Key]
@@ -108,6 +104,18 @@ func (p *Plan) List(prefix string) ([]Record, error) {
 	return records, nil
 }
 
+// ListStored is List without the staged changes. Callers must not modify the result.
+func (p *Plan) ListStored(prefix string) (snapshot []Record, err error) {
+	snapshot, ok := p.snapshots[prefix]
+	if !ok {
+		if snapshot, err = p.store.List(prefix); err != nil {
+			return nil, err
+		}
+		p.snapshots[prefix] = snapshot
+	}
+	return snapshot, nil
+}
+
 // Stage adds changes to the plan. A second change of a key replaces the value and keeps the first
 // change's condition, which is the one that refers to the store.
 func (p *Plan) Stage(changes ...Change) {
@@ -122,9 +130,11 @@ func (p *Plan) Stage(changes ...Change) {
 // Actor returns the account that makes the change.
 func (p *Plan) Actor() string { return p.actor }
 
-// Warnf adds a warning for the operator to the result.
+// Warnf adds a warning for the operator to the result, unless the result has it already.
 func (p *Plan) Warnf(format string, args ...any) {
-	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+	if warning := fmt.Sprintf(format, args...); !slices.Contains(p.warnings, warning) {
+		p.warnings = append(p.warnings, warning)
+	}
 }
 
 // AfterCommit schedules fn to run once the plan is committed. Functions run in the order in which

@@ -82,6 +82,16 @@ func parseRoot(text string) (*yaml.Node, error) {
 	return doc.Content[0], nil
 }
 
+// TopLevelFields returns the names of the document's top-level fields, as they are written.
+func (s *Source) TopLevelFields() (names []string) {
+	if s.root.Kind == yaml.MappingNode {
+		for pair := range slices.Chunk(s.root.Content, 2) {
+			names = append(names, strings.TrimSpace(pair[0].Value))
+		}
+	}
+	return names
+}
+
 // FieldsOf returns pointers to the fields of the struct that ptr points to, by their yaml names.
 func FieldsOf(ptr any) map[string]any {
 	fields := map[string]any{}
@@ -96,6 +106,8 @@ func FieldsOf(ptr any) map[string]any {
 // point to a string, bool, int, float64 or time.Duration, or to slices and structs of those. The
 // error lists all problems.
 func (s *Source) Decode(fields map[string]any) error {
+	fields = maps.Clone(fields)
+	fields[schemaField] = new(string)
 	s.decodeMapping("", s.root, fields)
 	return s.Reject(s.problems...)
 }
@@ -120,8 +132,8 @@ func (s *Source) Format(problems []Problem) string {
 	return strings.Join(texts, "; ")
 }
 
-// locate adds a field's line and path to the message of an error, and keeps its kind.
-func (s *Source) locate(path string, err error) error {
+// Locate adds a field's line and path to the message of an error, and keeps its kind.
+func (s *Source) Locate(path string, err error) error {
 	if known, ok := errors.AsType[*oci.Error](err); ok && !errors.Is(err, oci.ErrUnavailable) {
 		return known.Because("%s", s.formatProblem(Problem{path, known.Message}))
 	}
@@ -245,7 +257,7 @@ func (s *Source) decodeMapping(path string, n *yaml.Node, fields map[string]any)
 
 // listFieldNames returns the sorted names of fields and of their references.
 func listFieldNames(fields map[string]any) []string {
-	names := slices.Collect(maps.Keys(fields))
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(fields)), func(name string) bool { return name == schemaField })
 	for _, name := range referableFields {
 		if fields[name] != nil {
 			names = append(names, name+referenceSuffix)

@@ -47,6 +47,9 @@ func ExplainYAML(text string, err error) error {
 		before, _, _ := strings.Cut(text, "*"+name)
 		return fmt.Errorf("line %d: unknown anchor; put text that begins with * in quotes", 1+strings.Count(before, "\n"))
 	}
+	if strings.HasSuffix(reason, "did not find expected alphabetic or numeric character") { // the name of an alias or anchor
+		reason = strings.Replace(reason, "did not find expected alphabetic or numeric character", `put text that begins with * or & in quotes, as in ["*"]`, 1)
+	}
 	if !strings.HasPrefix(reason, "line ") && !strings.Contains(reason, "anchor") { // the parser omits the line number for the first line
 		reason = "line 1: " + reason
 	}

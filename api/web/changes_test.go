@@ -98,7 +98,7 @@ func TestChangesNeedTheirRights(t *testing.T) {
 	nobody.get("/access").leads("/login?to=%2Faccess")
 	root.get("/").want(200, `href="/access"`, `href="/upstreams"`)
 	root.get("/upstreams").want(200, "no upstream")
-	root.get("/access").want(200, "team-a/**", "pull and list", "ann", "flotilla policy apply")
+	root.get("/access").want(200, "team-a/**", "pull and list", "ann", "flotilla apply")
 	for question, answer := range map[string]string{
 		"who=ann&what=team-a/api":   "May pull and list.",
 		"who=ann&what=team-b/x":     "May do nothing.",

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -23,14 +25,15 @@ func userCommand() *cobra.Command {
 	return accountCommands(admin.UserAccount, "Manage user accounts", `Manage user accounts. Accounts are shared by all nodes.
 
 A mesh without accounts lets anyone do everything. Once it has an account, a client
-may do only what the access policy allows (see flotilla policy apply). Administrators
+may do only what the access policy allows (see flotilla apply). Administrators
 may do everything: these are accounts added with --admin, and the first account.`, userAddCommand())
 }
 
 func robotCommand() *cobra.Command {
 	return accountCommands(admin.RobotAccount, "Manage robot accounts, for CI jobs and other programs",
 		`Manage robot accounts, for CI jobs and other programs. The registry generates a
-robot's secret and shows it once. A robot account can have an expiry date.
+robot's secret and shows it once, unless you supply one with --secret-stdin. A robot
+account can have an expiry date.
 
 The first account of a mesh always becomes an administrator. Add a user before you
 add a robot that should be limited by the access policy.`, robotAddCommand())
@@ -60,7 +63,7 @@ func userAddCommand() *cobra.Command {
 			return r.addAccount(c, in, asJSON, func(made admin.MadeAccount) {
 				fmt.Fprintf(c.OutOrStdout(), "%s was added\n", args[0])
 				if made.Account.Admin && !isAdmin {
-					fmt.Fprintln(c.OutOrStdout(), "This is the first account, so it is an administrator. From now on, other accounts and clients may do only what the access policy allows (see flotilla policy apply).")
+					fmt.Fprintln(c.OutOrStdout(), "This is the first account, so it is an administrator. From now on, other accounts and clients may do only what the access policy allows (see flotilla apply).")
 				}
 			})
 		},
@@ -77,7 +80,7 @@ var errInvalidExpiry = errors.New("--expires must be a duration such as 720h or 
 func robotAddCommand() *cobra.Command {
 	var r remote
 	var expires time.Duration
-	var isAdmin, asJSON bool
+	var isAdmin, stdin, asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a robot, and print its secret",
@@ -90,12 +93,17 @@ func robotAddCommand() *cobra.Command {
 			if expires > 0 {
 				in.Expires = time.Now().Add(expires)
 			}
-			return r.addAccount(c, in, asJSON, func(made admin.MadeAccount) {
-				fmt.Fprintln(c.OutOrStdout(), made.Secret)
-			})
+			var err error
+			if in.Password, err = readRobotSecret(c, stdin); err != nil {
+				return err
+			}
+			return explainRefusedSecret(stdin, r.addAccount(c, in, asJSON, func(made admin.MadeAccount) {
+				fmt.Fprintln(c.OutOrStdout(), cmp.Or(made.Secret, args[0]+" was added"))
+			}))
 		},
 	}
 	r.addFlags(c)
+	addSecretStdinFlag(c, &stdin)
 	addJSONFlag(c, &asJSON)
 	c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: no expiry)")
 	c.Flags().BoolVar(&isAdmin, "admin", false, "make the account an administrator, which the access policy does not restrict")
@@ -179,12 +187,13 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 		Short: "Replace a " + string(kind) + "'s " + credentialNoun(kind) + "; the old one and its tokens stop working immediately",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			in := admin.NewSecret{}
-			if kind == admin.UserAccount {
-				var err error
-				if in.Password, err = readPassword(c, stdin); err != nil {
-					return err
-				}
+			in, read := admin.NewSecret{}, readPassword
+			if kind == admin.RobotAccount {
+				in.Kind, read = kind, readRobotSecret
+			}
+			var err error
+			if in.Password, err = read(c, stdin); err != nil {
+				return err
 			}
 			expiresGiven := c.Flags().Changed("expires")
 			switch {
@@ -197,13 +206,12 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			}
 			made, err := r.client().RotateSecret(c.Context(), args[0], in)
 			if err != nil {
-				return err
+				return explainRefusedSecret(stdin && kind == admin.RobotAccount, err)
 			}
 			return reportAccount(c, asJSON, made, func(made admin.MadeAccount) {
-				if made.Secret == "" {
-					return
+				if made.Secret != "" {
+					fmt.Fprintln(c.OutOrStdout(), made.Secret)
 				}
-				fmt.Fprintln(c.OutOrStdout(), made.Secret)
 				if made.Account.Name != "" {
 					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
 				} else if expiresGiven {
@@ -217,6 +225,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	if kind == admin.UserAccount {
 		addPasswordStdinFlag(c, &stdin)
 	} else {
+		addSecretStdinFlag(c, &stdin)
 		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
 	}
 	return c
@@ -350,6 +359,31 @@ func checkAppliedEverywhere(everywhere bool) error {
 
 func addPasswordStdinFlag(c *cobra.Command, stdin *bool) {
 	c.Flags().BoolVar(stdin, "password-stdin", false, "read the password from standard input")
+}
+
+func addSecretStdinFlag(c *cobra.Command, stdin *bool) {
+	c.Flags().BoolVar(stdin, "secret-stdin", false, "read the robot's secret from standard input instead of generating one; 16 to 72 random characters")
+}
+
+// readRobotSecret returns the secret from standard input, or "" if the registry is to generate one.
+func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
+	if !stdin {
+		return "", nil
+	}
+	line, err := readPassword(c, true)
+	if line = strings.TrimSpace(line); err == nil && line == "" { // a document also drops these blanks
+		err = errors.New("the secret on standard input is empty")
+	}
+	return line, err
+}
+
+// explainRefusedSecret recognises how earlier releases answer a supplied secret: they refuse it for
+// a new robot, and take it for a user's password in a rotation.
+func explainRefusedSecret(isSupplied bool, err error) error {
+	if isSupplied && err != nil && (strings.Contains(err.Error(), "send no password") || strings.Contains(err.Error(), "there is no user") || strings.Contains(err.Error(), "only robot accounts")) {
+		return errors.New("the node runs an earlier release, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")
+	}
+	return err
 }
 
 // readPassword reads one line from standard input, or prompts twice on a terminal.

@@ -43,6 +43,7 @@
 //	login.go              login, logout, and the file of saved logins
 //	accounts.go           user and robot
 //	policy.go             policy and token
+//	document.go           apply, get and schema: the configuration document
 //
 //	upstreams.go          upstream
 //	upstreams_takeover.go upstream take-over, offline and online

@@ -42,8 +42,8 @@ func rootCommand() *cobra.Command {
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), brokenCommand(), pinCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
-		{"Configuration as a document:", []*cobra.Command{policyGetCommand("Print the access policy and other mesh-wide configuration"),
-			policyApplyCommand("Apply a document with the access policy and other mesh-wide configuration")}},
+		{"Configuration as a document:", []*cobra.Command{applyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
+			getCommand("Print the configuration as a document for flotilla apply"), schemaCommand()}},
 		{"Backup and recovery:", []*cobra.Command{backupCommand(), restoreCommand(), recoverCommand()}},
 		{"Names of earlier releases:", []*cobra.Command{revokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {

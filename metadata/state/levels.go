@@ -56,6 +56,9 @@ func Needs(cmd *wire.Command) uint32 {
 	case *wire.Command_Lost, *wire.Command_Recover:
 		return LevelHealing
 	case *wire.Command_Settings:
+		if len(op.Settings.Policies) > 0 { // an older member would apply only the changes
+			return LevelZones
+		}
 		return LevelSettings
 	case *wire.Command_Amend:
 		return LevelOptional

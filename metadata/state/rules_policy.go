@@ -10,35 +10,59 @@ import (
 // MaxReplicas is the largest number of copies of each blob.
 const MaxReplicas = 15
 
-// applyPolicy changes one mesh-wide setting: the number of copies of each blob, the survival goal,
-// the main zone, or else the retention of untagged manifests.
+// applyPolicy changes one mesh-wide setting.
 func (t *tx) applyPolicy(op *wire.Policy) (decision, error) {
-	if op.UntaggedAfter < 0 || t.cluster.ID == "" {
-		return decision{verdict: badRequest}, nil
-	}
 	r, err := loadRoster(t.batch)
 	if err != nil {
 		return decision{}, err
 	}
-	c, v := t.cluster, accepted
-	switch {
-	case op.Replicas != nil:
-		c.Replicas, v = int(*op.Replicas), checkReplicas(*op.Replicas, c)
-	case op.SurviveZone != nil:
-		if *op.SurviveZone && !c.SurviveZone {
-			v = checkSurviveZone(c, r.Members)
-		}
-		c.SurviveZone = *op.SurviveZone
-	case op.MainZone != nil:
-		c.MainZone, v = *op.MainZone, checkMainZone(*op.MainZone, r.Members)
-	default:
-		c.UntaggedAfter = time.Duration(op.UntaggedAfter)
-	}
+	c, v := changeCluster(t.cluster, r.Members, op)
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}
+	return decision{}, t.setCluster(c)
+}
+
+func (t *tx) setCluster(c Cluster) error {
 	t.cluster, t.membersChanged = c, true
-	return decision{}, t.batch.Set([]byte{keyCluster}, encodeCluster(c), nil)
+	return t.batch.Set([]byte{keyCluster}, encodeCluster(c), nil)
+}
+
+// CheckPolicies returns the error with which the current state would reject ops, or nil.
+func (s *State) CheckPolicies(ops []*wire.Policy) error {
+	r := s.roster.Load()
+	if _, v := changeCluster(r.Cluster, r.Members, ops...); v != accepted {
+		return decision{verdict: v}.toResult().Err
+	}
+	return nil
+}
+
+// changeCluster returns c after ops. Each changes the number of copies of each blob, the survival
+// goal, the main zone, or else the retention of untagged manifests.
+func changeCluster(c Cluster, members []Member, ops ...*wire.Policy) (Cluster, verdict) {
+	for _, op := range ops {
+		v := accepted
+		switch {
+		case op.UntaggedAfter < 0 || c.ID == "":
+			v = badRequest
+		case op.Replicas != nil:
+			v = checkReplicas(*op.Replicas, c)
+			c.Replicas = int(*op.Replicas)
+		case op.SurviveZone != nil:
+			if *op.SurviveZone && !c.SurviveZone {
+				v = checkSurviveZone(c, members)
+			}
+			c.SurviveZone = *op.SurviveZone
+		case op.MainZone != nil:
+			c.MainZone, v = *op.MainZone, checkMainZone(*op.MainZone, members)
+		default:
+			c.UntaggedAfter = time.Duration(op.UntaggedAfter)
+		}
+		if v != accepted {
+			return c, v
+		}
+	}
+	return c, accepted
 }
 
 func checkReplicas(n int64, c Cluster) verdict {

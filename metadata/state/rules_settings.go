@@ -16,14 +16,35 @@ const (
 	maxSettingsChangeSize = 4 << 20  // keys and values in one entry
 )
 
-// applySettings writes and deletes settings atomically, provided that each has the expected
-// revision.
+// applySettings applies the changes and the policies of op, or nothing if one of them is rejected.
 func (t *tx) applySettings(op *wire.Settings) (decision, error) {
-	if !areValidSettingChanges(op.Changes) {
+	if len(op.Policies) == 0 {
+		return t.applySettingChanges(op.Changes)
+	}
+	r, err := loadRoster(t.batch)
+	if err != nil {
+		return decision{}, err
+	}
+	c, v := changeCluster(t.cluster, r.Members, op.Policies...)
+	if v != accepted {
+		return decision{verdict: v}, nil
+	}
+	if len(op.Changes) > 0 {
+		if outcome, err := t.applySettingChanges(op.Changes); err != nil || outcome.verdict != accepted {
+			return outcome, err
+		}
+	}
+	return decision{}, t.setCluster(c)
+}
+
+// applySettingChanges writes and deletes settings atomically, provided that each has the expected
+// revision.
+func (t *tx) applySettingChanges(changes []*wire.Setting) (decision, error) {
+	if !areValidSettingChanges(changes) {
 		return decision{verdict: badSetting}, nil
 	}
 	usage := t.settingsUsage
-	for _, c := range op.Changes {
+	for _, c := range changes {
 		old, known, err := getSetting(t.batch, c.Key)
 		if err != nil {
 			return decision{}, err
@@ -41,7 +62,7 @@ func (t *tx) applySettings(op *wire.Settings) (decision, error) {
 	if usage.count > maxSettings || usage.bytes > maxSettingsTotalSize {
 		return decision{verdict: settingsFull}, nil
 	}
-	for _, c := range op.Changes {
+	for _, c := range changes {
 		if err := t.setSetting(c); err != nil {
 			return decision{}, err
 		}

@@ -1316,7 +1316,8 @@ func (x *Recover) GetKeep() []string {
 // Settings writes and removes settings: all of the changes, or none.
 type Settings struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Changes       []*Setting             `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"` // each of another key
+	Changes       []*Setting             `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`   // each of another key
+	Policies      []*Policy              `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"` // level 7; applied in order, in the same transaction
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1354,6 +1355,13 @@ func (*Settings) Descriptor() ([]byte, []int) {
 func (x *Settings) GetChanges() []*Setting {
 	if x != nil {
 		return x.Changes
+	}
+	return nil
+}
+
+func (x *Settings) GetPolicies() []*Policy {
+	if x != nil {
+		return x.Policies
 	}
 	return nil
 }
@@ -1656,9 +1664,10 @@ const file_command_proto_rawDesc = "" +
 	"_main_zone\"3\n" +
 	"\aRecover\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04keep\x18\x02 \x03(\tR\x04keep\"@\n" +
+	"\x04keep\x18\x02 \x03(\tR\x04keep\"w\n" +
 	"\bSettings\x124\n" +
-	"\achanges\x18\x01 \x03(\v2\x1a.flotilla.metadata.SettingR\achanges\"n\n" +
+	"\achanges\x18\x01 \x03(\v2\x1a.flotilla.metadata.SettingR\achanges\x125\n" +
+	"\bpolicies\x18\x02 \x03(\v2\x19.flotilla.metadata.PolicyR\bpolicies\"n\n" +
 	"\aSetting\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01\x12\x1f\n" +
@@ -1726,12 +1735,13 @@ var file_command_proto_depIdxs = []int32{
 	9,  // 15: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
 	9,  // 16: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
 	15, // 17: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	17, // 18: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	12, // 18: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	17, // 19: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }

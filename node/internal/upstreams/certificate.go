@@ -34,7 +34,7 @@ func normalizeClientCertificate(u *admin.Upstream) error {
 	case strings.HasPrefix(strings.ToLower(u.URL), "http://"):
 		return invalid("a client certificate needs a URL with https://")
 	}
-	chain, err := textfile.Certificates([]byte(u.ClientCert)) // drops a private key, which policy get would print
+	chain, err := textfile.Certificates([]byte(u.ClientCert)) // drops a private key, which flotilla get would print
 	if err != nil {
 		return invalid("the client certificate of %s %v", u.Host, err)
 	}

@@ -124,6 +124,31 @@ func TestConnectionFieldsWaitForFeatureLevel(t *testing.T) {
 	}
 }
 
+func TestRepeatedSecretsAreNoChange(t *testing.T) {
+	m := newMemoryMesh()
+	certificate, key := registrytest.ClientCertificate(time.Now().AddDate(1, 0, 0))
+	document := settings.Document{Store: memorySettings{memoryMesh: m}, Sections: []settings.Section{settings.ListSection("upstreams", m.Store)}}
+	for _, step := range []struct {
+		fields, meshSecret string
+		newSecrets         int
+	}{
+		{"username: ann, password: one", "first", 2},
+		{"username: ann, password: one", "first", 0},
+		{"username: ann, password: two", "first", 1},
+		{"username: bob, password: two", "first", 1},
+		{"username: bob, password: two, url: 'https://b.example'", "first", 2},
+		{"username: bob, password: two, url: 'https://b.example'", "after a restore", 2},
+		{"username: bob, password: two, url: 'https://b.example'", "after a restore", 0},
+	} {
+		m.secrets = []string{step.meshSecret}
+		text := fmt.Appendf(nil, "upstreams: [{host: a.example, clientCert: %q, clientKey: %q, %s}]", certificate, key, step.fields)
+		changes, _, err := document.Apply(t.Context(), text, settings.ApplyOptions{})
+		if err != nil || strings.Count(changes, "with a new") != step.newSecrets || (changes == "") != (step.newSecrets == 0) {
+			t.Errorf("%+v: %q, %v", step, changes, err)
+		}
+	}
+}
+
 func TestClientKeyIsProtectedLikePassword(t *testing.T) {
 	const host = "a.example"
 	m := newMemoryMesh()

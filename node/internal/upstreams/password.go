@@ -2,6 +2,7 @@ package upstreams
 
 import (
 	"context"
+	"crypto/subtle"
 	"fmt"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -27,6 +28,22 @@ func (s *Store) Password(u *Upstream) (string, error) {
 
 func describeUnreadable(u *Upstream) string {
 	return fmt.Sprintf("the password for %s cannot be read: add the upstream again with its password", u.Host)
+}
+
+// dropStoredSecrets returns spec without the password and the client key that old has already, and
+// that Put keeps if they are omitted. A document that repeats them then changes nothing.
+func (s *Store) dropStoredSecrets(spec admin.Upstream, old *Upstream) admin.Upstream {
+	if old == nil || old.URL != spec.URL {
+		return spec
+	}
+	isEqual := func(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
+	if password, err := s.Password(old); err == nil && old.Username == spec.Username && isEqual(password, spec.Password) {
+		spec.Password = ""
+	}
+	if key, err := s.ClientKey(old); err == nil && isEqual(key, spec.ClientKey) {
+		spec.ClientKey = ""
+	}
+	return spec
 }
 
 // sealPassword returns the encrypted password to store with spec. If spec has none, the old

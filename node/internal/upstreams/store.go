@@ -125,8 +125,13 @@ func (s *Store) List(p *settings.Plan) (specs []admin.Upstream, err error) {
 }
 
 // Normalize implements settings.Kind.
-func (s *Store) Normalize(_ *settings.Plan, u admin.Upstream) (admin.Upstream, error) {
-	return Normalize(u)
+func (s *Store) Normalize(p *settings.Plan, u admin.Upstream) (admin.Upstream, error) {
+	u, err := Normalize(u)
+	if err != nil || u.Password == "" && u.ClientKey == "" {
+		return u, err
+	}
+	set, err := s.LoadFrom(p)
+	return s.dropStoredSecrets(u, set.byFolder[FolderOf(u.Host)]), err
 }
 
 // Describe implements settings.Kind.

@@ -45,7 +45,7 @@ func Normalize(u admin.Upstream) (admin.Upstream, error) {
 	if err := normalizeClientCertificate(&u); err != nil || u.CA == "" {
 		return u, err
 	}
-	ca, err := textfile.Certificates([]byte(u.CA)) // drops a private key, which policy get would print
+	ca, err := textfile.Certificates([]byte(u.CA)) // drops a private key, which flotilla get would print
 	if err != nil {
 		return u, oci.ErrUnsupported.Because("the ca of %s %v", u.Host, err)
 	}
@@ -75,7 +75,7 @@ func validate(u admin.Upstream) error {
 	case u.Helper != "" && (u.Username != "" || u.Password != ""):
 		return invalid("give either a user or a credential helper")
 	case u.Password != "" && u.Username == "":
-		return invalid("a password without a user")
+		return invalid("a password without a user: add the username for %s", u.Host)
 	case len(u.Username) > maxPasswordSize || len(u.Password) > maxPasswordSize || len(u.CA) > maxCASize:
 		return invalid("the user, password or certificate authorities are too long")
 	case u.CacheCopies < 0 || u.CacheCopies > maxCacheCopies:

@@ -1,0 +1,27 @@
+package admin
+
+// UserEntry is an entry of the section "accounts" of the configuration document.
+type UserEntry struct {
+	Name     string `json:"name" yaml:"name"`
+	Admin    bool   `json:"admin,omitempty" yaml:"admin,omitempty"`
+	Password string `json:"password,omitempty" yaml:"password,omitempty"` // empty keeps the stored password; never exported
+}
+
+// RobotEntry is an entry of the section "robots" of the configuration document.
+type RobotEntry struct {
+	Name  string `json:"name" yaml:"name"`
+	Admin bool   `json:"admin,omitempty" yaml:"admin,omitempty"`
+	// Expires is a date, which means 00:00 UTC, or a time in RFC 3339. Empty means never. It is not a
+	// duration, because each run of the document would then change the robot.
+	Expires string `json:"expires,omitempty" yaml:"expires,omitempty"`
+	Secret  string `json:"secret,omitempty" yaml:"secret,omitempty"` // empty keeps the stored secret; never exported
+}
+
+// MeshSettings is the section "settings" of the configuration document. A setting that the document
+// omits is unchanged.
+type MeshSettings struct {
+	Copies       int    `json:"copies" yaml:"copies"`             // number of copies of each blob
+	Survive      string `json:"survive" yaml:"survive"`           // SurviveNode or SurviveZone
+	MainZone     string `json:"mainZone" yaml:"mainZone"`         // zone that holds the leader; empty for none
+	KeepUntagged string `json:"keepUntagged" yaml:"keepUntagged"` // retention of untagged manifests: a duration, or "forever"
+}

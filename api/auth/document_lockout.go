@@ -1,0 +1,70 @@
+package auth
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+const noAdministratorWarning = "no account is an administrator, so only holders of the mesh's secret can manage the mesh; to change that, set admin: true for an account"
+
+// loadSnapshots returns this package's settings before and after a plan.
+func (a *Authority) loadSnapshots(p *settings.Plan) (before, after *snapshot, err error) {
+	stored, err := p.ListStored(settingsPrefix)
+	if err != nil {
+		return nil, nil, err
+	}
+	planned, err := p.List(settingsPrefix)
+	return a.parseSettings(stored), a.parseSettings(planned), err
+}
+
+// verifyAccountChanges refuses a plan that would open the mesh to everyone, or lock out its
+// administrators. Every change of an account writes the roster, so two plans cannot each remove one
+// of the last two.
+func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
+	before, after, err := a.loadSnapshots(p)
+	switch {
+	case err != nil:
+		return err
+	case len(before.accounts) > 0 && len(after.accounts) == 0:
+		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove --yes")
+	case len(after.accounts) == 0, a.hasAdministrator(after):
+	case a.hasAdministrator(before):
+		return oci.ErrConflict.Because("the document leaves no administrator who can log in; set admin: true for an account")
+	default:
+		p.Warnf(noAdministratorWarning)
+	}
+	for _, name := range slices.Sorted(maps.Keys(before.accounts)) {
+		if after.accounts[name] != nil {
+			continue
+		}
+		if name == p.Actor() {
+			p.Warnf("the document removes %s, the account that applies it", name)
+		}
+		if slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return slices.Contains(r.Who, name) }) {
+			p.Warnf("a rule still names the removed account %s, and will apply to a new account of that name", name)
+		}
+	}
+	return nil
+}
+
+// hasAdministrator reports whether an account that can log in at this node may use the admin API, by
+// its own flag or by a rule.
+func (a *Authority) hasAdministrator(s *snapshot) bool {
+	names := slices.Collect(maps.Keys(s.accounts))
+	if a.htpasswd != nil {
+		names = slices.AppendSeq(names, maps.Keys(a.htpasswd.accounts(a.now())))
+	}
+	for _, r := range s.document.Rules { // a client certificate can have any name
+		names = append(names, r.Who...)
+	}
+	return slices.ContainsFunc(names, func(name string) bool {
+		acc, exists := a.lookupAccount(s, name)
+		if !exists {
+			return a.acceptsClientCerts && s.policy.adminActionFromRules(name) != 0
+		}
+		return acc.checkUsable(a.expiryTimeFor(acc)) == nil && (acc.isAdmin || s.policy.adminActionFromRules(name) != 0)
+	})
+}

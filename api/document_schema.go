@@ -1,0 +1,124 @@
+package api
+
+import (
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// documentFields has the top-level fields of the configuration document, for use without a mesh. A
+// test in package node compares them with the sections of a running node.
+type documentFields struct {
+	Rules     []auth.Rule        `yaml:"rules"`
+	Anonymous auth.Anonymous     `yaml:"anonymous"`
+	Immutable []auth.Immutable   `yaml:"immutable"`
+	Limits    auth.Limits        `yaml:"limits"`
+	Upstreams []admin.Upstream   `yaml:"upstreams"`
+	Syncs     []admin.Sync       `yaml:"syncs"`
+	Pins      []admin.Pin        `yaml:"pins"`
+	Accounts  []admin.UserEntry  `yaml:"accounts"`
+	Robots    []admin.RobotEntry `yaml:"robots"`
+	Settings  admin.MeshSettings `yaml:"settings"`
+}
+
+// CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
+// those of syntax, names and types, and those in the access policy and the accounts.
+func CheckDocument(text []byte) error {
+	var d documentFields
+	src, err := settings.Parse(text)
+	if err != nil {
+		return err
+	}
+	if err := src.Decode(settings.FieldsOf(&d)); err != nil {
+		return err
+	}
+	if err := (auth.Document{Rules: d.Rules, Anonymous: d.Anonymous, Immutable: d.Immutable, Limits: d.Limits}).Normalize(src); err != nil {
+		return err
+	}
+	if _, err := overlayMeshSettings(metadata.Cluster{}, d.Settings, src); err != nil {
+		return err
+	}
+	return auth.CheckAccountEntries(src, d.Accounts, d.Robots)
+}
+
+// DocumentSchema returns the JSON Schema of the configuration document.
+func DocumentSchema() ([]byte, error) {
+	return settings.Schema("flotilla configuration document", settings.FieldsOf(new(documentFields)), documentFieldDocs)
+}
+
+// documentFieldDocs holds the texts that editors show.
+var documentFieldDocs = map[string]settings.FieldDoc{
+	"accounts":          {Text: "All users of the mesh. Users that are not listed are removed."},
+	"accounts.name":     {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"accounts.admin":    {Text: "An administrator may do everything, whatever the rules say."},
+	"accounts.password": {Text: "8 to 72 bytes. If omitted, the stored password is kept."},
+
+	"robots":         {Text: "All accounts for programs. Robots that are not listed are removed."},
+	"robots.name":    {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"robots.admin":   {Text: "An administrator may do everything, whatever the rules say."},
+	"robots.expires": {Text: "A date such as 2030-01-31, or a time in RFC 3339. If omitted, the robot does not expire."},
+	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept."},
+
+	"rules":              {Text: "Part of the access policy. The first rule that matches account and repository decides."},
+	"rules.who":          {Text: `Account names; "*" is every account.`, IsRequired: true},
+	"rules.repositories": {Text: "Patterns: * matches within a path component, and ** any number of components.", IsRequired: true},
+	"rules.allow":        {Text: `Allowed actions; admin requires the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin"}},
+
+	"anonymous":      {Text: "Part of the access policy: what clients may do without an account."},
+	"anonymous.pull": {Text: "Patterns of the repositories that anyone may pull and list."},
+
+	"immutable":              {Text: "Part of the access policy: tags that can be neither moved nor deleted."},
+	"immutable.repositories": {Text: "Repository patterns.", IsRequired: true},
+	"immutable.tags":         {Text: "Tag patterns.", IsRequired: true},
+	"immutable.except":       {Text: "Patterns of tags that stay mutable."},
+
+	"limits":                 {Text: "Part of the access policy: limits that each node applies to each client."},
+	"limits.accountRequests": {Text: "Requests per second and account."},
+	"limits.addressRequests": {Text: "Anonymous requests per second and address."},
+	"limits.wrongPasswords":  {Text: "Failed logins per second and address."},
+	"limits.uploads":         {Text: "Concurrent uploads per account."},
+
+	"upstreams":             {Text: "All registries that the mesh mirrors."},
+	"upstreams.host":        {Text: `The registry's name in image references, such as docker.io; "*" serves all other names.`, IsRequired: true},
+	"upstreams.url":         {Text: "The registry's address. The default is https://HOST."},
+	"upstreams.prefix":      {Text: "The path below which the registry has the repositories, such as a Harbor project."},
+	"upstreams.username":    {Text: "The user that all nodes log in with."},
+	"upstreams.password":    {Text: "If omitted, the stored password is kept, unless username or url changes."},
+	"upstreams.helper":      {Text: "Gets the credentials from docker-credential-HELPER on each node."},
+	"upstreams.clientCert":  {Text: "Certificate chain in PEM, for mutual TLS."},
+	"upstreams.clientKey":   {Text: "Private key in PEM. If omitted, the stored key is kept, unless url changes."},
+	"upstreams.ca":          {Text: "Certificates in PEM to trust in addition to the system's."},
+	"upstreams.expectLogin": {Text: "Turns off the warning that anonymous clients cannot pull these images."},
+	"upstreams.cacheCopies": {Text: "Number of nodes that cache each layer, from 1 to 3."},
+	"upstreams.allow":       {Text: "Patterns of the repositories to mirror, without the host. The default is all."},
+	"upstreams.deny":        {Text: "Patterns of repositories that are not mirrored."},
+	"upstreams.checkAfter":  {Text: "How long a resolved tag is cached. The default is 1m."},
+	"upstreams.zones":       {Text: "Zones whose nodes may contact the registry. The default is all."},
+	"upstreams.offline":     {Text: "Never contact the registry, and let clients push to its repositories."},
+	"upstreams.takenOver":   {Text: "The mesh has replaced the registry, and owns its repositories."},
+
+	"syncs":             {Text: "All scheduled copies from upstreams."},
+	"syncs.repo":        {Text: "A repository or pattern with its host, such as docker.io/library/alpine.", IsRequired: true},
+	"syncs.tags":        {Text: "Tag patterns. The default is all tags."},
+	"syncs.excludeTags": {Text: "Patterns of tags to leave out."},
+	"syncs.semver":      {Text: `A range of versions, such as ">=1.25, <2".`},
+	"syncs.newest":      {Text: "Copy only this many of the highest versions of each repository."},
+	"syncs.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
+	"syncs.every":       {Text: "Interval between runs. The default is 6h."},
+	"syncs.hours":       {Text: "When the sync may run, in UTC, such as 22:00-06:00."},
+	"syncs.prune":       {Text: "Delete tags that the upstream no longer has."},
+
+	"pins":          {Text: "All rules that hold images in a zone."},
+	"pins.zone":     {Text: "The zone that holds the images.", IsRequired: true},
+	"pins.repo":     {Text: "A repository pattern.", IsRequired: true},
+	"pins.tag":      {Text: "A tag pattern. If omitted, the pin covers all images of the repositories."},
+	"pins.platform": {Text: "Platforms such as linux/arm64, separated by commas. The default is all."},
+	"pins.copies":   {Text: "Number of nodes in the zone that hold each blob."},
+
+	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
+	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},
+	"settings.survive":      {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
+	"settings.mainZone":     {Text: `The zone that holds the leader; "" for none.`},
+	"settings.keepUntagged": {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
+}

@@ -1,0 +1,156 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// clusterChangeKey carries a metadata.ClusterChange through a plan. The mesh's settings are fields of
+// the cluster record, so documentStore takes this key out, and it is never stored.
+const clusterChangeKey = "cluster"
+
+// keepForever is the value of keepUntagged that turns the retention off.
+const keepForever = "forever"
+
+// documentStore commits the section "settings" in the same Raft entry as the other sections.
+type documentStore struct {
+	settings.Store
+	catalog *metadata.Catalog
+}
+
+// Change implements settings.Store.
+func (s documentStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
+	i := slices.IndexFunc(changes, func(c settings.Change) bool { return c.Key == clusterChangeKey })
+	if i < 0 {
+		return s.Store.Change(ctx, actor, changes...)
+	}
+	var cc metadata.ClusterChange
+	if err := json.Unmarshal(changes[i].Value, &cc); err != nil {
+		return false, fmt.Errorf("decode the mesh's settings: %w", err)
+	}
+	return s.catalog.ChangeWithCluster(ctx, actor, cc, toCatalogChanges(slices.Concat(changes[:i], changes[i+1:]))...)
+}
+
+// meshSection is the section "settings". Unlike the others it is not replaced as a whole: a document
+// that names only the main zone must not reset the number of copies.
+type meshSection struct{ catalog *metadata.Catalog }
+
+// Export implements settings.Section.
+func (s meshSection) Export(*settings.Plan) (settings.Content, error) {
+	current := toMeshSettings(s.catalog.Cluster())
+	lines := describeMeshSettings(current)
+	return settings.Content{Value: map[string]admin.MeshSettings{"settings": current}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
+}
+
+// NewDraft implements settings.Section.
+func (s meshSection) NewDraft() settings.Draft {
+	var given admin.MeshSettings
+	return settings.Draft{
+		Fields: map[string]any{"settings": &given},
+		Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+			current := s.catalog.Cluster()
+			wanted, err := overlayMeshSettings(current, given, src)
+			if err != nil {
+				return nil, err
+			}
+			return describeMeshSettings(toMeshSettings(wanted)), s.stageCluster(p, src, current, wanted)
+		},
+	}
+}
+
+// overlayMeshSettings returns c with the settings that the document gives.
+func overlayMeshSettings(c metadata.Cluster, given admin.MeshSettings, src *settings.Source) (metadata.Cluster, error) {
+	var problems []settings.Problem
+	if src.Has("settings.copies") {
+		c.Replicas = given.Copies
+	}
+	if goal := strings.ToLower(given.Survive); goal == admin.SurviveNode || goal == admin.SurviveZone {
+		c.SurviveZone = goal == admin.SurviveZone
+	} else if src.Has("settings.survive") {
+		problems = append(problems, settings.Problem{Path: "settings.survive", Text: "must be node or zone"})
+	}
+	if src.Has("settings.mainZone") {
+		c.MainZone = given.MainZone
+	}
+	if strings.EqualFold(given.KeepUntagged, keepForever) {
+		c.UntaggedAfter = 0
+	} else if d, err := settings.ParseDuration(given.KeepUntagged); err == nil && d >= 0 {
+		c.UntaggedAfter = d
+	} else if src.Has("settings.keepUntagged") {
+		problems = append(problems, settings.Problem{Path: "settings.keepUntagged", Text: "must be forever, or a duration such as 30d"})
+	}
+	return c, src.Reject(problems...)
+}
+
+// stageCluster stages the fields in which wanted differs. It checks the change after each field that
+// it adds, so that an error names the line of that field.
+func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, current, wanted metadata.Cluster) error {
+	if wanted.SurviveZone && wanted.Replicas == 1 {
+		return src.Locate("settings", oci.ErrDenied.Because("survive: zone needs at least 2 copies of each blob"))
+	}
+	var cc metadata.ClusterChange
+	for _, field := range []struct {
+		name      string
+		isChanged bool
+		add       func()
+	}{
+		{"survive", current.SurviveZone && !wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
+		{"copies", current.Replicas != wanted.Replicas, func() { cc.Replicas = &wanted.Replicas }},
+		{"survive", !current.SurviveZone && wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
+		{"mainZone", current.MainZone != wanted.MainZone, func() { cc.MainZone = &wanted.MainZone }},
+		{"keepUntagged", current.UntaggedAfter != wanted.UntaggedAfter, func() { cc.UntaggedAfter = &wanted.UntaggedAfter }},
+	} {
+		if !field.isChanged {
+			continue
+		}
+		field.add()
+		if err := s.catalog.CheckClusterChange(cc); err != nil {
+			return src.Locate("settings."+field.name, err)
+		}
+	}
+	if cc == (metadata.ClusterChange{}) {
+		return nil
+	}
+	if keep := wanted.UntaggedAfter; keep != 0 && (current.UntaggedAfter == 0 || keep < current.UntaggedAfter) {
+		p.Warnf("images that have had no tag for %s will be deleted, also those that clients pull by digest", formatRetention(keep))
+	}
+	encoded, err := json.Marshal(cc)
+	p.Stage(settings.Change{Key: clusterChangeKey, Value: encoded})
+	return err
+}
+
+func toMeshSettings(c metadata.Cluster) admin.MeshSettings {
+	m := admin.MeshSettings{Copies: c.Replicas, Survive: admin.SurviveNode, MainZone: c.MainZone, KeepUntagged: formatRetention(c.UntaggedAfter)}
+	if c.SurviveZone {
+		m.Survive = admin.SurviveZone
+	}
+	return m
+}
+
+func formatRetention(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d == 0:
+		return keepForever
+	case d%day == 0:
+		return fmt.Sprintf("%dd", d/day)
+	}
+	return d.String()
+}
+
+func describeMeshSettings(m admin.MeshSettings) []string {
+	lines := []string{fmt.Sprint("setting: copies ", m.Copies), "setting: survive " + m.Survive, "setting: keepUntagged " + m.KeepUntagged}
+	if m.MainZone != "" {
+		lines = append(lines, "setting: mainZone "+m.MainZone)
+	}
+	return lines
+}

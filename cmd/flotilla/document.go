@@ -1,0 +1,216 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+const applyHelp = `Apply a configuration document. Its sections are accounts, robots, the access policy
+(rules, anonymous, immutable and limits together), upstreams, syncs, pins and settings.
+A section that is present replaces the current one completely; an omitted section is not
+changed. "pins: []" removes all pins, and the document "{}" clears the access policy.
+
+The document is validated first, and is then applied completely or not at all. The
+command prints the changes; a second run makes none. With --dry-run it changes nothing.
+
+Secrets can be references, {file: PATH} or {env: NAME}, which this command resolves.
+A relative path starts at the document's directory. An omitted secret is kept.
+
+The first line of a document from flotilla get holds its revision. If a section has
+changed since, a document that would change it is refused, so that no change is lost.
+
+    accounts:
+      - {name: ann, admin: true, passwordFrom: {file: ann.password}}
+    robots:
+      - {name: ci, secretFrom: {env: CI_SECRET}, expires: 2030-01-31}
+    rules:                          # the first rule that matches account and repository decides
+      - who: [ci]                   # account names; "*" is every account
+        repositories: ["team-a/**"] # * matches within a path component, ** any number of components
+        allow: [pull, push, list]   # also delete, admin
+    anonymous:
+      pull: ["public/**"]           # for anyone, without an account
+    immutable:
+      - repositories: ["release/**"]
+        tags: ["v*"]
+        except: ["*-rc*"]
+    limits:
+      accountRequests: 200          # per second and account
+      addressRequests: 100          # per second and address, for clients without an account
+      wrongPasswords: 10            # per second and address; behind a proxy, see serve --trusted-proxies
+      uploads: 64                   # concurrent blob and manifest uploads per account
+    upstreams:
+      - {host: docker.io, username: ann, passwordFrom: {file: hub.token}, allow: ["library/*"]}
+    syncs:
+      - {repo: docker.io/library/alpine, tags: ["3.*"]}
+    pins:
+      - {zone: ship, repo: "base/**"}
+    settings:                       # an omitted setting is not changed
+      copies: 3                     # also survive, mainZone, keepUntagged
+
+flotilla schema describes every field.`
+
+func applyCommand(short string) *cobra.Command {
+	var r remote
+	var file string
+	var dryRun, asJSON bool
+	c := &cobra.Command{
+		Use:   "apply -f FILE",
+		Short: short,
+		Long:  applyHelp,
+		RunE: func(c *cobra.Command, _ []string) error {
+			document, err := loadDocument(c, file)
+			if err != nil {
+				return err
+			}
+			if err := checkNodeSupports(c.Context(), r.client(), document); err != nil {
+				return err
+			}
+			done, err := r.client().ApplyPolicy(c.Context(), document, dryRun)
+			if err != nil {
+				return err
+			}
+			if err := printResult(c, asJSON, done, printApplied); err != nil {
+				return err
+			}
+			printNotes(c, "warning: ", done.Warnings)
+			if dryRun {
+				fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
+			}
+			return checkAppliedEverywhere(done.Everywhere)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
+	return c
+}
+
+func loadDocument(c *cobra.Command, file string) ([]byte, error) {
+	switch file {
+	case "":
+		return nil, usageError{errors.New("-f FILE is required; -f - reads standard input")}
+	case "-":
+		return settings.Load(c.InOrStdin(), ".")
+	}
+	return settings.LoadFile(file)
+}
+
+func printApplied(out io.Writer, done admin.Applied) error {
+	_, err := io.WriteString(out, cmp.Or(done.Changes, "nothing changes\n"))
+	return err
+}
+
+// checkNodeSupports refuses a document that a node of an earlier release would misread. Such a node
+// knows only the access policy and the upstreams, and clears the policy if a document omits it.
+func checkNodeSupports(ctx context.Context, to *client.Client, document []byte) error {
+	src, err := settings.Parse(document)
+	if err != nil {
+		return err
+	}
+	isPolicy := func(field string) bool {
+		return slices.Contains([]string{"rules", "anonymous", "immutable", "limits"}, strings.ToLower(field))
+	}
+	fields, problem := src.TopLevelFields(), ""
+	if i := slices.IndexFunc(fields, func(field string) bool { return !isPolicy(field) && !strings.EqualFold(field, "upstreams") }); i >= 0 {
+		problem = fmt.Sprintf("does not know the section %.40q", fields[i])
+	} else if len(fields) > 0 && !slices.ContainsFunc(fields, isPolicy) {
+		problem = "would clear the access policy, because the document omits it"
+	} else {
+		return nil
+	}
+	if current, err := to.Policy(ctx, true); err == nil && !hasAllSections(current) { // the request that follows reports an error
+		return fmt.Errorf("nothing was applied: the node runs an earlier release, which %s; upgrade it, or name an upgraded node with --server", problem)
+	}
+	return nil
+}
+
+// hasAllSections reports whether a node honoured the request for all sections. Such a document always
+// has the mesh's settings.
+func hasAllSections(document []byte) bool { return bytes.Contains(document, []byte("\nsettings:\n")) }
+
+// partialDocumentNote follows the revision in a document that lacks sections. Scripts for earlier
+// releases copy and restore that document, so it must not begin to replace the accounts.
+const partialDocumentNote = "# These are the access policy and the upstreams. flotilla get --all prints all sections.\n"
+
+func getCommand(short string) *cobra.Command {
+	var r remote
+	var all, asJSON bool
+	c := &cobra.Command{
+		Use:   "get",
+		Short: short,
+		Long: `Print the configuration in the format of flotilla apply: the access policy and the
+upstreams, and with --all also the syncs, pins, accounts, robots and settings.
+
+Secrets are never printed; applying the document keeps them. The first line holds the
+revision, which lets apply detect a concurrent change.
+
+--json omits that line, and without --all prints only the access policy.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			text, err := r.client().Policy(c.Context(), all)
+			switch {
+			case err != nil:
+				return err
+			case all && !hasAllSections(text):
+				return errors.New("the node runs an earlier release, which has only the access policy and the upstreams in its document; omit --all, or name an upgraded node with --server")
+			case asJSON:
+				return printDocumentAsJSON(c.OutOrStdout(), text, all)
+			case !all && c.Parent() == c.Root():
+				text = bytes.Replace(text, []byte("\n"), []byte("\n"+partialDocumentNote), 1)
+			}
+			_, err = c.OutOrStdout().Write(text)
+			return err
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&all, "all", false, "include the syncs, pins, accounts, robots and settings")
+	return c
+}
+
+func printDocumentAsJSON(out io.Writer, text []byte, allSections bool) (err error) {
+	var document any
+	if allSections {
+		err = yaml.Unmarshal(text, &document)
+	} else {
+		document, err = auth.ParseDocument(text)
+	}
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(out).Encode(document)
+}
+
+func schemaCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "schema",
+		Short: "Print the JSON Schema of the configuration document, for editors",
+		Long: `Print the JSON Schema of the configuration document. Editors use it to complete and check
+the document. Save it beside the document, and add this comment to the document:
+
+  # yaml-language-server: $schema=mesh.schema.json`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			schema, err := api.DocumentSchema()
+			if err == nil {
+				_, err = c.OutOrStdout().Write(schema)
+			}
+			return err
+		},
+	}
+}

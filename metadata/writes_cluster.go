@@ -1,0 +1,87 @@
+package metadata
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// ClusterChange changes the fields of Cluster that have the same names. A nil field is unchanged.
+type ClusterChange struct {
+	Replicas      *int
+	SurviveZone   *bool
+	MainZone      *string
+	UntaggedAfter *time.Duration
+}
+
+// toPolicies returns one operation for each field. The survival goal needs two copies, so it is
+// dropped before the number of copies changes, and raised afterwards.
+func (cc ClusterChange) toPolicies() (ops []*wire.Policy) {
+	if cc.SurviveZone != nil && !*cc.SurviveZone {
+		ops = append(ops, &wire.Policy{SurviveZone: cc.SurviveZone})
+	}
+	if cc.Replicas != nil {
+		ops = append(ops, &wire.Policy{Replicas: new(int64(*cc.Replicas))})
+	}
+	if cc.SurviveZone != nil && *cc.SurviveZone {
+		ops = append(ops, &wire.Policy{SurviveZone: cc.SurviveZone})
+	}
+	if cc.MainZone != nil {
+		ops = append(ops, &wire.Policy{MainZone: cc.MainZone})
+	}
+	if cc.UntaggedAfter != nil {
+		ops = append(ops, &wire.Policy{UntaggedAfter: int64(*cc.UntaggedAfter)})
+	}
+	return ops
+}
+
+// CheckClusterChange returns the error with which ChangeWithCluster would refuse cc, judging by the
+// local replica. The errors are those of SetReplicas, SetSurviveZone, SetMainZone and SetPolicy.
+func (c *Catalog) CheckClusterChange(cc ClusterChange) error {
+	if cc.Replicas != nil {
+		if err := checkReplicaCount(*cc.Replicas); err != nil {
+			return err
+		}
+	}
+	if cc.UntaggedAfter != nil {
+		if err := c.checkRetention(*cc.UntaggedAfter); err != nil {
+			return err
+		}
+	}
+	op := &wire.Settings{Policies: cc.toPolicies()}
+	if err := c.checkFeatureLevel(&wire.Command{Op: &wire.Command_Settings{Settings: op}}); err != nil {
+		return err
+	}
+	return c.state.CheckPolicies(op.Policies)
+}
+
+// ChangeWithCluster is Change, and applies cc in the same transaction. It returns ErrUnsupported
+// while a member below level 7 remains, because that member would ignore cc.
+func (c *Catalog) ChangeWithCluster(ctx context.Context, actor string, cc ClusterChange, changes ...Change) (everywhere bool, err error) {
+	op := &wire.Settings{Changes: toWireSettings(changes), Policies: cc.toPolicies()}
+	if err = c.CheckClusterChange(cc); err == nil && len(changes) > 0 {
+		err = state.CheckChanges(op.Changes)
+	}
+	if err != nil {
+		return false, fmt.Errorf("change settings: %w", err)
+	}
+	return c.writeAndAwaitMembers(ctx, "change settings", &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}})
+}
+
+func checkReplicaCount(n int) error {
+	if n < 1 || n > state.MaxReplicas {
+		return oci.ErrUnsupported.Because("the number of copies must be from 1 to %d", state.MaxReplicas)
+	}
+	return nil
+}
+
+func (c *Catalog) checkRetention(d time.Duration) error {
+	if least := c.cfg.Timing.LinkAge; d != 0 && d < least {
+		return oci.ErrUnsupported.Because("manifests without a tag are kept for %v at least", least)
+	}
+	return nil
+}
