@@ -1,6 +1,9 @@
 package api
 
 import (
+	"cmp"
+	"fmt"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -24,7 +27,26 @@ type documentFields struct {
 
 // CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
 // those of syntax, names and types, and those in the access policy and the accounts.
-func CheckDocument(text []byte) error {
+func CheckDocument(text []byte) error { return CheckDocumentWith(text, EntryChecks{}) }
+
+// EntryChecks validate single entries of the sections that other packages provide. Each is optional.
+type EntryChecks struct {
+	Upstream func(admin.Upstream) error
+	Sync     func(admin.Sync) error
+	Pin      func(admin.Pin) error
+}
+
+func checkEntries[T any](src *settings.Source, field string, entries []T, check func(T) error) error {
+	for i := 0; check != nil && i < len(entries); i++ {
+		if err := check(entries[i]); err != nil {
+			return src.Locate(fmt.Sprintf("%s[%d]", field, i), err)
+		}
+	}
+	return nil
+}
+
+// CheckDocumentWith is CheckDocument with further checks.
+func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	var d documentFields
 	src, err := settings.Parse(text)
 	if err != nil {
@@ -39,7 +61,12 @@ func CheckDocument(text []byte) error {
 	if _, err := overlayMeshSettings(metadata.Cluster{}, d.Settings, src); err != nil {
 		return err
 	}
-	return auth.CheckAccountEntries(src, d.Accounts, d.Robots)
+	return cmp.Or(
+		checkEntries(src, "upstreams", d.Upstreams, checks.Upstream),
+		checkEntries(src, "syncs", d.Syncs, checks.Sync),
+		checkEntries(src, "pins", d.Pins, checks.Pin),
+		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
+	)
 }
 
 // DocumentSchema returns the JSON Schema of the configuration document.

@@ -89,6 +89,9 @@ type Config struct {
 	// MinFree is the free space of the disk below which cached blobs are evicted, in the same forms.
 	// Empty or 0 means that only the reserve for metadata stays free.
 	MinFree string
+	// Apply is the path of a configuration document that the node applies when it creates a mesh, and
+	// whenever the file changes. It is optional.
+	Apply string
 	// BehindService says that clients reach the node through a Kubernetes Service, and proxies through
 	// an Ingress; see auth.Config.BehindService.
 	BehindService bool
@@ -269,7 +272,7 @@ var registryNamePattern = regexp.MustCompile(`^[a-z0-9]+(-+[a-z0-9]+)*((\.[a-z0-
 // normalizeStrings trims spaces around values, drops empty list entries, and lowercases keywords.
 func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
-		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog,
+		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog, &c.Apply,
 		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas, &c.RegistryName, &c.Recover,
 	} {
 		*text = strings.TrimSpace(*text)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -36,7 +37,7 @@ func (p PathSetting) IsReadOnly() bool {
 func (c Config) Paths() []PathSetting {
 	return slices.DeleteFunc([]PathSetting{
 		{"data", c.Data, true}, {"audit-log", c.AuditLog, true}, {"secret-file", c.SecretFile, false}, {"htpasswd", c.Htpasswd, false},
-		{"tls-cert", c.TLSCert, false}, {"tls-key", c.TLSKey, false}, {"tls-client-ca", c.TLSClientCA, false},
+		{"tls-cert", c.TLSCert, false}, {"tls-key", c.TLSKey, false}, {"tls-client-ca", c.TLSClientCA, false}, {"apply", c.Apply, false},
 	}, func(p PathSetting) bool { return p.Path == "" || p.Path == "-" })
 }
 
@@ -69,8 +70,13 @@ func (c Config) CheckFiles() error {
 	if c.AuditLog != "" && c.AuditLog != "-" {
 		check("audit-log", c.checkWritableFile(c.AuditLog))
 	}
+	if c.Apply != "" {
+		_, err := autoapply.Load(c.Apply, checkDocument)
+		check("apply", err)
+	}
 	state, err := inspectDataDir(c.Data)
 	check("data", err)
+	check("zone", checkZoneSpelling(c.Zone, readKnownZones(c.Data)))
 	check("secret-file", c.checkSecretFile(state))
 	for _, l := range c.listenFlags() {
 		check(l.flag, checkListenHost(l.addr))

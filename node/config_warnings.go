@@ -1,12 +1,16 @@
 package node
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -71,4 +75,25 @@ func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
 		spellings[strings.ToLower(zone)] = zone
 	}
 	return lines
+}
+
+// checkZoneSpelling returns an error if zone would be a new one that differs from a known one only in
+// case.
+func checkZoneSpelling(zone string, known []string) error {
+	if i := slices.IndexFunc(known, func(other string) bool { return strings.EqualFold(other, zone) }); i >= 0 && !slices.Contains(known, zone) {
+		return fmt.Errorf("%s differs only in case from the zone %s of other members, but would count as another site", zone, known[i])
+	}
+	return nil
+}
+
+// readKnownZones returns the zones of the other nodes that gossip has saved in a data directory. The
+// file is only a hint, so errors are ignored.
+func readKnownZones(dir string) (zones []string) {
+	var peers []mesh.Peer
+	b, _ := os.ReadFile(filepath.Join(dir, knownPeersFile))
+	_ = json.Unmarshal(b, &peers)
+	for _, p := range peers {
+		zones = append(zones, p.Zone)
+	}
+	return zones
 }

@@ -33,6 +33,7 @@ import (
 //   - recoveries.json: where the log ended in recoveries that continued with it
 //   - failover.json: the IDs of --recover that this node has seen
 //   - expired.json: when this node last saw an account expire
+//   - applied.json: the last version of the file of --apply
 //   - raft/: the metadata
 type dataDir struct {
 	dir  string
@@ -47,6 +48,9 @@ type dataDir struct {
 
 // catalogDir is the subdirectory of the data directory that holds the metadata.
 const catalogDir = "raft"
+
+// knownPeersFile is the file of the data directory in which gossip remembers the other nodes.
+const knownPeersFile = "peers.json"
 
 // nodeState is the content of node.json.
 type nodeState struct {

@@ -5,6 +5,7 @@
 //
 //	node.go                   Start, Wait and Stop; the order of startup and shutdown
 //	wiring.go                 constructs the components and connects them
+//	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
 //	wiring_mirror.go          connects package mirror

@@ -74,6 +74,7 @@ var (
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/reach", "node/internal/tolerance",
 			"node/internal/rejoin", "node/internal/failover",
+			"api/settings", "node/internal/autoapply",
 		},
 		"node/backoff":            {},
 		"node/disk":               {"api/oci", "node/durable"},
@@ -89,6 +90,7 @@ var (
 		"node/internal/reach":     {"api/admin"},
 		"node/internal/tolerance": {"api/admin", "mesh/ring"},
 		"node/internal/upstreams": {"api/admin", "api/oci", "api/settings", "api/textfile", "metadata"},
+		"node/internal/autoapply": {"api/oci", "api/settings", "node/durable"},
 		"node/loglimit":           {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",

@@ -73,6 +73,9 @@ func (n *Node) createMesh(ctx context.Context) error {
 	if err := n.catalog.Found(ctx, c, n.selfMember()); err != nil {
 		return fmt.Errorf("create a mesh: %w", err)
 	}
+	if err := n.applier.ApplyToNewMesh(ctx); err != nil {
+		return classifyApplyError(err)
+	}
 	n.log.Info("created a new mesh", "mesh", c.ID, "zone", n.cfg.Zone, "secret", n.cfg.SecretFile)
 	return n.recordMeshMembership(ctx, c, false)
 }

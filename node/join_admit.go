@@ -85,6 +85,9 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 	if n.catalog.Cluster().ID == "" { // also true while this node creates a mesh whose first entry is not applied yet
 		return joinResponse{}, oci.ErrUnavailable.Because("%s is not part of a mesh yet", n.cfg.Name)
 	}
+	if err := n.applier.CheckOpen(); err != nil { // the new member might have no file, and would be open
+		return joinResponse{}, err
+	}
 	var req joinRequest
 	body := http.MaxBytesReader(nil, r.Body, maxJoinBody)
 	if b, err := io.ReadAll(body); err != nil || json.Unmarshal(b, &req) != nil {

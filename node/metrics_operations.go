@@ -9,7 +9,7 @@ import (
 )
 
 // operationsCollector exports the metrics about elections, the survival goal, backups,
-// the audit log and refused logins at scrape time.
+// --apply, the audit log and refused logins at scrape time.
 type operationsCollector struct{ n *Node }
 
 // Describe implements prometheus.Collector. It describes nothing, because some metrics appear later
@@ -32,6 +32,10 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if pins, isKnown := w.n.prefetch.IncompletePins(context.Background()); isKnown {
 		emit(prometheus.GaugeValue, "pins_incomplete", "Pins that match no image, lack images of their upstream, or have too few nodes in their zone. Every node knows all of them. Blobs that are on their way to a zone are in flotilla_blobs_unkept.", float64(len(pins)))
+	}
+	if status := w.n.applier.Status(); w.n.applier != nil {
+		emit(prometheus.GaugeValue, "apply_failing", "1 while this node cannot read or fully apply the file of --apply.", boolToFloat(status.Failure != ""))
+		emit(prometheus.GaugeValue, "apply_differs", "1 while the mesh's configuration differs from this node's file of --apply, because of a command or a later file on another node.", boolToFloat(status.Difference != ""))
 	}
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -49,6 +50,7 @@ type Node struct {
 	trust    *trust.Trust
 
 	// Components, in the order in which startComponents opens them. Each is nil until then.
+	applier  *autoapply.Applier // stays nil without Config.Apply
 	disk     *disk.Store
 	members  *mesh.Members
 	prefetch *prefetch.Service
@@ -180,6 +182,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if n.applier, err = n.openApplier(); err != nil {
+		return err
+	}
 	if err := n.openTrust(); err != nil {
 		return err
 	}
@@ -219,11 +224,14 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.serveMetrics()
+	joined := make(chan struct{})
+	n.running.Go(func() { n.applier.Run(lifetime, joined) })
 	n.running.Go(func() {
 		if err := n.createOrJoinMesh(lifetime); err != nil && lifetime.Err() == nil {
 			n.fail(n.cfg.explainLevelRefusal(err))
 			return
 		}
+		close(joined)
 		n.warnOfInsecureAccess(lifetime)
 		if lifetime.Err() == nil {
 			n.warnOfIgnoredFlags()
@@ -458,6 +466,9 @@ func (n *Node) Ready() error {
 		return err
 	}
 	if err := n.catalog.Ready(); err != nil {
+		return err
+	}
+	if err := n.applier.CheckOpen(); err != nil {
 		return err
 	}
 	if len(n.members.Ring().Nodes()) == 0 { // onMembersChanged fills the ring shortly after the entry is applied

@@ -2,10 +2,14 @@ package node
 
 import "context"
 
-// Reload reopens the audit log after log rotation. The TLS certificate and the htpasswd file need no
-// Reload: requests check them for changes, at most once a second.
-func (n *Node) Reload() {
+// Reload reopens the audit log after log rotation, and applies the file of Config.Apply. The TLS
+// certificate and the htpasswd file need no Reload: requests check them for changes, at most once a
+// second.
+func (n *Node) Reload() { n.reloadFiles(context.Background()) }
+
+func (n *Node) reloadFiles(ctx context.Context) {
 	n.audit.reopenAndLog()
+	n.applier.Reload(ctx)
 }
 
 // reloadOnSignal calls Reload for each signal on Config.Reload until ctx ends.
@@ -20,7 +24,7 @@ func (n *Node) reloadOnSignal(ctx context.Context) {
 			return
 		case <-n.cfg.Reload:
 			report(false)
-			n.Reload()
+			n.reloadFiles(ctx)
 			report(true)
 		}
 	}

@@ -33,6 +33,7 @@ func (n *Node) healthChecks() []healthCheck {
 		}},
 		{"no other member answers", "other members answer again", n.isolationProblem},
 		{"the metadata cannot be written", "the problem of the metadata has ended", n.metadataDiskProblem},
+		{"the configuration file is not applied", "the configuration file is in order again", func() string { return n.applier.Status().Failure }},
 		{"an upstream refuses the mesh's account", "the upstreams accept the mesh's accounts again", func() string { return n.mirror.AccountProblem() }},
 	}
 }

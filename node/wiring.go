@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
@@ -145,7 +146,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 		Advertise: host,
 		Keys:      n.trust.GossipKeys(),
 		Seeds:     n.cfg.Join,
-		StatePath: n.dataDir.path("peers.json"),
+		StatePath: n.dataDir.path(knownPeersFile),
 		Timing:    timing,
 		Log:       n.log,
 	})
@@ -276,6 +277,11 @@ func (n *Node) servePeers() {
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
+// featureSections returns the sections of the configuration document that package api does not have.
+func (n *Node) featureSections() []settings.Section {
+	return append(n.mirror.Sections(), n.prefetch.Section())
+}
+
 func (n *Node) servePublic() (err error) {
 	if n.auth, err = n.openAuth(); err != nil {
 		return err
@@ -302,7 +308,7 @@ func (n *Node) servePublic() (err error) {
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImages(),
 			Switch:    n.mirror,
-			Sections:  append(n.mirror.Sections(), n.prefetch.Section()),
+			Sections:  n.featureSections(),
 		},
 		Auth:       n.auth,
 		Mirror:     n.mirror,
@@ -325,7 +331,7 @@ func (n *Node) servePublic() (err error) {
 		return fmt.Errorf("public port: %w", err)
 	}
 	clients := newConnLimiter(int(min(maxClients, maxOpenFiles()/filesPerClient)))
-	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(h)), n.log)
+	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
 	n.publicServer.ConnState = clients.trackConnState
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {

@@ -73,6 +73,13 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 		{"--data f/data", "f", "", "not a directory"},
 		{"--data .", "node.json", "{", "node.json is damaged"},
 		{"--secret-file none/secret", "", "", "none"},
+		{"--apply none.yaml", "", "", "none.yaml"},
+		{"--apply f", "f", "", "--apply"},
+		{"--apply f", "f", "pins: []\nrobotz: []", "line 2"},
+		{"--apply f", "f", "robots:\n- {name: ci, secretFrom: {file: none}}", "line 2"},
+		{"--apply f", "f", "upstreams:\n- {host: a.example, url: 'ftp://a'}", "line 2"},
+		{"--apply f", "f", "syncs:\n- {repo: a.example/app, hours: night}", "line 2"},
+		{"--apply f", "f", "pins:\n- {zone: 'a b', repo: app}", "line 2"},
 		{"--expect a --name a", "", "", "copy mesh.secret"},
 		{"--metrics-listen 192.0.2.1:5003", "", "", "--metrics-listen"}, // an address for documentation, which no machine has
 	} {

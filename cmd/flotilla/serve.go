@@ -32,7 +32,8 @@ FLOTILLA_PEER_LISTEN, or in a YAML file named by --config, as "peer-listen: :500
 The command line takes precedence, then the environment. To check all settings,
 run flotilla config validate.
 
-On SIGHUP the node reopens its audit log, for log rotation.`,
+On SIGHUP the node reopens its audit log, for log rotation, and applies the file of
+--apply again.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
 			mistakes, err := completeConfig(c.Flags(), &cfg, logs, os.Stderr)
 			if err != nil {
@@ -102,6 +103,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.String("config", "", "YAML file with settings; its keys are the names of these flags")
 	f.StringVar(&cfg.Name, "name", "", "node name (default: the host name)")
 	f.Var(&dataFlag{dir: &cfg.Data}, "data", "data directory")
+	f.StringVar(&cfg.Apply, "apply", "", "configuration document (accounts, policy, upstreams) to apply before a new mesh takes clients, and whenever the file or its secrets change")
 	f.StringVar(&cfg.Listen, "listen", cfg.Listen, "address of the public port, for clients and commands")
 	f.StringVar(&cfg.MetricsListen, "metrics-listen", "", "address of a separate plain HTTP port for /metrics; the public port then does not serve them")
 	f.StringVar(&cfg.TLSCert, "tls-cert", "", "TLS certificate of the public port, a PEM file; reloaded when it changes")

@@ -50,6 +50,16 @@ func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (admin.Sync
 	return admin.SyncChange(result), err
 }
 
+// CheckSync returns the mistakes in a sync that show without the mesh's upstreams.
+func CheckSync(s admin.Sync) error {
+	host, rest, hasFolder := strings.Cut(s.Repo, "/")
+	if hasFolder {
+		s.Repo = upstreams.FolderOf(host) + "/" + rest
+	}
+	_, err := compileSync(s)
+	return err
+}
+
 // syncKind validates and stages syncs. It implements settings.Kind.
 type syncKind struct{ m *Mirror }
 

@@ -234,6 +234,13 @@ groups:
         annotations:
           summary: The mesh refused {{ $value | humanize }} logins in 15 minutes.
           description: The audit log (--audit-log) shows the accounts and the addresses.
+      - alert: FlotillaConfigurationNotApplied
+        expr: flotilla_apply_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot apply its configuration file.'
+          description: flotilla status shows the line and the reason.
       - alert: FlotillaAuditLogFails
         expr: flotilla_audit_log_failing == 1
         for: 5m

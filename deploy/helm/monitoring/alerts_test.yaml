@@ -375,6 +375,7 @@ tests:
       - {series: 'flotilla_tls_certificate_expiry_timestamp_seconds{job="m", instance="a"}', values: '1000000x240'}
       - {series: 'flotilla_backup_last_timestamp_seconds{job="m", instance="a"}', values: '-800000x240'}
       - {series: 'flotilla_audit_log_failing{job="m", instance="a"}', values: '1x240'}
+      - {series: 'flotilla_apply_failing{job="m", instance="a"}', values: '1x240'}
       - {series: 'flotilla_auth_refused_total{job="m", instance="a", reason="password"}', values: '0+20x240'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -383,6 +384,7 @@ tests:
           - {labels: '{alertname="FlotillaAuditLogFails"}', value: 1}
           - {labels: '{alertname="FlotillaBackupOld"}', value: 1}
           - {labels: '{alertname="FlotillaCertificateExpires"}', value: 1}
+          - {labels: '{alertname="FlotillaConfigurationNotApplied"}', value: 1}
           - {labels: '{alertname="FlotillaLoginsRefused"}', value: 1}
   - name: the text of an alert
     interval: 1m

@@ -106,6 +106,21 @@ func (s *Service) RemovePin(ctx context.Context, actor string, p admin.Pin) (adm
 // Section returns the pins as a section of the configuration document. It must follow the upstreams.
 func (s *Service) Section() settings.Section { return settings.ListSection("pins", pinKind{s}) }
 
+// CheckPin returns the mistakes in a pin that show without the mesh's upstreams.
+func CheckPin(p admin.Pin, isValidZone func(string) bool) error {
+	if host, rest, hasFolder := strings.Cut(p.Repo, "/"); hasFolder { // an upstream's host may have a port
+		p.Repo = strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
+	}
+	return cmp.Or(checkPinZone(p, isValidZone), p.Check())
+}
+
+func checkPinZone(p admin.Pin, isValidZone func(string) bool) error {
+	if isValidZone(p.Zone) {
+		return nil
+	}
+	return oci.ErrUnsupported.Because("%.80q is not a valid zone: use letters, digits, dots, dashes and underscores, at most 63", p.Zone)
+}
+
 // pinKind validates and stages pins. It implements settings.Kind.
 type pinKind struct{ s *Service }
 
@@ -124,8 +139,8 @@ func (k pinKind) List(plan *settings.Plan) (pins []admin.Pin, err error) {
 // Normalize implements settings.Kind. It gives mirrored repositories their names in the mesh, as
 // for a sync: docker.io/alpine becomes docker.io/library/alpine.
 func (k pinKind) Normalize(plan *settings.Plan, p admin.Pin) (admin.Pin, error) {
-	if !k.s.cfg.IsValidZone(p.Zone) {
-		return p, oci.ErrUnsupported.Because("%.80q is not a valid zone: use letters, digits, dots, dashes and underscores, at most 63", p.Zone)
+	if err := checkPinZone(p, k.s.cfg.IsValidZone); err != nil {
+		return p, err
 	}
 	resolve, err := k.s.cfg.Mirror.PatternResolver(plan)
 	if err != nil {

@@ -1,0 +1,124 @@
+package node
+
+import (
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// mountVersion replaces the files in dir at once, by swapping a symbolic link as a kubelet does. It
+// returns the path of the document.
+func mountVersion(t *testing.T, dir, document, secret string) string {
+	t.Helper()
+	version, err := os.MkdirTemp(dir, "version")
+	if err == nil {
+		err = errors.Join(
+			os.WriteFile(filepath.Join(version, "mesh.yaml"), []byte(document), 0o600),
+			os.WriteFile(filepath.Join(version, "secret"), []byte(secret), 0o600),
+			os.Symlink(version, filepath.Join(dir, "next")),
+			os.Rename(filepath.Join(dir, "next"), filepath.Join(dir, "data")),
+		)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return filepath.Join(dir, "data", "mesh.yaml")
+}
+
+const (
+	robotDocument = "robots:\n  - {name: ci, admin: true, secretFrom: {file: secret}}\n"
+	firstSecret   = "first-0123456789abcdef"
+	secondSecret  = "second-0123456789abcdef"
+)
+
+func (c *cluster) awaitLogin(i int, secret string) {
+	c.t.Helper()
+	c.await("the robot's login", func() error {
+		a, err := c.try(i, "GET", "/v2/", nil, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("ci:"+secret)))
+		if err == nil && a.status != http.StatusOK {
+			err = fmt.Errorf("status %d", a.status)
+		}
+		return err
+	})
+}
+
+func (c *cluster) awaitWarning(i int, part string) {
+	c.t.Helper()
+	c.await("the warning "+part, func() error {
+		notes := c.nodes[i].Status(c.t.Context()).Notes
+		if !slices.ContainsFunc(notes, func(line string) bool { return strings.Contains(line, part) }) {
+			return fmt.Errorf("warnings %q", notes)
+		}
+		return nil
+	})
+}
+
+// TestApplyFile follows one mesh from its creation through a change of a secret, a bad file, and a
+// restart without a leader.
+func TestApplyFile(t *testing.T) {
+	dir := t.TempDir()
+	const document = robotDocument + "settings: {survive: zone}\n"
+	path := mountVersion(t, dir, document, firstSecret)
+	c := newCluster(t, 0)
+	cfg := c.config(0)
+	cfg.Apply = path
+
+	mountVersion(t, dir, robotDocument+"syncs:\n  - {repo: none.example/app}\n", firstSecret)
+	if err := Run(t.Context(), cfg); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "line 4") {
+		t.Fatalf("a new mesh with a document that it refuses: %v", err)
+	}
+
+	mountVersion(t, dir, document, firstSecret)
+	n, err := Start(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.Stop)
+	c.await("the first client", func() error {
+		resp, err := http.Get("http://" + n.Addr() + "/v2/")
+		if err != nil {
+			return err
+		}
+		if resp.Body.Close(); resp.StatusCode == http.StatusOK {
+			t.Fatal("the mesh was open")
+		}
+		return n.Ready()
+	})
+	c.nodes, c.cfgs = append(c.nodes, n), append(c.cfgs, cfg)
+	c.awaitLogin(0, firstSecret)
+	c.awaitWarning(0, `without its section "settings"`)
+
+	c.add(func(cfg *Config) { cfg.Zone = "b" }) // without a file
+	c.do(1, 401, "GET", "/v2/", nil)
+	c.await("the survival goal", func() error {
+		if !n.catalog.Cluster().SurviveZone {
+			return errors.New(n.applier.Status().Failure)
+		}
+		return nil
+	})
+
+	mountVersion(t, dir, document, secondSecret)
+	c.awaitLogin(1, secondSecret)
+
+	mountVersion(t, dir, robotDocument+"pinz: []\n", firstSecret)
+	c.awaitWarning(1, "line 3")
+	if metrics := c.do(0, 200, "GET", "/metrics", nil); !strings.Contains(string(metrics.body), "flotilla_apply_failing 1") {
+		t.Error("no metric shows the bad file")
+	}
+
+	// The second node gets the bad file too, and restarts while the only voter is down.
+	c.nodes[1].Stop()
+	n.Stop()
+	if cfg.Zone, cfg.Apply = "B", ""; !strings.Contains(fmt.Sprint(cfg.CheckFiles()), "only in case from the zone b") {
+		t.Errorf("a misspelt zone: %v", cfg.CheckFiles())
+	}
+	c.cfgs[1].Apply, c.cfgs[1].aloneTimeout = path, 1
+	c.restart(1)
+	c.awaitLogin(1, secondSecret)
+}

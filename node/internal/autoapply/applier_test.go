@@ -1,0 +1,231 @@
+package autoapply
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// mesh is a store with one setting, "value". It has no Raft, so that a test decides the order in which
+// nodes see their files; TestApplyFile in package node uses a real mesh.
+type mesh struct {
+	records  map[string]settings.Record
+	version  uint64
+	values   string // every value that was committed, in order
+	secrets  string // one letter for each secret of the mesh, the primary first
+	refusal  error  // returned for every document
+	noLeader bool
+	onChange func() // runs once, before the next commit
+}
+
+func (m *mesh) Version() uint64 { return m.version }
+
+func (m *mesh) Sync(context.Context) error {
+	if m.noLeader {
+		return oci.ErrUnavailable
+	}
+	return nil
+}
+
+func (m *mesh) List(prefix string) (records []settings.Record, err error) {
+	for key, r := range m.records {
+		if strings.HasPrefix(key, prefix) {
+			records = append(records, r)
+		}
+	}
+	return records, nil
+}
+
+func (m *mesh) Change(_ context.Context, _ string, changes ...settings.Change) (bool, error) {
+	if interleave := m.onChange; interleave != nil {
+		m.onChange = nil
+		interleave()
+	}
+	if slices.ContainsFunc(changes, func(c settings.Change) bool { return c.If != nil && *c.If != m.records[c.Key].Revision }) {
+		return false, oci.ErrConflict
+	}
+	m.version++
+	for _, c := range changes {
+		m.records[c.Key] = settings.Record{Key: c.Key, Value: c.Value, Revision: m.version}
+		if c.Key == "value" {
+			m.values += string(c.Value)
+		}
+	}
+	return true, nil
+}
+
+func (m *mesh) Export(*settings.Plan) (settings.Content, error) {
+	value := string(m.records["value"].Value)
+	return settings.Content{Lines: []string{value}, Revision: value}, nil
+}
+
+func (m *mesh) NewDraft() settings.Draft {
+	var value string
+	return settings.Draft{Fields: map[string]any{"value": &value}, Stage: func(_ context.Context, p *settings.Plan, _ *settings.Source) ([]string, error) {
+		if value != string(m.records["value"].Value) {
+			p.Stage(settings.Change{Key: "value", Value: []byte(value)})
+		}
+		return []string{value}, m.refusal
+	}}
+}
+
+func (m *mesh) start(t *testing.T, dir string, isNew bool) *Applier {
+	a, err := New(Config{
+		Path: filepath.Join(dir, "mesh.yaml"), StatePath: filepath.Join(dir, "applied.json"), IsNewNode: isNew,
+		Document: func() settings.Document { return settings.Document{Store: m, Sections: []settings.Section{m}} },
+		Check:    func([]byte) error { return nil },
+		Seal:     func(_, text string) ([]byte, error) { return []byte(m.secrets[:1] + text), nil },
+		Unseal: func(_ string, sealed []byte) (string, bool, error) {
+			if i := strings.IndexByte(m.secrets, sealed[0]); i >= 0 {
+				return string(sealed[1:]), i == 0, nil
+			}
+			return "", false, errors.New("another secret")
+		},
+		OnApplied: func(string) {}, Log: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+func newMesh() *mesh { return &mesh{records: map[string]settings.Record{}, secrets: "x"} }
+
+func saveValue(t *testing.T, dir, value string) {
+	if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte("value: "+value+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func settle(t *testing.T, nodes ...*Applier) {
+	for range 3 {
+		for _, a := range nodes {
+			if a != nil {
+				a.nextAttempt = time.Time{}
+				a.poll(t.Context(), false)
+			}
+		}
+	}
+}
+
+// TestOrderOfVersions plays steps on the nodes 0, 1 and 2. After each step, all of them poll.
+//
+//	0=A   the file of node 0 becomes A; the node starts if it is not running
+//	0-    the node stops      0+  it starts      0!  it reloads
+//	*=M   a command sets M    s=yx  the mesh's secrets change    r  a backup without a history is restored
+func TestOrderOfVersions(t *testing.T) {
+	for _, row := range []struct{ name, steps, values, warnings string }{
+		{"a rolling change", "0=A 1=A 0=B 1=B", "AB", ""},
+		{"a kubelet is two versions late", "0=A 1=A 0=B 0=C 1=B", "ABC", "1 ignored"},
+		{"a rollback", "0=A 1=A 0=B 1=B 1=A 0=A", "ABA", ""},
+		{"a version arrives after its rollback", "0=A 1=A 0=B 0=A 1=B 1=A", "ABA", ""},
+		{"a rollback while the node is down", "0=A 0=B 0- 0=A", "ABA", ""},
+		{"a rollback by way of a bad file", "0=A 0=B 0=[ 0=A", "ABA", ""},
+		{"a bad file", "0=A 0=[ 0- 0+", "A", "0 not applied"},
+		{"an outdated node restarts and reloads", "0=A 1=A 0=B 0- 1- 1+ 1!", "AB", "1 ignored"},
+		{"a new node has an old file", "0=A 0=B 2=A", "AB", "2 ignored"},
+		{"an outdated node gets a new version", "0=A 1=A 0=B 1=C", "ABC", "0 ignored"},
+		{"a command survives restarts and new nodes", "0=A *=M 0- 0+ 1=A 1-", "AM", "0 commands"},
+		{"a reload undoes a command", "0=A 1=A *=M 1!", "AMA", ""},
+		{"a change undoes a command", "0=A *=M 0=B", "AMB", ""},
+		{"the mesh's secret changes", "0=A *=M 0- s=yx 0+ 0- s=y 0+", "AM", "0 commands"},
+		{"a restore", "0=A *=M r", "AMA", ""},
+		{"a restore from another mesh", "0=A *=M 0- s=y 0+", "AMA", ""},
+	} {
+		m, dirs, nodes := newMesh(), []string{t.TempDir(), t.TempDir(), t.TempDir()}, make([]*Applier, 3)
+		for step := range strings.FieldsSeq(row.steps) {
+			switch i := int(step[0] - '0'); {
+			case step == "r":
+				delete(m.records, historyTable().Prefix+historyID)
+			case step[0] == 's':
+				m.secrets = step[2:]
+			case step[0] == '*':
+				_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte(step[2:])})
+			case step[1] == '-':
+				nodes[i] = nil
+			case step[1] == '!':
+				nodes[i].Reload(t.Context())
+			default:
+				if step[1] == '=' {
+					saveValue(t, dirs[i], step[2:])
+				}
+				if nodes[i] == nil {
+					nodes[i] = m.start(t, dirs[i], false)
+				}
+			}
+			settle(t, nodes...)
+		}
+		warnings := ""
+		for i, a := range nodes {
+			for _, kind := range []string{"ignored", "commands", "not applied"} {
+				if s := a.Status(); strings.Contains(s.Failure+s.Difference, kind+" ") || strings.Contains(s.Failure+s.Difference, kind+",") {
+					warnings += fmt.Sprint(i, " ", kind)
+				}
+			}
+		}
+		if m.values != row.values || warnings != row.warnings {
+			t.Errorf("%s: the mesh had %s, with warnings %q; want %s and %q", row.name, m.values, warnings, row.values, row.warnings)
+		}
+	}
+}
+
+// TestOvertaken: a node that has decided on a version does not commit it after a later one.
+func TestOvertaken(t *testing.T) {
+	m, slow, fast := newMesh(), t.TempDir(), t.TempDir()
+	saveValue(t, slow, "A")
+	m.onChange = func() {
+		saveValue(t, fast, "A")
+		a := m.start(t, fast, false)
+		settle(t, a)
+		saveValue(t, fast, "B")
+		settle(t, a)
+	}
+	if settle(t, m.start(t, slow, false)); m.values != "AB" {
+		t.Errorf("the mesh had %s", m.values)
+	}
+}
+
+func TestFileThatIsBeingWritten(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	a := m.start(t, dir, false)
+	for _, value := range []string{"A", "AB", "ABC", "ABC"} {
+		saveValue(t, dir, value)
+		a.poll(t.Context(), false)
+	}
+	if m.values != "ABC" {
+		t.Errorf("the mesh had %s", m.values)
+	}
+}
+
+// TestJoinDuringUpgrade: a new node waits for the mesh's answer, but not until old members can take
+// the document. An outage is no reason to warn of a file that is applied.
+func TestJoinDuringUpgrade(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "A")
+	m.noLeader, m.refusal = true, oci.ErrUnsupported.Because("a member is too old")
+	a := m.start(t, dir, true)
+	if settle(t, a); a.CheckOpen() == nil {
+		t.Error("open before the mesh has answered")
+	}
+	m.noLeader = false
+	if settle(t, a); a.CheckOpen() != nil || !strings.Contains(a.Status().Failure, "too old") {
+		t.Errorf("after the refusal: %v, %+v", a.CheckOpen(), a.Status())
+	}
+	m.refusal = nil
+	settle(t, a)
+	m.noLeader = true
+	a = m.start(t, dir, false)
+	if settle(t, a); m.values != "A" || a.Status() != (Status{}) {
+		t.Errorf("the mesh had %s: %+v", m.values, a.Status())
+	}
+}

@@ -1,0 +1,122 @@
+package autoapply
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+const (
+	maxVersions = 1000 // the history forgets older ones
+	historyID   = "history"
+	keyPurpose  = "versions of the applied file"
+)
+
+func historyTable() settings.Table[history] {
+	return settings.Table[history]{Prefix: "apply/", Noun: "histories of applied files", Max: 1}
+}
+
+// history is the mesh's record of the files that were applied.
+type history struct {
+	// SealedKey is the key of the versions' hashes, encrypted with the mesh's secret. Without a key,
+	// a backup would let anybody test guesses of the passwords in a file.
+	SealedKey []byte `json:"sealedKey"`
+	// Versions are the hashes of the applied documents, the current one last.
+	Versions []string `json:"versions"`
+	// Sequence increases whenever another version becomes the current one.
+	Sequence uint64 `json:"sequence"`
+	// IsPartial says that the current version was applied without deferredField.
+	IsPartial bool `json:"partial,omitempty"`
+
+	revision       uint64 // of the stored row; 0 if there is none
+	key            string
+	needsResealing bool // SealedKey was encrypted with the mesh's second secret
+}
+
+// loadHistory returns the stored history. It returns an empty one with a new key if there is none, or
+// if it was restored from a mesh with another secret.
+func (a *Applier) loadHistory(from settings.Reader) (h history, err error) {
+	rows, err := historyTable().Rows(from)
+	if err != nil {
+		return h, err
+	}
+	if len(rows) > 0 {
+		h, h.revision = rows[0].Value, rows[0].Revision
+		if key, isCurrent, err := a.cfg.Unseal(keyPurpose, h.SealedKey); err == nil {
+			h.key, h.needsResealing = key, !isCurrent
+			return h, nil
+		}
+	}
+	h = history{revision: h.revision, key: rand.Text()}
+	h.SealedKey, err = a.cfg.Seal(keyPurpose, h.key)
+	return h, err
+}
+
+// versionOf returns the hash that identifies a document with its secrets.
+func (h history) versionOf(document []byte) string {
+	mac := hmac.New(sha256.New, []byte(h.key))
+	mac.Write(document)
+	return hex.EncodeToString(mac.Sum(nil)[:8])
+}
+
+func (h history) isCurrent(version string) bool {
+	return len(h.Versions) > 0 && h.Versions[len(h.Versions)-1] == version
+}
+
+// withCurrent returns the history after version has been applied.
+func (h history) withCurrent(version string, isPartial bool) history {
+	if h.IsPartial = isPartial; !h.isCurrent(version) {
+		others := slices.DeleteFunc(slices.Clone(h.Versions), func(v string) bool { return v == version })
+		h.Versions = append(others[max(0, len(others)+1-maxVersions):], version)
+		h.Sequence++
+	}
+	return h
+}
+
+// shouldApply decides about the version in a node's file. last is the node's previous version.
+//
+// A version that the mesh had before is either a rollback, or a file that is late. It is a rollback
+// only if the node's file had followed the mesh up to its latest change.
+func (h history) shouldApply(version string, last seenVersion) bool {
+	switch {
+	case h.isCurrent(version):
+		return h.IsPartial
+	case slices.Contains(h.Versions, version):
+		return h.isCurrent(last.Version) && last.Sequence == h.Sequence
+	}
+	// An unchanged file is unknown if the history was replaced by a restore, or has forgotten it.
+	return version != last.Version || len(h.Versions) < maxVersions
+}
+
+// seenVersion is the last valid version of a node's own file. The node stores it, because the file
+// may change while the node is down.
+type seenVersion struct {
+	Version string `json:"version"`
+	// Sequence is that of the history when the file became this version, or 0 if the mesh had another.
+	Sequence uint64 `json:"sequence"`
+}
+
+// loadSeenVersion returns the zero value for a missing or damaged file. The node then applies only
+// versions that are new to the mesh.
+func loadSeenVersion(path string) (v seenVersion) {
+	if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &v) != nil {
+		return seenVersion{}
+	}
+	return v
+}
+
+func (v seenVersion) save(path string) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return fmt.Errorf("encode the version: %w", err)
+	}
+	return durable.WriteFile(path, b)
+}

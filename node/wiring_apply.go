@@ -1,0 +1,84 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
+// components only once it runs.
+func (n *Node) openApplier() (*autoapply.Applier, error) {
+	interval := 2 * time.Second
+	if n.cfg.Quick {
+		interval = 50 * time.Millisecond
+	}
+	state := n.dataDir.currentState()
+	applier, err := autoapply.New(autoapply.Config{
+		Path:         n.cfg.Apply,
+		StatePath:    n.dataDir.path("applied.json"),
+		IsNewNode:    state.meshID() == "" || state.Founding,
+		Document:     func() settings.Document { return api.Document(n.catalog, n.auth, n.featureSections()) },
+		Check:        checkDocument,
+		Seal:         func(use, text string) ([]byte, error) { return n.trust.Seal(use, text) },
+		Unseal:       func(use string, sealed []byte) (string, bool, error) { return n.trust.Unseal(use, sealed) },
+		Actor:        auth.OperatorName,
+		OnApplied:    func(changes string) { n.audit.recordAppliedFile(n.cfg.Apply, changes) },
+		PollInterval: interval,
+		Log:          n.log,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w: --apply: %w", ErrConfig, err)
+	}
+	return applier, nil
+}
+
+// checkDocument returns the mistakes in a configuration document that show without a mesh.
+func checkDocument(document []byte) error {
+	return api.CheckDocumentWith(document, api.EntryChecks{
+		Upstream: func(u admin.Upstream) error { _, err := mirror.Check(u); return err },
+		Sync:     mirror.CheckSync,
+		Pin:      func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
+	})
+}
+
+// classifyApplyError marks a document that a new mesh has refused as an error in the configuration,
+// after which supervisors do not restart the node.
+func classifyApplyError(err error) error {
+	if autoapply.IsTemporary(err) {
+		return fmt.Errorf("--apply: %w", err)
+	}
+	return fmt.Errorf("%w: --apply: %w", ErrConfig, err)
+}
+
+// rejectUntilApplied wraps the public port, and refuses everything but probes, scrapes and the status
+// while a new node waits for its document.
+func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := applier.CheckOpen(); err != nil && !slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/flotilla/v1/status"}, r.URL.Path) {
+			writeUnavailable(w, err)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// recordAppliedFile writes an entry like that for a document that arrives over the API. w may be nil.
+func (w *auditWriter) recordAppliedFile(path, changes string) {
+	const maxChangesLen = 512
+	if w != nil {
+		slog.New(slog.NewJSONHandler(w, nil)).InfoContext(context.Background(), "audit",
+			"account", auth.OperatorName, "action", auth.Admin.String(), "file", path, "changes", changes[:min(len(changes), maxChangesLen)])
+	}
+}
