@@ -74,7 +74,7 @@ func (c Config) CheckFiles() error {
 		_, err := autoapply.Load(c.Apply, checkDocument)
 		check("apply", err)
 	}
-	state, err := inspectDataDir(c.Data)
+	state, err := inspectDataDir(c.Data, c.Managed)
 	check("data", err)
 	check("zone", checkZoneSpelling(c.Zone, readKnownZones(c.Data)))
 	check("secret-file", c.checkSecretFile(state))
@@ -129,9 +129,9 @@ func wrapWriteError(path string, err error) error {
 	return &fs.PathError{Op: "write", Path: path, Err: err}
 }
 
-// inspectDataDir returns the state and the error that openDataDir would, without locking or creating
-// anything.
-func inspectDataDir(dir string) (nodeState, error) {
+// inspectDataDir returns the state and the error that a start would find, without locking or
+// creating anything.
+func inspectDataDir(dir string, isManaged bool) (nodeState, error) {
 	existing := dir
 	info, err := os.Stat(existing)
 	for ; err != nil && existing != filepath.Dir(existing); info, err = os.Stat(existing) {
@@ -150,8 +150,10 @@ func inspectDataDir(dir string) (nodeState, error) {
 	if !isUsed {
 		return nodeState{}, f.checkMounted()
 	}
-	err = f.loadIdentity()
-	return f.state, err
+	if err := f.loadIdentity(); err != nil || isManaged { // a managed node renews its identity by itself
+		return f.state, err
+	}
+	return f.state, f.checkStillMember()
 }
 
 // checkListenHost returns an error if addr is not an address of this machine. It leaves the port

@@ -39,10 +39,7 @@ func (f *dataDir) prepareToStart(isManaged bool, log *slog.Logger) (*failover.Re
 		return nil, err
 	}
 	if !isManaged {
-		if f.currentState().IsRetired {
-			return nil, ErrRemoved
-		}
-		return records, f.checkNotFenced()
+		return records, f.checkStillMember()
 	}
 	if err := f.recoverAsPlanned(records, log); err != nil {
 		return nil, err
@@ -60,6 +57,14 @@ func (f *dataDir) prepareToStart(isManaged bool, log *slog.Logger) (*failover.Re
 		return nil, err
 	}
 	return records, f.checkNotFenced()
+}
+
+// checkStillMember returns an error if the directory records a removal, or a recovery without this node.
+func (f *dataDir) checkStillMember() error {
+	if f.currentState().IsRetired {
+		return ErrRemoved
+	}
+	return f.checkNotFenced()
 }
 
 // recoverAsPlanned starts a new epoch with this node's metadata, if the nodes have agreed on that. The
