@@ -40,6 +40,7 @@
 //	election_delay.go      lets voters in the preferred zones campaign first
 //	election_timeout.go    lengthens elections on slow disks
 //	members_ownership.go   draining, and marking members as out after a long outage
+//	voters_resign.go       a stopping node offers its vote to another member
 //	members_remove.go      removal of a member
 //
 //	raft_fsm.go            adapts the state to raft.FSM

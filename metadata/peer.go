@@ -53,6 +53,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 	}))
 	mux.HandleFunc("POST /metadata/applied", c.jsonHandler(c.serveApplied))
 	mux.HandleFunc("POST "+secondZonePath, c.jsonHandler(c.serveSecondZone))
+	mux.HandleFunc("POST "+resignPath, c.jsonHandler(c.serveResign))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
 	return mux
 }

@@ -230,7 +230,7 @@ func (n *Node) pollExpectedNodes(ctx context.Context, names []string) (createsMe
 		case err != nil:
 			return false, fmt.Errorf("%s does not answer on its peer port: %w", p.Name, explainAddressClash(p.Name, p.Addr, err))
 		case hello.Cluster != "":
-			return false, n.requestAdmission(ctx, p)
+			return false, n.requestAdmissionFromAny(ctx, p)
 		case hello.Name == n.cfg.Name || others[hello.Name] != "":
 			return false, fmt.Errorf("two nodes are called %s", hello.Name)
 		}
@@ -271,16 +271,27 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		default:
 			return err
 		}
-		for _, p := range n.members.Peers() {
-			if p.ID == n.id() || p.Cluster == "" {
-				continue
-			}
-			if err = n.requestAdmission(ctx, p); err == nil || errors.As(err, new(permanentError)) {
-				return err
-			}
+		peers := n.members.Peers()
+		if i := slices.IndexFunc(peers, func(p mesh.Peer) bool { return p.ID != n.id() && p.Cluster != "" }); i >= 0 {
+			return n.requestAdmissionFromAny(ctx, peers[i])
 		}
 		return err
 	})
+}
+
+// requestAdmissionFromAny asks first, and then each other member that gossip has found, until one admits
+// this node or refuses it for good. A single member may be cut off, or too old to replace a dead one.
+func (n *Node) requestAdmissionFromAny(ctx context.Context, first mesh.Peer) error {
+	err := n.requestAdmission(ctx, first)
+	for _, p := range n.members.Peers() {
+		if err == nil || errors.As(err, new(permanentError)) || ctx.Err() != nil {
+			break
+		}
+		if p.ID != n.id() && p.ID != first.ID && p.Cluster != "" {
+			err = n.requestAdmission(ctx, p)
+		}
+	}
+	return err
 }
 
 // permanentError wraps an error that retryJoinStep must not retry.

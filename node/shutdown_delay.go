@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -65,6 +66,13 @@ func (n *Node) delayShutdown() error {
 	}
 	n.shutdownDelay.isActive.Store(true)
 	n.log.Info("stopping soon: /readyz answers 503, new clients are still served", "for", n.cfg.StopDelay)
+	if n.cfg.Managed { // other voters may be stopping too
+		var resigning sync.WaitGroup
+		ctx, cancel := context.WithCancel(context.Background())
+		resigning.Go(func() { n.catalog.Resign(ctx) })
+		defer resigning.Wait()
+		defer cancel()
+	}
 	select {
 	case <-time.After(n.cfg.StopDelay):
 		return nil
