@@ -108,9 +108,12 @@ case_no_inodes() {
   while ((i++ < 1000)) && { : >"$card/other$i" || ! status_says "out of inodes"; } 2>/dev/null; do :; done
   status_says "out of inodes"
   if is_writable; then return 1; fi
+  cut_power
+  rm "$card/other0" # one inode lets the database begin to open, and fail halfway
+  boot
   rm "$card"/other*
   await 60 is_writable
-  say "240 blobs pulled through 200 inodes; starts without one; status and readyz say when none is left" >"$work/summary"
+  say "240 blobs pulled through 200 inodes; starts with one or none; status and readyz say when none is left" >"$work/summary"
 }
 
 case_shared_disk() {
