@@ -73,14 +73,18 @@ func (n *Node) toleratesDiskStalls() bool {
 }
 
 // restartIfWritableAgain ends this run of a read-only node whose disk has been repaired or emptied.
-func (n *Node) restartIfWritableAgain(context.Context) {
+func (n *Node) restartIfWritableAgain(ctx context.Context) {
 	if !n.catalog.IsReadOnly() || n.dataDir.refusesWrites() {
 		return
 	}
 	free, total, err := n.disk.Free()
 	// Eviction frees a quarter of a small disk, so that must be enough if a log segment fits into it.
 	needed := min(resumeFreeBytes, total/2, max(total/4, resumeFreeBytes*5/8))
-	if err == nil && (n.dataDir.isReadOnly() || free >= needed) && metadata.HasRoom(n.dataDir.path(catalogDir)) {
+	if err != nil || !n.dataDir.isReadOnly() && free < needed {
+		return
+	}
+	defer n.disk.PauseEvictions(ctx)() // HasRoom writes a file as large as a segment of the log
+	if metadata.HasRoom(n.dataDir.path(catalogDir)) {
 		n.fail(errWritableAgain)
 	}
 }

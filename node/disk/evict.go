@@ -87,7 +87,8 @@ type evictionLoop struct {
 	store    *Store
 	evictor  Evictor
 	requests chan roomRequest
-	stopped  chan struct{} // closed when run returns
+	pauses   chan chan struct{} // run waits until the channel that it receives is closed
+	stopped  chan struct{}      // closed when run returns
 
 	futile      [evictionReasons]futileEviction
 	pausedUntil time.Time // see releaseDelay
@@ -118,9 +119,23 @@ type futileEviction struct {
 // AttachEvictor makes the Store call evictor when a write does not fit, and ahead of that. The caller
 // must call run once, which performs the evictions until ctx ends.
 func (s *Store) AttachEvictor(evictor Evictor) (run func(ctx context.Context)) {
-	l := &evictionLoop{store: s, evictor: evictor, requests: make(chan roomRequest), stopped: make(chan struct{})}
+	l := &evictionLoop{store: s, evictor: evictor, requests: make(chan roomRequest), pauses: make(chan chan struct{}), stopped: make(chan struct{})}
 	s.evictions.loop.Store(l)
 	return l.run
+}
+
+// PauseEvictions waits for a running eviction, and starts no other until resume is called. It is for a
+// caller that briefly takes space, which would otherwise cost as much of the cache.
+func (s *Store) PauseEvictions(ctx context.Context) (resume func()) {
+	resumed := make(chan struct{})
+	if l := s.evictions.loop.Load(); l != nil {
+		select {
+		case l.pauses <- resumed:
+		case <-l.stopped:
+		case <-ctx.Done():
+		}
+	}
+	return func() { close(resumed) }
 }
 
 // requestRoom waits until the evictionLoop has handled req, or gives up. The caller then checks
@@ -161,6 +176,11 @@ func (l *evictionLoop) run(ctx context.Context) {
 		case req := <-l.requests:
 			l.makeRoom(ctx, req)
 			close(req.done)
+		case resumed := <-l.pauses:
+			select {
+			case <-resumed:
+			case <-ctx.Done():
+			}
 		case <-ticker.C:
 			l.keepRoom(ctx)
 		}

@@ -105,6 +105,22 @@ func advance(d time.Duration) {
 	synctest.Wait()
 }
 
+func TestBriefUseOfSpaceEvictsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCard(t, &card{size: 20 * mib}, Config{Reserve: 10 * mib}, 4)
+		resume := c.PauseEvictions(t.Context())
+		c.other.Store(8 * mib)
+		advance(3 * roomCheckInterval)
+		c.other.Store(0)
+		resume()
+		advance(roomCheckInterval)
+		c.wantCached(t, 4)
+		c.other.Store(8 * mib)
+		advance(roomCheckInterval)
+		c.wantCached(t, 1)
+	})
+}
+
 // Every kind of write evicts what it needs under every limit, and no more.
 func TestWriteEvictsAndGoesOn(t *testing.T) {
 	b, d := content(3 * mib)
