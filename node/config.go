@@ -103,12 +103,14 @@ type Config struct {
 	// replaces a dead member of its name, joins again after a removal, and idles after a drain.
 	Managed bool
 	// Recover requests a recovery from the loss of the quorum, and needs Managed. It is an ID of the
-	// operator's choice, and each ID acts at most once.
+	// operator's choice, and each ID acts at most once. In a mesh of several zones it is ID@ZONE, which
+	// names the one zone that may recover.
 	Recover string
 
 	sizes         parsedSizes         // the sizes and rates, parsed
 	network       hostNetwork         // the zero value selects the real network
 	addressChange addressChangedError // set when Run restarts the node with a new address
+	isRecoveryDue bool                // set when Run restarts the node that was chosen to recover the mesh
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
 	scrubDelay    time.Duration       // replaces firstScrubDelay, for tests
 
@@ -305,8 +307,8 @@ func (c Config) validate() error {
 	if c.FailureDomain != "" && !domainPattern.MatchString(c.FailureDomain) {
 		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 128", c.FailureDomain)
 	}
-	if c.Recover != "" && !namePattern.MatchString(c.Recover) {
-		bad("--recover %q: use letters, digits, dots, dashes and underscores, at most 63", c.Recover)
+	if id, zone, hasZone := strings.Cut(c.Recover, "@"); c.Recover != "" && (!namePattern.MatchString(id) || hasZone && !namePattern.MatchString(zone)) {
+		bad("--recover %q: must be ID or ID@ZONE, each of at most 63 letters, digits, dots, dashes and underscores", c.Recover)
 	}
 	if c.Recover != "" && !c.Managed {
 		bad("--recover needs --managed; without an orchestrator, use flotilla recover")

@@ -32,6 +32,7 @@ import (
 //   - fenced: present if the mesh was recovered without this node
 //   - recoveries.json: where the log ended in recoveries that continued with it
 //   - failover.json: the IDs of --recover that this node has seen
+//   - lost-changes: a warning that a recovery may have dropped changes of this node
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
 //   - raft/: the metadata

@@ -409,10 +409,17 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 		return fmt.Errorf("%s does not answer on its peer port: %w", p.Name, err)
 	case hello.Epoch == state.After || hello.Epoch.Recoveries() < state.After.Recoveries():
 		return fmt.Errorf("%s is of epoch %s of the mesh, from before the recovery", p.Name, hello.Epoch)
-	case hello.Gone && n.cfg.Managed:
+	case !n.cfg.Managed:
+		return n.checkRecoveryKeptChanges(state, hello)
+	}
+	// The comparison comes first, because a new identity forgets the old log.
+	if err := n.checkManagedRejoin(ctx, state, hello); err != nil {
+		return err
+	}
+	if hello.Gone {
 		return permanentError{ErrRemoved}
 	}
-	return n.checkRecoveryKeptChanges(state, hello)
+	return nil
 }
 
 // recordMeshMembership stores c as this node's mesh in the data directory, in the TLS identity and,

@@ -23,7 +23,7 @@ import (
 const failoverFile = "failover.json"
 
 // errRecoveryDue stops the node that has been chosen to recover the mesh.
-var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and does so when it starts again")
+var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and restarts for that")
 
 // isRepairedAtStart reports whether the next start removes the cause of err, with which the node has
 // stopped.
@@ -33,15 +33,15 @@ func (n *Node) isRepairedAtStart(err error) bool {
 }
 
 // prepareToStart carries out what is due before the node starts, and returns the records of --recover.
-func (f *dataDir) prepareToStart(isManaged bool, log *slog.Logger) (*failover.Records, error) {
+func (f *dataDir) prepareToStart(cfg Config, log *slog.Logger) (*failover.Records, error) {
 	records, err := failover.OpenRecords(f.path(failoverFile))
 	if err != nil {
 		return nil, err
 	}
-	if !isManaged {
+	if !cfg.Managed {
 		return records, f.checkStillMember()
 	}
-	if err := f.recoverAsPlanned(records, log); err != nil {
+	if err := f.recoverAsPlanned(records, cfg.isRecoveryDue, log); err != nil {
 		return nil, err
 	}
 	if err := f.followRecovery(log); err != nil {
@@ -67,9 +67,10 @@ func (f *dataDir) checkStillMember() error {
 	return f.checkNotFenced()
 }
 
-// recoverAsPlanned starts a new epoch with this node's metadata, if the nodes have agreed on that. The
-// plan stays until node.json has the new epoch, so an interrupted recovery is repeated.
-func (f *dataDir) recoverAsPlanned(records *failover.Records, log *slog.Logger) error {
+// recoverAsPlanned starts a new epoch with this node's metadata, if the nodes have agreed on that. Only
+// the process that made the plan (isFresh) begins it, because the mesh may have moved on since. The plan
+// stays until node.json has the new epoch, so a recovery that has changed the metadata is completed.
+func (f *dataDir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slog.Logger) error {
 	plan, state := records.Plan(), f.currentState()
 	if plan == nil {
 		return nil
@@ -77,10 +78,16 @@ func (f *dataDir) recoverAsPlanned(records *failover.Records, log *slog.Logger) 
 	if plan.Epoch != state.Epoch || f.checkNotFenced() != nil { // finished, or another recovery came first
 		return records.Finish(plan.ID)
 	}
-	cfg := metadata.RecoverConfig{Dir: f.path(catalogDir), ID: state.ID, DryRun: true, Log: log}
+	cfg := metadata.RecoverConfig{Dir: f.path(catalogDir), ID: state.ID, DryRun: true, Verify: isFresh, Log: log}
 	found, err := metadata.Recover(cfg)
 	if err != nil {
-		return err
+		log.Error("this node cannot recover the mesh: if another node has metadata, start this one with an empty data folder, and set another ID",
+			"recovery", plan.ID, "error", err)
+		return records.Finish(plan.ID)
+	}
+	if hasBegun := found.Unfinished || found.Cluster.Epoch != state.Epoch; !hasBegun && !isFresh {
+		log.Warn("this node stopped before it began the recovery; asking the other nodes again", "recovery", plan.ID)
+		return records.DropPlan()
 	}
 	var removed []string
 	for _, m := range found.Buried {

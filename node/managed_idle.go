@@ -2,13 +2,10 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"strings"
-
-	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // idleAfterDrain answers on the public port of a stopped node until ctx ends. If the process exited
@@ -46,9 +43,5 @@ func serveIdle(w http.ResponseWriter, r *http.Request) {
 	if strings.HasPrefix(r.URL.Path, "/flotilla/") {
 		status = http.StatusGone
 	}
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(map[string][]map[string]string{"errors": {{
-		"code": oci.ErrUnavailable.Code, "message": "this node was drained and has left the mesh; restart it to join again",
-	}}})
+	writeUnavailableAs(w, status, errors.New("this node was drained and has left the mesh; restart it to join again"))
 }

@@ -38,7 +38,9 @@ func (c *cluster) awaitManagedMesh(nodes ...int) {
 				if err = n.stopAfterFailure(err); !n.isRepairedAtStart(err) {
 					c.t.Fatalf("node %d ends with %v", i, err)
 				}
+				c.cfgs[i].isRecoveryDue = errors.Is(err, errRecoveryDue)
 				c.startManaged(i, slices.DeleteFunc(slices.Clone(nodes), func(j int) bool { return j == i })...)
+				c.cfgs[i].isRecoveryDue = false
 				return errors.New("a node has restarted")
 			default:
 			}
@@ -153,7 +155,38 @@ func TestManaged(t *testing.T) {
 	c.deleteData(2)
 	c.cfgs[2].Recover = "outage-1"
 	c.startManaged(2, 0)
+	if err := c.nodes[0].stopAfterFailure(c.ended("the choice of the survivor", c.nodes[0].fatal)); !errors.Is(err, errRecoveryDue) {
+		t.Fatal(err)
+	}
+	c.cfgs[0].Recover = "outage-1@default"
+	c.startManaged(0, 2)
+	if epoch := c.nodes[0].dataDir.currentState().Epoch; epoch.Recoveries() != 0 {
+		t.Fatalf("a new process has carried out an old plan: epoch %s", epoch)
+	}
 	c.awaitManagedMesh(0, 2)
+
+	t.Log("a member that was left out does not give up newer changes silently")
+	ahead := c.cfgs[1]
+	ahead.Data, ahead.Join = t.TempDir(), []string{c.nodes[0].GossipAddr(), c.nodes[2].GossipAddr()}
+	if err := os.CopyFS(ahead.Data, os.DirFS(c.cfgs[1].Data)); err != nil {
+		t.Fatal(err)
+	}
+	dir, err := openDataDir(ahead.Data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := metadata.Recovered{Cluster: metadata.Cluster{ID: mesh, Epoch: 1, SurviveZone: true}}
+	found.LastCommand.Term, found.LastCommand.Index = 1000, 1000
+	err = errors.Join(dir.savePendingRejoin(found, false), os.RemoveAll(dir.path(catalogDir)))
+	dir.close()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.awaitRefusal(ahead, "has changes up to entry 1000")
+	if err := c.nodes[2].checkManagedRejoin(t.Context(), nodeState{LastChange: logPosition{Epoch: 7, Index: 1}}, helloResponse{}); err != nil ||
+		len(c.nodes[2].dataDir.lostChangesWarnings()) != 1 {
+		t.Errorf("a log that cannot be compared causes no warning: %v", err)
+	}
 
 	t.Log("the member that was away follows, although it has not seen the ID")
 	c.cfgs[1].Recover = "outage-1"

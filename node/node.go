@@ -139,7 +139,7 @@ func Run(ctx context.Context, cfg Config) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		cfg.addressChange = moved
+		cfg.addressChange, cfg.isRecoveryDue = moved, errors.Is(err, errRecoveryDue)
 	}
 }
 
@@ -178,7 +178,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
 		return err
 	}
-	recoveries, err := n.dataDir.prepareToStart(n.cfg.Managed, n.log)
+	recoveries, err := n.dataDir.prepareToStart(n.cfg, n.log)
 	if err != nil {
 		return err
 	}

@@ -81,8 +81,13 @@ func newServer(h http.Handler, log *slog.Logger) *http.Server {
 // writeUnavailable refuses a client's request before it reaches package api.
 func writeUnavailable(w http.ResponseWriter, why error) {
 	w.Header().Set("Retry-After", "5")
+	writeUnavailableAs(w, http.StatusServiceUnavailable, why)
+}
+
+// writeUnavailableAs writes the registry error UNAVAILABLE with the given HTTP status.
+func writeUnavailableAs(w http.ResponseWriter, status int, why error) {
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(http.StatusServiceUnavailable)
+	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(map[string][]map[string]string{"errors": {{"code": oci.ErrUnavailable.Code, "message": why.Error()}}})
 }
 

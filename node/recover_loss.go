@@ -6,12 +6,14 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -72,19 +74,17 @@ func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) er
 	if own.Index == 0 || hello.Epoch.Recoveries() == own.Epoch.Recoveries() { // this node gave up one recovery for another
 		return nil
 	}
-	i := slices.IndexFunc(hello.Recoveries, func(p logPosition) bool { return p.Epoch == own.Epoch })
-	if i < 0 {
+	kept, isKnown := hello.recoveredLog(own.Epoch)
+	if !isKnown {
 		if state.MustKeepChanges {
 			return fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
 		}
 		return nil
 	}
-	kept := hello.Recoveries[i]
 	if !own.isAfter(kept) {
 		return nil
 	}
-	loss := fmt.Sprintf("the recovery continued with the log of %s, which ended at entry %d of term %d, but this node has changes up to entry %d of term %d",
-		hello.Name, kept.Index, kept.Term, own.Index, own.Term)
+	loss := describeLoss(hello.Name, kept, own)
 	dir := n.dataDir.path(catalogDir)
 	aside := metadata.Aside(dir)
 	if state.MustKeepChanges {
@@ -93,4 +93,70 @@ func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) er
 	}
 	n.log.Error("the recovered mesh lacks changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", aside)
 	return nil
+}
+
+// recoveredLog returns where the sender's log ended, if the mesh was recovered from it in epoch.
+func (h helloResponse) recoveredLog(epoch metadata.Epoch) (end logPosition, isKnown bool) {
+	i := slices.IndexFunc(h.Recoveries, func(p logPosition) bool { return p.Epoch == epoch })
+	if i < 0 {
+		return end, false
+	}
+	return h.Recoveries[i], true
+}
+
+func describeLoss(first string, kept, own logPosition) string {
+	return fmt.Sprintf("the recovery continued with the log of %s, which ended at entry %d of term %d, but this node has changes up to entry %d of term %d",
+		first, kept.Index, kept.Term, own.Index, own.Term)
+}
+
+// checkManagedRejoin is checkRecoveryKeptChanges for a managed node. No operator has agreed to its rejoin,
+// so a log that cannot be compared counts as a loss. With state.MustKeepChanges the node then keeps
+// waiting, and otherwise it records a warning.
+func (n *Node) checkManagedRejoin(ctx context.Context, state nodeState, hello helloResponse) error {
+	own := state.LastChange
+	if own.Index == 0 {
+		return nil
+	}
+	kept, isKnown := hello.recoveredLog(own.Epoch)
+	for _, p := range n.members.Peers() {
+		if isKnown || p.ID == n.id() || p.Cluster != state.Returning {
+			continue
+		}
+		if other, err := n.fetchHello(ctx, p.ID); err == nil && other.Epoch == hello.Epoch {
+			hello = other
+			kept, isKnown = hello.recoveredLog(own.Epoch)
+		}
+	}
+	loss := "no running member can tell whether the recovery kept all changes that this node has"
+	if isKnown {
+		if !own.isAfter(kept) {
+			return nil
+		}
+		loss = describeLoss(hello.Name, kept, own)
+	}
+	aside := metadata.Aside(n.dataDir.path(catalogDir))
+	if state.MustKeepChanges {
+		return fmt.Errorf("%s: they are in %s; to keep them, undo the recovery (see docs/failover.md); to discard them, delete everything but mesh.secret and blobs/ in the data folder", loss, aside)
+	}
+	n.log.Error("the recovered mesh may lack changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", aside)
+	line := fmt.Sprintf("confirmed pushes may be lost: when %s rejoined, %s; its old metadata is in %s", n.cfg.Name, loss, aside)
+	return durable.WriteFile(n.dataDir.path(lostChangesFile), []byte(line))
+}
+
+// lostChangesFile holds the warning of a managed node that rejoined a mesh which may lack its changes.
+const lostChangesFile = "lost-changes"
+
+// lostChangesTTL ends that warning, because a container may have no shell with which to delete the file.
+const lostChangesTTL = 7 * 24 * time.Hour
+
+func (f *dataDir) lostChangesWarnings() []string {
+	info, err := os.Stat(f.path(lostChangesFile))
+	if err != nil || time.Since(info.ModTime()) > lostChangesTTL {
+		return nil
+	}
+	line, err := os.ReadFile(f.path(lostChangesFile))
+	if err != nil {
+		return []string{"confirmed pushes may be lost: " + err.Error()}
+	}
+	return []string{string(line)}
 }

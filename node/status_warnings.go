@@ -42,6 +42,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 	s.Votes = summarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	return slices.Concat(
 		newWarnings(n.metadataResyncWarnings(), "", web.More{}),
+		newWarnings(n.dataDir.lostChangesWarnings(), "a recovery may have lost pushes", seeStatus),
 		newWarnings(n.addressTakeoverWarnings(), "a member's address belongs to another mesh", seeStatus),
 		n.localProblemWarnings(s),
 		n.peerProblemWarnings(s, snapshot),

@@ -124,7 +124,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringSliceVar(&cfg.Expect, "expect", nil, "names of the initial nodes; if they have no mesh yet, the alphabetically first creates it")
 	f.BoolVar(&cfg.Found, "found", false, "keep the new mesh that this node has created, although another mesh lists it as a member")
 	f.BoolVar(&cfg.Managed, "managed", false, "an orchestrator keeps the node's name unique: the node replaces a dead member of its name, joins again after a removal, and idles after a drain")
-	f.StringVar(&cfg.Recover, "recover", "", "recover from the permanent loss of the quorum, once for each ID that you give here; needs --managed")
+	f.StringVar(&cfg.Recover, "recover", "", "recover from the permanent loss of the quorum, once for each ID that you give here; with several zones, ID@ZONE names the one that recovers; needs --managed")
 	f.StringVar(&cfg.Zone, "zone", cfg.Zone, "site or datacenter of the node")
 	f.StringVar(&cfg.FailureDomain, "failure-domain", "", "machine or rack that the node shares with other nodes of its zone; votes and copies avoid sharing one")
 	f.StringVar(&cfg.Deltas, "deltas", cfg.Deltas, "when to transfer layers between zones as deltas: auto (on slow links), always or never")

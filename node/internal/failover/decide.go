@@ -14,7 +14,7 @@ type nodeState struct {
 	ID   string `json:"-"` // from the TLS handshake
 	Name string `json:"name"`
 	Zone string `json:"zone"`
-	// Request is the recovery ID that the node was given and may still act on, or "".
+	// Request is the ID or ID@ZONE that the node may still act on, or "".
 	Request   string `json:"request,omitempty"`
 	HasLeader bool   `json:"hasLeader,omitempty"`
 	// Term and Index identify the last entry of the node's log. They are zero if it has no metadata.
@@ -30,6 +30,9 @@ type survey struct {
 	voters  []string // UUIDs
 }
 
+// finalError is a reason for which a node gives up a recovery ID, so that it can take over the next one.
+type finalError struct{ error }
+
 // checkCandidate returns nil if self is the node that should recover, and otherwise the reason.
 func (v survey) checkCandidate() error {
 	best, votes := v.self, 0
@@ -43,34 +46,58 @@ func (v survey) checkCandidate() error {
 		if slices.Contains(v.voters, n.ID) {
 			votes++
 		}
-		if cmp.Or(cmp.Compare(n.Term, best.Term), cmp.Compare(n.Index, best.Index), cmp.Compare(best.Name, n.Name)) > 0 {
+		if v.isBetterCandidate(n, best) {
 			best = n
 		}
 	}
+	_, zone := splitRequest(v.self.Request)
 	switch {
 	case 2*votes > len(v.voters):
 		return errors.New("most voters are running, so they can elect a leader")
+	case zone == "" && slices.ContainsFunc(v.members, func(m metadata.Member) bool { return m.Zone != v.self.Zone }):
+		return finalError{errors.New("the mesh has several zones, and only one may recover it: set --recover ID@ZONE, with another ID")}
+	case best.Zone != v.self.Zone && compareLogs(best, v.self) > 0:
+		return finalError{fmt.Errorf("%s has the newest log: request the recovery for its zone %s, with another ID; to discard its changes instead, stop it first", best.Name, best.Zone)}
 	case best.ID != v.self.ID:
-		return fmt.Errorf("%s has the newest log, so that node recovers the mesh; in another zone, it needs --recover too", best.Name)
+		return fmt.Errorf("%s has the newest log, so that node recovers the mesh; it needs --managed for that", best.Name)
 	}
-	return v.checkZoneMajority(v.nodes)
+	return v.checkZoneMajority(v.self.Zone)
 }
 
-// checkZoneMajority returns an error unless nodes stand for more than half of the members of self's
-// zone.
-func (v survey) checkZoneMajority(nodes []nodeState) error {
+// isBetterCandidate reports whether a has a newer log than b. Among equal logs it prefers a node that is
+// able to recover, and then the first name.
+func (v survey) isBetterCandidate(a, b nodeState) bool {
+	if order := compareLogs(a, b); order != 0 {
+		return order > 0
+	}
+	if v.canRecover(a) != v.canRecover(b) {
+		return v.canRecover(a)
+	}
+	return a.Name < b.Name
+}
+
+func (v survey) canRecover(n nodeState) bool {
+	return n.Request != "" && v.checkZoneMajority(n.Zone) == nil
+}
+
+func compareLogs(a, b nodeState) int {
+	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index))
+}
+
+// checkZoneMajority returns an error unless the nodes stand for more than half of the members of zone.
+func (v survey) checkZoneMajority(zone string) error {
 	present, total := 0, 0
 	for _, m := range v.members {
-		if m.Zone != v.self.Zone {
+		if m.Zone != zone {
 			continue
 		}
 		total++
-		if isRepresented(m, nodes) {
+		if isRepresented(m, v.nodes) {
 			present++
 		}
 	}
 	if 2*present <= total {
-		return fmt.Errorf("only %d of the %d members of zone %s take part, and more than half must: start the others, with an empty data folder if theirs is lost", present, total, v.self.Zone)
+		return fmt.Errorf("only %d of the %d members of zone %s take part, and more than half must: start the others, with an empty data folder if theirs is lost", present, total, zone)
 	}
 	return nil
 }
@@ -79,6 +106,16 @@ func (v survey) checkZoneMajority(nodes []nodeState) error {
 // appear.
 func (v survey) isComplete() bool {
 	return !slices.ContainsFunc(v.members, func(m metadata.Member) bool { return !isRepresented(m, v.nodes) })
+}
+
+// absentMembers returns the UUIDs of the members of self's zone that are neither running nor replaced.
+func (v survey) absentMembers() (ids []string) {
+	for _, m := range v.members {
+		if m.Zone == v.self.Zone && !isRepresented(m, v.nodes) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids
 }
 
 // otherSurvivors returns the UUIDs of the members besides self that are running.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,7 +26,7 @@ type Catalog interface {
 // Config configures a Service. All fields but Request are required.
 type Config struct {
 	ID, Name, Zone string // of this node
-	Request        string // the recovery ID in this node's settings, or ""
+	Request        string // the ID or ID@ZONE in this node's settings, or ""
 	Records        *Records
 	Catalog        Catalog
 	Peers          func() []gossip.Peer // the live nodes of this mesh or of none, including this one
@@ -83,21 +84,33 @@ func (s *Service) Check(ctx context.Context) {
 	}
 }
 
-// openRequest returns the requested recovery ID if this node may still act on it, and otherwise "".
+// splitRequest returns the parts of ID@ZONE. The zone is optional.
+func splitRequest(request string) (id, zone string) {
+	id, zone, _ = strings.Cut(request, "@")
+	return id, zone
+}
+
+// isOpen reports whether this node may still act on request.
+func (s *Service) isOpen(request string) bool {
+	id, zone := splitRequest(request)
+	return id != "" && (zone == "" || zone == s.cfg.Zone) && s.cfg.Records.isOpenTo(id, s.cfg.ID)
+}
+
+// openRequest returns the request if this node may still act on it, and otherwise "".
 func (s *Service) openRequest() string {
-	if id := *s.request.Load(); s.cfg.Records.isOpenTo(id, s.cfg.ID) {
-		return id
+	if request := *s.request.Load(); s.isOpen(request) {
+		return request
 	}
 	return ""
 }
 
 // dismissRequest uses up the requested ID if a quorum confirms the leader.
 func (s *Service) dismissRequest(ctx context.Context) {
-	id := s.openRequest()
+	id, _ := splitRequest(s.openRequest())
 	if id == "" || s.cfg.Catalog.Sync(ctx) != nil {
 		return
 	}
-	if err := s.cfg.Records.Finish(id); err != nil {
+	if err := s.cfg.Records.giveUp(id, s.cfg.ID); err != nil {
 		s.cfg.Log.Warn("could not mark the recovery ID as used; retrying", "error", err)
 		return
 	}
@@ -106,16 +119,25 @@ func (s *Service) dismissRequest(ctx context.Context) {
 
 // tryToRecover schedules the recovery if it is requested and this node is the one to carry it out. It
 // returns the reason why a requested recovery must wait.
-func (s *Service) tryToRecover(ctx context.Context, voters []string) error {
-	others, silent := s.fetchStates(ctx, s.peersToAsk())
-	id := s.openRequest()
+func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error) {
+	id, _ := splitRequest(s.openRequest())
+	others, silent := s.fetchStates(ctx, s.peersToAsk(id != ""))
 	if id == "" {
 		s.adoptRequest(others)
 		return nil
 	}
+	defer func() {
+		if errors.As(err, new(finalError)) {
+			s.candidateAmong = nil
+			err = errors.Join(err, s.cfg.Records.giveUp(id, s.cfg.ID))
+		}
+	}()
 	self, err := s.ownState(ctx)
 	if err != nil {
 		return err
+	}
+	if self.Request == "" { // promised to another node meanwhile
+		return nil
 	}
 	v := survey{self: self, nodes: append([]nodeState{self}, others...), members: s.cfg.Catalog.Members(), voters: voters}
 	if err = silent; err == nil {
@@ -128,20 +150,20 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) error {
 	if err := s.checkSettled(v); err != nil {
 		return err
 	}
-	if err := s.collectPromises(ctx, id, v); err != nil {
+	epoch := s.cfg.Catalog.Cluster().Epoch
+	if err := s.collectPromises(ctx, promiseRequest{ID: id, Epoch: epoch, Absent: v.absentMembers()}, v.nodes); err != nil {
 		return err
 	}
-	if err := s.cfg.Records.schedule(Plan{ID: id, Epoch: s.cfg.Catalog.Cluster().Epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
+	if err := s.cfg.Records.schedule(Plan{ID: id, Epoch: epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
 		return err
 	}
 	s.cfg.Restart()
 	return nil
 }
 
-// peersToAsk returns the other live nodes. Without a request it returns only those of this zone, so
+// peersToAsk returns the other live nodes. Without an open request it returns only those of this zone, so
 // that an ordinary outage causes no traffic between zones.
-func (s *Service) peersToAsk() []gossip.Peer {
-	hasRequest := *s.request.Load() != ""
+func (s *Service) peersToAsk(hasRequest bool) []gossip.Peer {
 	return slices.DeleteFunc(s.cfg.Peers(), func(p gossip.Peer) bool {
 		return p.ID == s.cfg.ID || !hasRequest && p.Zone != s.cfg.Zone
 	})
@@ -150,7 +172,7 @@ func (s *Service) peersToAsk() []gossip.Peer {
 // adoptRequest takes over the request of a node of this zone, unless this node has used its ID.
 func (s *Service) adoptRequest(others []nodeState) {
 	for _, n := range others {
-		if n.Request != "" && n.Zone == s.cfg.Zone && s.cfg.Records.isOpenTo(n.Request, s.cfg.ID) {
+		if n.Zone == s.cfg.Zone && s.isOpen(n.Request) {
 			s.request.Store(&n.Request)
 			s.cfg.Log.Warn("another node of this zone was started with --recover; taking part", "recovery", n.Request, "node", n.Name)
 			return

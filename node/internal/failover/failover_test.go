@@ -15,7 +15,11 @@ func TestCheckCandidate(t *testing.T) {
 		members = append(members, metadata.Member{ID: name, Name: name, Zone: name[:1]})
 	}
 	survivor := func(name string, term, index uint64) nodeState {
-		return nodeState{ID: name, Name: name, Zone: name[:1], Term: term, Index: index}
+		return nodeState{ID: name, Name: name, Zone: name[:1], Term: term, Index: index, Request: "id@" + name[:1]}
+	}
+	withRequest := func(n nodeState, request string) nodeState {
+		n.Request = request
+		return n
 	}
 	empty := func(name, zone string) nodeState { return nodeState{ID: "new", Name: name, Zone: zone} }
 	for _, row := range []struct {
@@ -30,6 +34,10 @@ func TestCheckCandidate(t *testing.T) {
 		{"a zone without votes", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9)}, ""},
 		{"the same log and a later name", []nodeState{survivor("b1", 2, 9), survivor("b0", 2, 9)}, "b0 has the newest"},
 		{"a longer log of an earlier term", []nodeState{survivor("b0", 2, 9), survivor("b1", 3, 5)}, "b1 has the newest"},
+		{"a request without a zone", []nodeState{withRequest(survivor("b0", 2, 9), "id"), survivor("b1", 2, 9)}, "ID@ZONE"},
+		{"a newer log in another zone", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9), survivor("a0", 2, 10)}, "for its zone a"},
+		{"the same log without a request", []nodeState{survivor("b1", 2, 9), withRequest(survivor("b0", 2, 9), "")}, ""},
+		{"the same log without a majority", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9), survivor("a0", 2, 9)}, ""},
 		{"a quorum", []nodeState{survivor("a0", 2, 9), survivor("a1", 2, 8)}, "most voters"},
 		{"a leader elsewhere", []nodeState{survivor("b0", 2, 9), {ID: "b1", Name: "b1", HasLeader: true}}, "b1 has a leader"},
 	} {
@@ -53,7 +61,7 @@ func TestIDActsOnce(t *testing.T) {
 	}
 	mustPromise := func(id, node string, want bool) {
 		t.Helper()
-		if got, err := open().promise(id, node); got != want || err != nil {
+		if got, err := open().promise(promiseRequest{ID: id, Epoch: 1}, node); got != want || err != nil {
 			t.Fatalf("promise of %s to %s: %t, %v", id, node, got, err)
 		}
 	}
@@ -63,7 +71,9 @@ func TestIDActsOnce(t *testing.T) {
 	if err := open().schedule(Plan{ID: "first", Epoch: 1}, "a"); err != nil {
 		t.Fatal(err)
 	}
-	mustPromise("second", "b", true)
+	if _, err := open().promise(promiseRequest{ID: "second", Epoch: 1}, "b"); err == nil {
+		t.Fatal("a node with a plan gives a promise")
+	}
 	if plan := open().Plan(); plan == nil || plan.ID != "first" {
 		t.Fatalf("the plan is %+v", plan)
 	}
@@ -73,7 +83,7 @@ func TestIDActsOnce(t *testing.T) {
 	mustPromise("first", "a", false)
 
 	s := New(Config{ID: "a", Zone: "z", Records: open()})
-	s.adoptRequest([]nodeState{{Zone: "z", Request: "first"}, {Zone: "other", Request: "third"}})
+	s.adoptRequest([]nodeState{{Zone: "z", Request: "first"}, {Zone: "other", Request: "third"}, {Zone: "z", Request: "third@other"}})
 	if id := s.openRequest(); id != "" {
 		t.Errorf("the node acts on %s", id)
 	}
@@ -83,5 +93,33 @@ func TestIDActsOnce(t *testing.T) {
 	}
 	if got := len(open().file.IDs); got != maxRecords {
 		t.Errorf("%d IDs are kept", got)
+	}
+}
+
+// TestAnotherID checks that a new ID cannot start a second epoch beside that of an earlier candidate.
+func TestAnotherID(t *testing.T) {
+	r, err := OpenRecords(filepath.Join(t.TempDir(), "failover.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		name, candidate string
+		req             promiseRequest
+		want            bool
+	}{
+		{"the first candidate", "a", promiseRequest{ID: "1", Epoch: 1}, true},
+		{"while the first is absent", "b", promiseRequest{ID: "2", Epoch: 1, Absent: []string{"a"}}, false},
+		{"once the first takes part", "b", promiseRequest{ID: "2", Epoch: 1, Absent: []string{"c"}}, true},
+		{"in the next epoch", "c", promiseRequest{ID: "3", Epoch: 2, Absent: []string{"a", "b"}}, true},
+	} {
+		if got, err := r.promise(row.req, row.candidate); got != row.want || got != (err == nil) {
+			t.Errorf("%s: %t, %v", row.name, got, err)
+		}
+	}
+	if err := r.giveUp("3", "a"); err != nil || !r.isOpenTo("3", "c") {
+		t.Errorf("a node that gives up forgets its promise: %v", err)
+	}
+	if r.schedule(Plan{ID: "1", Epoch: 1}, "a") == nil {
+		t.Error("a candidate goes ahead after its promise to another")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // Path is the peer route that returns a node's state (GET) and asks for its promise (POST). Callers
@@ -19,12 +20,15 @@ const Path = "/node/failover"
 
 const (
 	requestTimeout = 15 * time.Second
-	maxPromiseSize = 256 // bytes; a recovery ID has at most 63
+	maxPromiseSize = 256 << 10 // bytes; enough for the UUIDs of thousands of members
 )
 
 // promiseRequest asks a node to let only the caller act on a recovery ID.
 type promiseRequest struct {
-	ID string `json:"id"`
+	ID    string         `json:"id"`
+	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
+	// Absent has the UUIDs of the members of the caller's zone that take no part, not even as an empty node.
+	Absent []string `json:"absent,omitempty"`
 }
 
 // promiseResponse is the answer to a promiseRequest.
@@ -56,7 +60,7 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 	if json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxPromiseSize)).Decode(&req) != nil || req.ID == "" {
 		return answer, oci.ErrDenied.Because("invalid recovery request")
 	}
-	answer.IsPromised, err = s.cfg.Records.promise(req.ID, caller)
+	answer.IsPromised, err = s.cfg.Records.promise(req, caller)
 	return answer, err
 }
 
@@ -80,28 +84,25 @@ func (s *Service) fetchStates(ctx context.Context, peers []gossip.Peer) (states 
 	return states, silent
 }
 
-// collectPromises asks each node of v to let this node act on id. It returns nil if more than half of
-// the zone agrees and no node refuses.
-func (s *Service) collectPromises(ctx context.Context, id string, v survey) error {
-	var promised []nodeState
-	for _, n := range v.nodes {
+// collectPromises returns nil if each of nodes gives its promise. None may be skipped: it could be an
+// earlier candidate that is about to recover.
+func (s *Service) collectPromises(ctx context.Context, req promiseRequest, nodes []nodeState) error {
+	for _, n := range nodes {
 		var answer promiseResponse
 		var err error
 		if n.ID == s.cfg.ID {
-			answer.IsPromised, err = s.cfg.Records.promise(id, n.ID)
+			answer.IsPromised, err = s.cfg.Records.promise(req, n.ID)
 		} else {
-			err = s.call(ctx, http.MethodPost, n.ID, promiseRequest{ID: id}, &answer)
+			err = s.call(ctx, http.MethodPost, n.ID, req, &answer)
 		}
-		switch {
-		case err != nil:
-			s.cfg.Log.Warn("a node gave no promise for the recovery", "node", n.Name, "error", err)
-		case !answer.IsPromised:
-			return fmt.Errorf("%s has already used this ID, or promised it to another node: if the mesh stays without a leader, set another ID", n.Name)
-		default:
-			promised = append(promised, n)
+		if err != nil {
+			return fmt.Errorf("%s gives no promise: %w", n.Name, err)
+		}
+		if !answer.IsPromised {
+			return finalError{fmt.Errorf("%s has already used this ID, or promised it to another node: if the mesh stays without a leader, set another ID", n.Name)}
 		}
 	}
-	return v.checkZoneMajority(promised)
+	return nil
 }
 
 func (s *Service) call(ctx context.Context, method, node string, in, out any) error {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -25,8 +26,9 @@ type Plan struct {
 
 // record says who may act on a recovery ID.
 type record struct {
-	ID         string `json:"id"`
-	PromisedTo string `json:"promisedTo,omitempty"` // UUID of that node; "" if the ID is used up
+	ID         string         `json:"id"`
+	PromisedTo string         `json:"promisedTo,omitempty"` // UUID of that node; "" if the ID is used up
+	Epoch      metadata.Epoch `json:"epoch,omitempty"`      // the epoch that the node wanted to recover from
 }
 
 // recordsFile is the stored form of Records.
@@ -73,6 +75,27 @@ func (r *Records) Finish(id string) error {
 	return r.save(record{ID: id}, nil)
 }
 
+// giveUp uses up id for the node self. A promise to another node stays, because it binds later IDs.
+func (r *Records) giveUp(id, self string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.allows(id, self) {
+		return nil
+	}
+	return r.save(record{ID: id}, nil)
+}
+
+// DropPlan gives up a plan that has not begun. Its ID stays open to this node, which must collect the
+// promises again.
+func (r *Records) DropPlan() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.file.Plan == nil {
+		return nil
+	}
+	return r.save(r.lastRecord(), nil)
+}
+
 // isOpenTo reports whether node may still act on id.
 func (r *Records) isOpenTo(id, node string) bool {
 	r.mu.Lock()
@@ -80,22 +103,42 @@ func (r *Records) isOpenTo(id, node string) bool {
 	return r.allows(id, node)
 }
 
-// promise durably lets only node act on id. It returns false if the ID is used up, or promised to
-// another node.
-func (r *Records) promise(id, node string) (bool, error) {
+// promise durably lets only node act on req.ID. It returns false if the ID is used up or promised to
+// another node, and an error if node may ask again later.
+func (r *Records) promise(req promiseRequest, node string) (bool, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.allows(id, node) {
+	if !r.allows(req.ID, node) {
 		return false, nil
 	}
-	return true, r.save(record{ID: id, PromisedTo: node}, r.file.Plan)
+	if r.file.Plan != nil {
+		return false, oci.ErrUnavailable.Because("it is about to recover the mesh itself")
+	}
+	for _, o := range r.file.IDs {
+		if o.Epoch == req.Epoch && slices.Contains(req.Absent, o.PromisedTo) {
+			return false, oci.ErrUnavailable.Because("member %s was chosen for recovery %s, and may have carried it out: start that node, with an empty data folder if its own is lost", o.PromisedTo, o.ID)
+		}
+	}
+	return true, r.save(record{ID: req.ID, PromisedTo: node, Epoch: req.Epoch}, nil)
 }
 
-// schedule stores the plan of the node self.
+// schedule stores the plan of the node self, unless that node has given a promise since the one to itself.
 func (r *Records) schedule(plan Plan, self string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.save(record{ID: plan.ID, PromisedTo: self}, &plan)
+	own := record{ID: plan.ID, PromisedTo: self, Epoch: plan.Epoch}
+	if r.lastRecord() != own {
+		return errors.New("this node has meanwhile agreed that another one recovers the mesh")
+	}
+	return r.save(own, &plan)
+}
+
+// lastRecord returns the record that was saved last, if any. The caller holds r.mu.
+func (r *Records) lastRecord() record {
+	if len(r.file.IDs) == 0 {
+		return record{}
+	}
+	return r.file.IDs[len(r.file.IDs)-1]
 }
 
 // allows is isOpenTo for a caller that holds r.mu.
