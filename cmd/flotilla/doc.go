@@ -29,6 +29,7 @@
 //	switchover.go         settings set main-zone: waits for the votes to move
 //	members.go            drain and remove
 //	scale.go              scale: drains the surplus nodes of a StatefulSet
+//	scale_dns.go          finds the pods of that StatefulSet in the cluster's DNS
 //
 //	image_name.go         parsing of image references
 //	image_host.go         the check that a reference's host is this mesh

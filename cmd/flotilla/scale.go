@@ -7,11 +7,11 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,18 +21,20 @@ import (
 )
 
 func scaleCommand() *cobra.Command {
-	s := &scaleDown{downSince: map[string]time.Time{}}
+	s := &scaleDown{downSince: map[string]time.Time{}, suffixes: map[string]bool{}, mustStay: map[string]bool{}}
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "scale STATEFULSET",
 		Short: "Drain the nodes that a smaller StatefulSet no longer has",
 		Long: `Drain the nodes that a smaller StatefulSet no longer has, before it stops them.
-These are the members of --zone that are called STATEFULSET-N or STATEFULSET-N.SUFFIX,
-with an N of --nodes or more. They are drained one at a time, the highest first. One
-that is down is removed, but only if every blob has a live copy on another node.
+These are the members called STATEFULSET-N, with an N of --nodes or more. If the server
+is called STATEFULSET-N.SUFFIX, they have that suffix too. They are drained one at a
+time, the highest first. One that is down is removed, but only if every blob has a live
+copy on another node. If such a node comes back, or a new one joins, the command fails:
+the StatefulSet may have grown again.
 
 The command changes nothing in Kubernetes, and can be repeated. The Helm chart runs it
-before each upgrade.`,
+before an upgrade that may shrink the StatefulSet.`,
 		Args: oneArgument("StatefulSet"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if s.nodes < 1 {
@@ -41,6 +43,10 @@ before each upgrade.`,
 			if s.timeout <= 0 {
 				return usageError{fmt.Errorf("--timeout %s: must be more than 0", s.timeout)}
 			}
+			if s.allowsOutage && !s.isHeadless {
+				return usageError{errors.New("--allow-outage needs --headless")}
+			}
+			s.pods = headlessService{statefulSet: args[0], dns: net.DefaultResolver}
 			s.memberName = regexp.MustCompile(`^` + regexp.QuoteMeta(args[0]) + `-(0|[1-9][0-9]{0,8})(\..+)?$`)
 			s.out, s.left = messageWriter(c, asJSON), []string{}
 			if err := s.run(c.Context()); err != nil {
@@ -52,9 +58,9 @@ before each upgrade.`,
 	s.remote.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().IntVar(&s.nodes, "nodes", 0, "number of nodes that stay")
-	c.Flags().StringVar(&s.zone, "zone", "", "zone of the StatefulSet's nodes (default: that of the server)")
 	c.Flags().DurationVar(&s.timeout, "timeout", 2*time.Minute, "give up after this long without progress; a running drain counts as progress")
-	c.Flags().BoolVar(&s.isHeadless, "headless", false, "--server names a headless Service: try each of its addresses, and if there are at most --nodes, succeed even though the mesh is down")
+	c.Flags().BoolVar(&s.isHeadless, "headless", false, "--server names the StatefulSet's headless Service: ask each of its addresses; succeed if neither it nor a Service called STATEFULSET exists")
+	c.Flags().BoolVar(&s.allowsOutage, "allow-outage", false, "succeed if no node answers and no surplus pod is running; safe only if the volumes of surplus pods are kept")
 	return c
 }
 
@@ -69,27 +75,30 @@ const scaleRequestTimeout = 20 * time.Second
 // scaleDown is the state of the scale command. Each step starts from the mesh's status, so the command
 // continues where an interrupted one stopped.
 type scaleDown struct {
-	remote     remote
-	memberName *regexp.Regexp // matches the StatefulSet's members, and captures the ordinal
-	nodes      int
-	zone       string
-	timeout    time.Duration
-	isHeadless bool
-	out        io.Writer
+	remote       remote
+	memberName   *regexp.Regexp // captures the ordinal and the suffix of a member's name
+	nodes        int
+	timeout      time.Duration
+	isHeadless   bool
+	allowsOutage bool
+	pods         headlessService
+	out          io.Writer
 
-	server      *client.Client       // the node that gave the last status; nil if none did
-	surplus     []admin.MemberStatus // according to the last status, the highest ordinal first
-	downSince   map[string]time.Time // by member ID
-	hasNoExcess bool                 // the headless Service has no more addresses than nodes stay
-	left        []string
+	server *client.Client // the node that gave the last status; nil if none did
+	// suffixes has the name suffixes of the servers. Members with another one belong to a StatefulSet of
+	// the same name in another cluster.
+	suffixes  map[string]bool
+	surplus   []admin.MemberStatus // the highest ordinal first; nil until a status has arrived
+	downSince map[string]time.Time // by member ID
+	mustStay  map[string]bool      // IDs of members whose running suggests that the StatefulSet has grown again
+	left      []string
 }
 
-// refusalError is a reason for which the command fails, even if no surplus node is running.
-type refusalError struct{ error }
+// errGrownAgain ends the command at once, because it may have outlived the scale-down that started it.
+var errGrownAgain = errors.New("has started since this command began, so the StatefulSet may have grown again; if not, repeat the command")
 
-func (r refusalError) Unwrap() error { return r.error }
-
-// run takes steps until no surplus member remains, or none has succeeded for s.timeout.
+// run takes steps until no surplus member remains, or none has succeeded for s.timeout. Once it has seen a
+// surplus member, it succeeds only when that member has left.
 func (s *scaleDown) run(ctx context.Context) error {
 	for lastProgress := time.Now(); ; {
 		status, err := s.fetchStatus(ctx)
@@ -100,17 +109,20 @@ func (s *scaleDown) run(ctx context.Context) error {
 			}
 			err = s.step(ctx, status)
 		}
-		isOverdue := time.Since(lastProgress) >= s.timeout
 		switch code := client.StatusCode(err); {
 		case ctx.Err() != nil:
 			return errors.New("interrupted; a drain that has begun continues")
 		case err == nil:
 			lastProgress = time.Now()
-		case s.hasNoExcess && !errors.As(err, new(refusalError)) && (isOverdue || s.surplus == nil):
-			// No running node is about to be stopped, and the upgrade may be what repairs the mesh.
+		case s.surplus == nil && s.isHeadless && s.pods.isAbsent(ctx):
+			fmt.Fprintln(s.out, "the StatefulSet is not installed yet")
+			return nil
+		case s.surplus == nil && s.allowsOutage && s.pods.hasOnlyFirst(ctx, s.nodes):
+			// The upgrade may be what repairs the mesh.
 			fmt.Fprintf(s.out, "no running node needs a drain, and the members were left as they are: %v\n", err)
 			return nil
-		case isOverdue, !s.isHeadless && s.surplus == nil, code == http.StatusUnauthorized, code == http.StatusForbidden:
+		case time.Since(lastProgress) >= s.timeout, !s.isHeadless && s.surplus == nil, errors.Is(err, errGrownAgain),
+			code == http.StatusUnauthorized, code == http.StatusForbidden:
 			return err
 		}
 		select {
@@ -125,6 +137,9 @@ func (s *scaleDown) run(ctx context.Context) error {
 func (s *scaleDown) step(ctx context.Context, status admin.Status) error {
 	ctx, cancel := context.WithTimeout(ctx, scaleRequestTimeout)
 	defer cancel()
+	if i := slices.IndexFunc(s.surplus, func(m admin.MemberStatus) bool { return m.State != "down" && s.mustStay[m.ID] }); i >= 0 {
+		return fmt.Errorf("%s %w", s.surplus[i].Name, errGrownAgain)
+	}
 	if status.Leader == "" {
 		return errors.New("the mesh has no leader; if the nodes that were stopped held its votes, start them again")
 	}
@@ -136,7 +151,7 @@ func (s *scaleDown) step(ctx context.Context, status admin.Status) error {
 	}
 	next := s.surplus[0]
 	if err := s.server.Drain(ctx, next.ID); err != nil {
-		return refusalError{fmt.Errorf("drain %s: %w", next.Name, err)}
+		return fmt.Errorf("drain %s: %w", next.Name, err)
 	}
 	fmt.Fprintf(s.out, "%s: draining\n", next.Name)
 	return nil
@@ -149,8 +164,8 @@ func (s *scaleDown) removeDownMember(ctx context.Context, m admin.MemberStatus) 
 	case m.SoleCopies == nil:
 		return fmt.Errorf("%s is down, and it is unknown whether all its blobs have a live copy; start it again, or if it is lost, run flotilla remove %[1]s", m.Name)
 	case *m.SoleCopies > 0:
-		return refusalError{fmt.Errorf("%s is down, and may hold the only copy of %s; start it again (scale up), or if it is lost, run flotilla remove %[1]s",
-			m.Name, pluralize(*m.SoleCopies, "blob"))}
+		return fmt.Errorf("%s is down, and may hold the only copy of %s; start it again (scale up), or if it is lost, run flotilla remove %[1]s",
+			m.Name, pluralize(*m.SoleCopies, "blob"))
 	case time.Since(s.downSince[m.ID]) < s.timeout/4:
 		return fmt.Errorf("%s is down", m.Name)
 	}
@@ -164,12 +179,9 @@ func (s *scaleDown) removeDownMember(ctx context.Context, m admin.MemberStatus) 
 // updateSurplus selects the surplus members from status, and reports those that have left since the
 // last call.
 func (s *scaleDown) updateSurplus(status admin.Status) {
-	if s.zone == "" {
-		s.zone = status.Node.Zone
-	}
 	surplus := []admin.MemberStatus{}
 	for _, m := range status.Members {
-		if m.Zone != s.zone || s.ordinalOf(m) < s.nodes {
+		if s.ordinalOf(m) < s.nodes {
 			continue
 		}
 		surplus = append(surplus, m)
@@ -177,6 +189,11 @@ func (s *scaleDown) updateSurplus(status admin.Status) {
 			delete(s.downSince, m.ID)
 		} else if s.downSince[m.ID].IsZero() {
 			s.downSince[m.ID] = time.Now()
+		}
+		isNew := s.surplus != nil && !slices.ContainsFunc(s.surplus, func(old admin.MemberStatus) bool { return old.ID == m.ID })
+		isStopped := m.State == "down" && (time.Since(s.downSince[m.ID]) >= s.timeout/4 || m.SoleCopies != nil && *m.SoleCopies > 0)
+		if isNew || isStopped {
+			s.mustStay[m.ID] = true
 		}
 	}
 	slices.SortFunc(surplus, func(a, b admin.MemberStatus) int { return s.ordinalOf(b) - s.ordinalOf(a) })
@@ -192,26 +209,36 @@ func (s *scaleDown) updateSurplus(status admin.Status) {
 // ordinalOf returns m's number in the StatefulSet, or -1 if its name is not of that set.
 func (s *scaleDown) ordinalOf(m admin.MemberStatus) int {
 	match := s.memberName.FindStringSubmatch(m.Name)
-	if match == nil {
+	if match == nil || !s.suffixes[match[2]] {
 		return -1
 	}
 	n, _ := strconv.Atoi(match[1]) // at most nine digits
 	return n
 }
 
-// fetchStatus returns the status of a member, and makes that member s.server. It prefers one that has a
-// leader, because the others may not know all members.
+// fetchStatus asks all servers, returns the status of one, and makes that one s.server. It prefers one that
+// has a leader, and then one that knows more members, because a node that is cut off may not know all.
 func (s *scaleDown) fetchStatus(ctx context.Context) (best admin.Status, err error) {
 	servers, err := s.listServers(ctx)
+	statuses, errs := make([]admin.Status, len(servers)), make([]error, len(servers))
+	var requests sync.WaitGroup
+	for i := range servers {
+		requests.Go(func() { statuses[i], errs[i] = fetchMemberStatus(ctx, &servers[i]) })
+	}
+	requests.Wait()
 	s.server = nil
-	for _, r := range servers {
-		status, failure := fetchMemberStatus(ctx, &r)
-		if failure != nil {
-			err = failure
+	for i, status := range statuses {
+		name := s.memberName.FindStringSubmatch(status.Node.Name)
+		if errs[i] == nil && name == nil {
+			errs[i] = fmt.Errorf("the server %s is not a node of the StatefulSet %s", status.Node.Name, s.pods.statefulSet)
+		}
+		if errs[i] != nil {
+			err = errs[i]
 			continue
 		}
-		if best, s.server = status, r.client(); status.Leader != "" {
-			break
+		s.suffixes[name[2]] = true
+		if s.server == nil || best.Leader == "" && (status.Leader != "" || len(status.Members) > len(best.Members)) {
+			best, s.server = status, servers[i].client()
 		}
 	}
 	if s.server == nil {
@@ -243,14 +270,11 @@ func (s *scaleDown) listServers(ctx context.Context) (servers []remote, _ error)
 	if err != nil || !s.isHeadless {
 		return []remote{s.remote}, nil
 	}
-	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", u.Hostname())
+	addrs, err := s.pods.resolve(ctx, u.Hostname())
 	if err != nil {
-		var dns *net.DNSError
-		s.hasNoExcess = errors.As(err, &dns) && dns.IsNotFound && s.surplus == nil // as before the first install
 		return nil, err
 	}
-	slices.SortFunc(addrs, netip.Addr.Compare)
-	ipv4, port := 0, u.Port()
+	port := u.Port()
 	if port == "" {
 		port = u.Scheme
 	}
@@ -259,14 +283,10 @@ func (s *scaleDown) listServers(ctx context.Context) (servers []remote, _ error)
 		return nil, err
 	}
 	for _, addr := range addrs {
-		if addr = addr.Unmap(); addr.Is4() {
-			ipv4++
-		}
 		r := s.remote
-		u.Host = netip.AddrPortFrom(addr, uint16(number)).String()
+		u.Host = net.JoinHostPort(addr, strconv.Itoa(number))
 		r.server = u.String()
 		servers = append(servers, r)
 	}
-	s.hasNoExcess = max(ipv4, len(addrs)-ipv4) <= s.nodes // a dual-stack pod has an address of each kind
 	return servers, nil
 }

@@ -2,12 +2,16 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -30,7 +34,9 @@ func TestScale(t *testing.T) {
 	}
 
 	closed := freePort(t)
-	want("no running node needs a drain", closed, "--nodes=1", "--headless")
+	if _, err := scale(closed, "--nodes=1", "--headless", "--timeout=1ms"); err == nil {
+		t.Error("a mesh that is down is a success without --allow-outage")
+	}
 	if _, err := scale(closed, "--nodes=1"); err == nil {
 		t.Error("an unreachable server is a success without --headless")
 	}
@@ -58,7 +64,7 @@ func TestScale(t *testing.T) {
 	}
 	server := nodes[0].Addr()
 	want("no member is beyond the first 5", server, "--nodes=5")
-	want("no member is beyond the first 1", server, "--nodes=1", "--zone=other")
+	want("no member is beyond the first 2", nodes[1].Addr(), "--nodes=2") // the others are of another StatefulSet
 
 	nodes[3].Stop()
 	await(t, "the removal of the member that is down", func() error {
@@ -72,5 +78,28 @@ func TestScale(t *testing.T) {
 	want("set-2 has left the mesh", server, "--nodes=1", "--headless")
 	if out, err := scale(server, "--nodes=1"); err != nil || out != "no member is beyond the first 1\n" {
 		t.Errorf("a second run: %v:\n%s", err, out)
+	}
+	if status, err := (&remote{server: server, secretFile: secret}).client().Status(t.Context()); err != nil || len(status.Members) != 2 {
+		t.Errorf("the member of the other StatefulSet must stay: %v, %+v", err, status.Members)
+	}
+}
+
+// TestScaleEndsAfterGrowth checks that a command that has outlived its scale-down drains nothing.
+func TestScaleEndsAfterGrowth(t *testing.T) {
+	soleCopies := int64(1)
+	var stopped admin.MemberStatus
+	stopped.ID, stopped.Name, stopped.State, stopped.SoleCopies = "old", "set-1", "down", &soleCopies
+	for _, id := range []string{"old", "new"} {
+		s := &scaleDown{
+			memberName: regexp.MustCompile(`^set-(\d)()$`), nodes: 1, timeout: time.Hour, out: io.Discard,
+			suffixes: map[string]bool{"": true}, downSince: map[string]time.Time{}, mustStay: map[string]bool{},
+		}
+		running := stopped
+		running.ID, running.State = id, "up"
+		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{stopped}})
+		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{running}})
+		if err := s.step(t.Context(), admin.Status{}); !errors.Is(err, errGrownAgain) {
+			t.Errorf("the %s member runs: %v", id, err)
+		}
 	}
 }

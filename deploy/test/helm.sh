@@ -156,6 +156,18 @@ installed Service release-flotilla-peers '{"metadata": {"annotations": {"flotill
 chart=$work/live understood "an upgrade of a release that joined" --is-upgrade --set zone=paris
 holds "keeps the zone in its names" 'FLOTILLA_NAME, value: "\$\(POD_NAME\).paris"'
 lacks "the job's secret stays out of the release" '^kind: Secret$|create-secrets'
+installed StatefulSet release-flotilla '{"spec": {"replicas": 3}}'
+chart=$work/live understood "an upgrade to the same size" --is-upgrade --api-versions v1/Pod
+holds "drains nothing, so its image may lack the command" 'helm.sh/hook: pre-rollback$'
+job=$(grep -oE 'release-flotilla-scale-[0-9a-f]+' "$work/out.yaml")
+chart=$work/live understood "a smaller size" --is-upgrade --api-versions v1/Pod --set nodes=2,persistence.whenScaled=Delete
+holds "is drained first" 'helm.sh/hook: pre-upgrade,pre-rollback$'
+holds "by a job of the same name" "name: $job\$"
+lacks "which needs the mesh's answer before volumes are deleted" --allow-outage
+installed Job "$job" '{"status": {"active": 1}}'
+chart=$work/live understood "the old size while that job runs" --is-upgrade --api-versions v1/Pod
+holds "replaces the job" 'helm.sh/hook: pre-upgrade,pre-rollback$'
+installed StatefulSet release-flotilla '{"spec": {"volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": "50Gi"}}}}]}}'
 chart=$work/live refused "a new volume size" cascade=orphan --set persistence.size=100Gi
 
 # Jobs, under the longest name, and as Argo CD renders them again and again.
@@ -170,7 +182,9 @@ holds "helm test runs its image" 'image: "registry.internal/flotilla-test:latest
 render "${all[@]}"
 check "two renderings are equal" cmp "$work/before.yaml" "$work/out.yaml"
 digest=sha256:$(printf '0%.0s' {1..64})
-upgrades "jobs with another image" "${all[@]}" --set "image.tag=1@$digest,tls.secretName=tls,backup.blobs=false"
+applied=("${all[@]:0:4}") # without --api-versions: "kubectl apply" does not replace a hook
+render "${applied[@]}"
+upgrades "jobs with another image" "${applied[@]}" --set "image.tag=1@$digest,tls.secretName=tls,backup.blobs=false"
 holds "the backup has no blobs" '- --with-blobs=false$'
 holds "and uses TLS" '- --server=https://flotilla-x+:5000$'
 refused "a node name that is too long" 'longer than 63' --set 'zone=a-very-long-zone,join={a.example:5002}'
@@ -200,7 +214,7 @@ sed -i 's/^version: .*/version: 0.1.0+abc/' "$work/live/Chart.yaml"
 chart=$work/live understood "ordinary values" -f "$work/ordinary.yaml" --api-versions networking.gke.io/v1
 holds "the image has its digest" "flotilla:latest@$digest"
 holds "a large number has no exponent" 'FLOTILLA_ZONE_RATE, value: "2000000"'
-holds "nor has the ID of a recovery" 'FLOTILLA_RECOVER, value: "20260301"'
+holds "nor has the ID of a recovery" 'FLOTILLA_RECOVER, value: "20260301@default"'
 lacks "OpenShift may choose the user" 65532
 holds "the machine's network has the cluster's DNS" 'dnsPolicy: ClusterFirstWithHostNet'
 holds "nodes never share a machine" requiredDuringSchedulingIgnoredDuringExecution

@@ -66,6 +66,15 @@ scheduler would then ignore all constraints on machines that have no zone label.
 {{ set $affinity "podAntiAffinity" $apart | toYaml }}
 {{- end -}}
 
+{{- /* The value "recover" as ID@ZONE, because only one zone may recover a mesh. The zone is this release's, if all its pods share one. */ -}}
+{{- define "flotilla.recoveryRequest" -}}
+{{- with .Values.recover -}}
+{{- $request := include "flotilla.quote" . | trimAll "\"" -}}
+{{- $zone := get ($.Values.env | default dict) "FLOTILLA_ZONE" | default $.Values.zone -}}
+{{ $request }}{{ if not (or (contains "@" $request) (kindIs "map" $zone)) }}@{{ $zone }}{{ end }}
+{{- end -}}
+{{- end -}}
+
 {{- /* The environment of a node. Server-side apply refuses a name that occurs twice, so the value "env" replaces entries. */ -}}
 {{- define "flotilla.nodeEnv" -}}
 {{- $suffix := include "flotilla.nameSuffix" . -}}
@@ -91,7 +100,7 @@ scheduler would then ignore all constraints on machines that have no zone label.
   "FLOTILLA_MIN_FREE" .Values.persistence.minFree
   "FLOTILLA_FEATURE_LEVEL" .Values.featureLevel
   "FLOTILLA_REGISTRY_NAME" .Values.name
-  "FLOTILLA_RECOVER" .Values.recover
+  "FLOTILLA_RECOVER" (include "flotilla.recoveryRequest" .)
 -}}
 {{- range $name, $value := $optional }}{{ if $value }}{{ $_ := set $env $name $value }}{{ end }}{{ end -}}
 {{- if not .Values.join -}}

@@ -3,7 +3,8 @@ Drains the nodes that an upgrade or a rollback is about to stop. Argo CD also ru
 other object of the release. "kubectl apply" treats it as an ordinary object: it deletes itself, so that the same size can come again.
 */ -}}
 {{- define "flotilla.scaleJobSpec" -}}
-backoffLimit: 1
+{{- /* A second attempt would drain the nodes that the first has seen come back. */ -}}
+backoffLimit: 0
 ttlSecondsAfterFinished: 120
 template:
   metadata:
@@ -15,13 +16,17 @@ template:
     containers:
       - name: scale
         {{- include "flotilla.jobContainerDefaults" . | nindent 8 }}
+        env:
+          - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
         args:
           - scale
           - {{ include "flotilla.name" . | quote }}
           - --nodes={{ int .Values.nodes }}
-          - {{ printf "--zone=%v" (get (.Values.env | default dict) "FLOTILLA_ZONE" | default .Values.zone) | quote }}
-          - --server=http://{{ include "flotilla.peers" . }}:5000
+          - --server=http://{{ include "flotilla.peers" . }}.$(POD_NAMESPACE).svc:5000
           - --headless
+          {{- if ne .Values.persistence.whenScaled "Delete" }}
+          - --allow-outage
+          {{- end }}
           # The running nodes may use TLS or not, whatever the new values say. The command finds that out.
           - --plaintext
           - --insecure-tls
@@ -33,14 +38,18 @@ template:
 {{- end -}}
 
 {{- $spec := include "flotilla.scaleJobSpec" . }}
+{{- /* As a hook, the Job has a fixed name, so that it replaces one that an abandoned scale-down has left running. */}}
+{{- $isHook := .Capabilities.APIVersions.Has "v1/Pod" }}
+{{- $name := include "flotilla.jobName" (list . "scale" (ternary "" $spec $isHook)) }}
 {{- $hooks := "pre-upgrade,pre-rollback" }}
 {{- $running := (include "flotilla.lookup" (list . "apps/v1" "StatefulSet" (include "flotilla.name" .)) | fromJson).spec }}
-{{- /* With a held feature level, the image may be going back to a release that lacks the command. */}}
-{{- if and .Values.featureLevel $running (le (int $running.replicas) (int .Values.nodes)) }}{{ $hooks = "pre-rollback" }}{{ end }}
+{{- $earlier := (include "flotilla.lookup" (list . "batch/v1" "Job" $name) | fromJson).status }}
+{{- /* The image may be of a release that lacks the command. A rollback uses the Job as it was rendered, and may shrink from any size. */}}
+{{- if and $running (le (int $running.replicas) (int .Values.nodes)) (not ($earlier).active) }}{{ $hooks = "pre-rollback" }}{{ end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "flotilla.jobName" (list . "scale" $spec) }}
+  name: {{ $name }}
   labels:
     {{- include "flotilla.componentLabels" (list . "scale") | nindent 4 }}
   annotations:
