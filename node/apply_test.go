@@ -106,6 +106,14 @@ func TestApplyFile(t *testing.T) {
 	mountVersion(t, dir, document, secondSecret)
 	c.awaitLogin(1, secondSecret)
 
+	if _, _, err := n.auth.RotateRobot(t.Context(), "operator", "ci"); err != nil {
+		t.Fatal(err)
+	}
+	n.Reload()
+	c.awaitWarning(0, "commands have changed")
+	mountVersion(t, dir, "# next\n"+document, secondSecret)
+	c.awaitLogin(1, secondSecret)
+
 	mountVersion(t, dir, robotDocument+"pinz: []\n", firstSecret)
 	c.awaitWarning(1, "line 3")
 	if metrics := c.do(0, 200, "GET", "/metrics", nil); !strings.Contains(string(metrics.body), "flotilla_apply_failing 1") {

@@ -2,15 +2,9 @@ package node
 
 import "context"
 
-// Reload reopens the audit log after log rotation, and applies the file of Config.Apply. The TLS
-// certificate and the htpasswd file need no Reload: requests check them for changes, at most once a
-// second.
-func (n *Node) Reload() { n.reloadFiles(context.Background()) }
-
-func (n *Node) reloadFiles(ctx context.Context) {
-	n.audit.reopenAndLog()
-	n.applier.Reload(ctx)
-}
+// Reload reopens the audit log after log rotation. The TLS certificate, the htpasswd file and the file
+// of Config.Apply need no Reload: the node checks them for changes by itself.
+func (n *Node) Reload() { n.audit.reopenAndLog() }
 
 // reloadOnSignal calls Reload for each signal on Config.Reload until ctx ends.
 func (n *Node) reloadOnSignal(ctx context.Context) {
@@ -24,7 +18,7 @@ func (n *Node) reloadOnSignal(ctx context.Context) {
 			return
 		case <-n.cfg.Reload:
 			report(false)
-			n.reloadFiles(ctx)
+			n.Reload()
 			report(true)
 		}
 	}

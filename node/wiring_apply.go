@@ -29,6 +29,7 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 		Path:         n.cfg.Apply,
 		StatePath:    n.dataDir.path("applied.json"),
 		IsNewNode:    state.meshID() == "" || state.Founding,
+		CreatesMesh:  n.cfg.createsMesh(state) || state.Founding,
 		Document:     func() settings.Document { return api.Document(n.catalog, n.auth, n.featureSections()) },
 		Check:        checkDocument,
 		Seal:         func(use, text string) ([]byte, error) { return n.trust.Seal(use, text) },

@@ -114,6 +114,9 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 	}
 	wanted := map[string]listItem[T]{}
 	for i, value := range values {
+		if err := ctx.Err(); err != nil { // Normalize may compare a password with its hash
+			return nil, err
+		}
 		path := fmt.Sprintf("%s[%d]", s.field, i)
 		if value, err = s.kind.Normalize(p, value); err != nil {
 			return nil, src.Locate(path, err)

@@ -3,10 +3,14 @@ package autoapply
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -34,6 +38,9 @@ type Config struct {
 	// IsNewNode says that the node has not finished creating or joining a mesh. Only such a node waits
 	// for the document, so that a member serves after a restart whatever its file holds.
 	IsNewNode bool
+	// CreatesMesh says that the node is certain to create a mesh, which needs a valid file. A node that
+	// joins one must not depend on its file, because it may be the replacement that the mesh waits for.
+	CreatesMesh bool
 	// Document returns the mesh's configuration. Check validates a document without a mesh.
 	Document func() settings.Document
 	Check    func(document []byte) error
@@ -58,6 +65,7 @@ type Applier struct {
 	document    []byte     // the last document that stayed the same for two polls
 	seen        seenVersion
 	hasResealed bool
+	lastError   string    // what report has logged last
 	compared    string    // describeMesh at the last successful attempt with document
 	nextAttempt time.Time // when document is compared or tried again
 }
@@ -68,16 +76,19 @@ type Status struct {
 	Difference string // the file needs no applying, but the mesh has other settings
 }
 
-// New returns an Applier, or nil if cfg has no Path. It fails only for a new node with an invalid file.
+// New returns an Applier, or nil if cfg has no Path. It fails for an invalid file only if cfg.CreatesMesh.
 func New(cfg Config) (*Applier, error) {
 	if cfg.Path == "" {
 		return nil, nil
 	}
 	a := &Applier{cfg: cfg, seen: loadSeenVersion(cfg.StatePath)}
+	if cfg.IsNewNode { // the record may be about another mesh
+		a.seen.Superseded = fingerprint{}
+	}
 	a.status.Store(new(Status))
 	a.isWaiting.Store(cfg.IsNewNode)
 	var err error
-	if a.polled, err = Load(cfg.Path, cfg.Check); err != nil && cfg.IsNewNode {
+	if a.polled, err = Load(cfg.Path, cfg.Check); err != nil && cfg.CreatesMesh {
 		return nil, err
 	}
 	return a, nil
@@ -135,12 +146,31 @@ func (a *Applier) ApplyToNewMesh(ctx context.Context) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.document = a.polled
-	if err := a.reconcile(ctx, false, true); err != nil && !errors.Is(err, errPartial) {
+	if err := a.awaitStableDocument(ctx); err != nil {
+		return err
+	}
+	if err := a.reconcile(ctx); err != nil && !errors.Is(err, errPartial) {
 		return fmt.Errorf("%s: %w", a.cfg.Path, err)
 	}
 	a.isWaiting.Store(false)
 	return nil
+}
+
+// awaitStableDocument reads the file again, which may have been corrected while the node waited for the
+// other initial nodes.
+func (a *Applier) awaitStableDocument(ctx context.Context) (err error) {
+	for {
+		a.document, err = Load(a.cfg.Path, a.cfg.Check)
+		if bytes.Equal(a.document, a.polled) {
+			return err
+		}
+		a.polled = a.document
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(a.cfg.PollInterval):
+		}
+	}
 }
 
 // IsTemporary reports whether err says nothing about the document, as when the mesh has no leader.
@@ -161,7 +191,7 @@ func (a *Applier) Run(ctx context.Context, joined <-chan struct{}) {
 		}
 	}
 	for ctx.Err() == nil {
-		a.poll(ctx, false)
+		a.poll(ctx)
 		select {
 		case <-ctx.Done():
 		case <-time.After(a.cfg.PollInterval):
@@ -169,23 +199,18 @@ func (a *Applier) Run(ctx context.Context, joined <-chan struct{}) {
 	}
 }
 
-// Reload reads the file at once. If it is the mesh's current version, Reload applies it again, and so
-// undoes changes by commands. It never brings back a version that another node has replaced, because
-// log rotation reloads every node.
-func (a *Applier) Reload(ctx context.Context) {
-	if a != nil && a.CheckOpen() == nil {
-		a.poll(ctx, true)
-	}
-}
-
 // poll reads the file, and calls reconcile if the file has changed or an attempt is due.
-func (a *Applier) poll(ctx context.Context, isReload bool) {
+func (a *Applier) poll(ctx context.Context) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	// Even an invalid file ends a new node's wait, so its replica must first have the mesh's accounts.
+	if a.isWaiting.Load() && a.syncReplica(ctx) != nil {
+		return
+	}
 	document, err := readDocument(a.cfg.Path)
 	// The beginning of a file that is still being written may be a valid document with fewer entries.
 	isStable := bytes.Equal(document, a.polled)
-	if a.polled = document; !isStable && !isReload {
+	if a.polled = document; !isStable {
 		return
 	}
 	if err != nil {
@@ -193,7 +218,7 @@ func (a *Applier) poll(ctx context.Context, isReload bool) {
 		a.report(err)
 		return
 	}
-	if isReload || !bytes.Equal(document, a.document) {
+	if !bytes.Equal(document, a.document) {
 		a.document, a.compared, a.nextAttempt = document, "", time.Time{}
 	}
 	if time.Now().Before(a.nextAttempt) {
@@ -202,31 +227,38 @@ func (a *Applier) poll(ctx context.Context, isReload bool) {
 	began := time.Now()
 	if mesh := a.describeMesh(); mesh == "" || mesh != a.compared {
 		if err = a.cfg.Check(document); err == nil {
-			err = a.reconcile(ctx, isReload, false)
+			err = a.reconcile(ctx)
 		}
 		if a.compared = mesh; err != nil {
 			a.compared = ""
-			err = fmt.Errorf("%s: %w", a.cfg.Path, err)
 		}
 		if ctx.Err() == nil {
 			a.report(err)
 		}
 	}
-	if isUrgent := IsTemporary(err) && (!errors.Is(err, errNotCompared) || a.isWaiting.Load()); !isUrgent {
+	// While the mesh is unavailable, an attempt ends before it hashes a password. With a full disk it does not.
+	if isUrgent := errors.Is(err, oci.ErrUnavailable) && (!errors.Is(err, errNotCompared) || a.isWaiting.Load()); !isUrgent {
 		a.nextAttempt = time.Now().Add(max(pollsPerComparison*a.cfg.PollInterval, min(restFactor*time.Since(began), applyTimeout)))
 	}
 }
 
+func (a *Applier) syncReplica(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	return a.cfg.Document().Store.Sync(ctx)
+}
+
 // describeMesh returns a text that changes with the configuration and the history in this node's
-// replica, or "" if they cannot be read.
+// replica, or "" if they cannot be read. The entity tag misses a new password, and the store's version
+// misses deferredField.
 func (a *Applier) describeMesh() string {
 	d := a.cfg.Document()
+	version := d.Store.Version()
 	_, etag, err := d.Export()
-	rows, notListed := historyTable().Rows(d.Store)
-	if err != nil || notListed != nil || len(rows) == 0 {
+	if err != nil {
 		return ""
 	}
-	return fmt.Sprint(etag, rows[0].Revision)
+	return fmt.Sprint(etag, version)
 }
 
 // report publishes the result of an attempt. A node that has joined an existing mesh refuses clients
@@ -236,18 +268,37 @@ func (a *Applier) report(err error) {
 	if !IsTemporary(err) {
 		a.isWaiting.Store(false)
 	}
-	status := a.Status()
+	status, text := a.Status(), ""
 	switch {
-	case errors.Is(err, errNotCompared):
+	case err == nil, errors.Is(err, errNotCompared):
 		status.Failure = ""
-	case errors.Is(err, errPartial):
-		status = Status{Failure: "--apply " + oneLine(err)}
-	case err != nil:
-		status = Status{Failure: "the file of --apply is not applied, and the mesh keeps its configuration: " + oneLine(err)}
+	case errors.Is(err, errPartial): // the reason names only zones and members, as the status does anyway
+		status.Failure = "--apply " + a.cfg.Path + ": " + oneLine(err)
 	default:
-		status.Failure = ""
+		status = Status{Failure: "the file of --apply is not applied, and the mesh keeps its configuration: " + a.summarizeError(err)}
+		if text = oneLine(err); text != a.lastError {
+			a.cfg.Log.Warn("could not apply the configuration file", "file", a.cfg.Path, "error", text)
+		}
 	}
+	a.lastError = text
 	a.status.Store(&status)
+}
+
+var linePattern = regexp.MustCompile(`\bline [0-9]{1,6}:`)
+
+// summarizeError returns what every account may know of err. The full text may name accounts and
+// private repositories, or quote a secret that stands in the wrong place.
+func (a *Applier) summarizeError(err error) string {
+	if notOpened, ok := errors.AsType[*fs.PathError](err); ok && notOpened.Path == a.cfg.Path {
+		return notOpened.Error()
+	}
+	place := a.cfg.Path + ":"
+	if IsTemporary(err) {
+		place += " the mesh cannot take changes now;"
+	} else if line := linePattern.FindString(err.Error()); line != "" {
+		place += " " + line
+	}
+	return place + " see the node's log for the reason"
 }
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
@@ -258,19 +309,19 @@ var (
 )
 
 // reconcile applies a.document if the history says so, and otherwise compares it with the mesh.
-func (a *Applier) reconcile(ctx context.Context, isReload, isNewMesh bool) error {
+func (a *Applier) reconcile(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	d := a.cfg.Document()
-	syncCtx, cancelSync := context.WithTimeout(ctx, syncTimeout)
-	notSynced := d.Store.Sync(syncCtx)
-	cancelSync()
+	notSynced := a.syncReplica(ctx)
 	h, err := a.loadHistory(d.Store)
 	if err != nil {
 		return err
 	}
 	version := h.versionOf(a.document)
-	isDue := h.shouldApply(version, a.seen) || isReload && h.isCurrent(version)
+	// After a restore, the mesh may not know that it has replaced this file.
+	isForgotten := !slices.Contains(h.Versions, version) && a.seen.Superseded.matches(a.document)
+	isDue := !isForgotten && h.shouldApply(version, a.seen)
 	switch {
 	case notSynced != nil && isDue:
 		return oci.ErrUnavailable.Because("the mesh cannot take changes now").Wrap(notSynced)
@@ -278,26 +329,40 @@ func (a *Applier) reconcile(ctx context.Context, isReload, isNewMesh bool) error
 		return errors.Join(errNotCompared, oci.ErrUnavailable)
 	case !isDue:
 		a.isWaiting.Store(false) // the replica is current, and has a document
-		a.rememberVersion(h, version, version != a.seen.Version)
+		a.rememberVersion(h, version, !isForgotten && version != a.seen.Version)
 		a.resealOnce(ctx, d, h)
 		return a.compare(ctx, d, h.isCurrent(version))
+	case h.isCurrent(version):
+		return a.applyDeferredSection(ctx, d, h, version)
 	}
-	refusal := a.commit(ctx, d, h.withCurrent(version, false))
-	if refusal == nil || IsTemporary(refusal) || !isNewMesh && !h.IsPartial {
+	refusal := a.commit(ctx, d, h.withCurrent(version, false), true)
+	if !isDeferrable(refusal) {
 		return refusal
 	}
-	if !h.isCurrent(version) || isReload {
-		if err := a.commit(ctx, d, h.withCurrent(version, true)); err != nil {
-			return err
-		}
-	} else {
-		a.rememberVersion(h, version, version != a.seen.Version)
+	if err := a.commit(ctx, selectSections(d, false), h.withCurrent(version, true), true); err != nil {
+		return err
 	}
 	return fmt.Errorf("%w: %w", errPartial, refusal)
 }
 
-// commit applies a.document, and stores next in the same transaction.
-func (a *Applier) commit(ctx context.Context, d settings.Document, next history) (err error) {
+// applyDeferredSection completes a partial version. It only compares the other sections, because
+// commands may have changed them since they were applied, and perhaps revoked a password.
+func (a *Applier) applyDeferredSection(ctx context.Context, d settings.Document, h history, version string) error {
+	a.rememberVersion(h, version, version != a.seen.Version)
+	refusal := a.commit(ctx, selectSections(d, true), h.withCurrent(version, false), false)
+	if refusal != nil && !isDeferrable(refusal) {
+		return refusal
+	}
+	if err := a.compare(ctx, selectSections(d, false), true); refusal == nil {
+		return err
+	}
+	a.resealOnce(ctx, d, h)
+	return fmt.Errorf("%w: %w", errPartial, refusal)
+}
+
+// commit applies a.document, and stores next in the same transaction. isNew says that the document
+// thereby becomes the mesh's current version.
+func (a *Applier) commit(ctx context.Context, d settings.Document, next history, isNew bool) (err error) {
 	if next.needsResealing {
 		if next.SealedKey, err = a.cfg.Seal(keyPurpose, next.key); err != nil {
 			return err
@@ -315,19 +380,28 @@ func (a *Applier) commit(ctx context.Context, d settings.Document, next history)
 	if changes != "" {
 		a.cfg.OnApplied(changes)
 	}
-	a.rememberVersion(next, next.versionOf(a.document), true)
+	a.rememberVersion(next, next.versionOf(a.document), isNew)
 	a.status.Store(new(Status))
 	return nil
 }
 
-// rememberVersion records that this node's file has the version, if isNew says that it has changed or
-// was applied. A file that only happens to match after a rollback has not followed the mesh.
+// rememberVersion records whether the mesh has replaced this node's file. It records the version only if
+// isNew says that the file has changed or was applied: a file that only happens to match after a
+// rollback has not followed the mesh.
 func (a *Applier) rememberVersion(h history, version string, isNew bool) {
-	seen := seenVersion{Version: version}
-	if h.isCurrent(version) {
-		seen.Sequence = h.Sequence
+	seen := a.seen
+	if isNew {
+		seen = seenVersion{Version: version}
 	}
-	if !isNew || seen == a.seen {
+	if h.isCurrent(version) {
+		seen.Superseded = fingerprint{}
+		if isNew {
+			seen.Sequence = h.Sequence
+		}
+	} else if seen.Superseded == (fingerprint{}) {
+		seen.Superseded = newFingerprint(a.document, rand.Text())
+	}
+	if seen == a.seen {
 		return
 	}
 	a.seen = seen
@@ -358,11 +432,11 @@ func (a *Applier) compare(ctx context.Context, d settings.Document, isCurrent bo
 	if err != nil {
 		changes = "the mesh would refuse the file: " + oneLine(err)
 	}
-	var status Status
+	status := Status{Failure: a.Status().Failure}
 	switch {
 	case changes == "":
 	case isCurrent:
-		status.Difference = fmt.Sprintf("commands have changed what %s declares, and its next change or a reload undoes that: put the changes into the file, or reload the node", a.cfg.Path)
+		status.Difference = fmt.Sprintf("commands have changed what %s declares, and its next change undoes that: put the changes into the file, or undo them with flotilla apply -f", a.cfg.Path)
 	default:
 		status.Difference = fmt.Sprintf("%s is ignored, because another node has applied a later version: update the file; to go back to it, add a comment as its first line", a.cfg.Path)
 	}

@@ -16,8 +16,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// mesh is a store with one setting, "value". It has no Raft, so that a test decides the order in which
-// nodes see their files; TestApplyFile in package node uses a real mesh.
+// mesh is a store with the sections "value" and "settings". Like a password, a value is not part of its
+// revision. It has no Raft, so that a test decides the order in which nodes see their files;
+// TestApplyFile in package node uses a real mesh.
 type mesh struct {
 	records  map[string]settings.Record
 	version  uint64
@@ -25,6 +26,7 @@ type mesh struct {
 	secrets  string // one letter for each secret of the mesh, the primary first
 	refusal  error  // returned for every document
 	noLeader bool
+	hasZones bool   // "settings" is accepted
 	onChange func() // runs once, before the next commit
 }
 
@@ -66,7 +68,7 @@ func (m *mesh) Change(_ context.Context, _ string, changes ...settings.Change) (
 
 func (m *mesh) Export(*settings.Plan) (settings.Content, error) {
 	value := string(m.records["value"].Value)
-	return settings.Content{Lines: []string{value}, Revision: value}, nil
+	return settings.Content{Lines: []string{value}}, nil
 }
 
 func (m *mesh) NewDraft() settings.Draft {
@@ -79,12 +81,29 @@ func (m *mesh) NewDraft() settings.Draft {
 	}}
 }
 
+// zoneSection is the deferred section of a mesh.
+type zoneSection struct{ *mesh }
+
+func (zoneSection) Export(*settings.Plan) (settings.Content, error) { return settings.Content{}, nil }
+
+func (s zoneSection) NewDraft() settings.Draft {
+	return settings.Draft{Fields: map[string]any{deferredField: new(string)}, Stage: func(_ context.Context, p *settings.Plan, _ *settings.Source) ([]string, error) {
+		if !s.hasZones {
+			return nil, oci.ErrDenied.Because("too few zones")
+		}
+		p.Stage(settings.Change{Key: deferredField, Value: []byte("set")})
+		return nil, nil
+	}}
+}
+
 func (m *mesh) start(t *testing.T, dir string, isNew bool) *Applier {
 	a, err := New(Config{
 		Path: filepath.Join(dir, "mesh.yaml"), StatePath: filepath.Join(dir, "applied.json"), IsNewNode: isNew,
-		Document: func() settings.Document { return settings.Document{Store: m, Sections: []settings.Section{m}} },
-		Check:    func([]byte) error { return nil },
-		Seal:     func(_, text string) ([]byte, error) { return []byte(m.secrets[:1] + text), nil },
+		Document: func() settings.Document {
+			return settings.Document{Store: m, Sections: []settings.Section{m, zoneSection{m}}}
+		},
+		Check: func([]byte) error { return nil },
+		Seal:  func(_, text string) ([]byte, error) { return []byte(m.secrets[:1] + text), nil },
 		Unseal: func(_ string, sealed []byte) (string, bool, error) {
 			if i := strings.IndexByte(m.secrets, sealed[0]); i >= 0 {
 				return string(sealed[1:]), i == 0, nil
@@ -112,7 +131,7 @@ func settle(t *testing.T, nodes ...*Applier) {
 		for _, a := range nodes {
 			if a != nil {
 				a.nextAttempt = time.Time{}
-				a.poll(t.Context(), false)
+				a.poll(t.Context())
 			}
 		}
 	}
@@ -121,8 +140,8 @@ func settle(t *testing.T, nodes ...*Applier) {
 // TestOrderOfVersions plays steps on the nodes 0, 1 and 2. After each step, all of them poll.
 //
 //	0=A   the file of node 0 becomes A; the node starts if it is not running
-//	0-    the node stops      0+  it starts      0!  it reloads
-//	*=M   a command sets M    s=yx  the mesh's secrets change    r  a backup without a history is restored
+//	0-    the node stops      0+  it starts      b  a backup is made
+//	*=M   a command sets M    s=yx  the mesh's secrets change    r  the backup's history is restored
 func TestOrderOfVersions(t *testing.T) {
 	for _, row := range []struct{ name, steps, values, warnings string }{
 		{"a rolling change", "0=A 1=A 0=B 1=B", "AB", ""},
@@ -132,29 +151,36 @@ func TestOrderOfVersions(t *testing.T) {
 		{"a rollback while the node is down", "0=A 0=B 0- 0=A", "ABA", ""},
 		{"a rollback by way of a bad file", "0=A 0=B 0=[ 0=A", "ABA", ""},
 		{"a bad file", "0=A 0=[ 0- 0+", "A", "0 not applied"},
-		{"an outdated node restarts and reloads", "0=A 1=A 0=B 0- 1- 1+ 1!", "AB", "1 ignored"},
+		{"an outdated node restarts", "0=A 1=A 0=B 0- 1- 1+", "AB", "1 ignored"},
 		{"a new node has an old file", "0=A 0=B 2=A", "AB", "2 ignored"},
 		{"an outdated node gets a new version", "0=A 1=A 0=B 1=C", "ABC", "0 ignored"},
 		{"a command survives restarts and new nodes", "0=A *=M 0- 0+ 1=A 1-", "AM", "0 commands"},
-		{"a reload undoes a command", "0=A 1=A *=M 1!", "AMA", ""},
+		{"a command at a running node", "0=A *=M", "AM", "0 commands"},
 		{"a change undoes a command", "0=A *=M 0=B", "AMB", ""},
 		{"the mesh's secret changes", "0=A *=M 0- s=yx 0+ 0- s=y 0+", "AM", "0 commands"},
 		{"a restore", "0=A *=M r", "AMA", ""},
+		{"a restore with an outdated file", "0=A b 0=B 1=B 0=C 1- r 1+", "ABC", "1 ignored"},
+		{"an outdated file is updated after a restore", "0=A 1=A 0=B 0- r 1=C", "ABC", ""},
+		{"another mesh's history with an outdated file", "0=A 1=A 0=B 0- 1- s=y 0+ 1+", "AB", "1 ignored"},
 		{"a restore from another mesh", "0=A *=M 0- s=y 0+", "AMA", ""},
 	} {
 		m, dirs, nodes := newMesh(), []string{t.TempDir(), t.TempDir(), t.TempDir()}, make([]*Applier, 3)
+		key, backup := historyTable().Prefix+historyID, settings.Record{}
 		for step := range strings.FieldsSeq(row.steps) {
 			switch i := int(step[0] - '0'); {
+			case step == "b":
+				backup = m.records[key]
 			case step == "r":
-				delete(m.records, historyTable().Prefix+historyID)
+				m.version++
+				if m.records[key] = backup; backup.Key == "" {
+					delete(m.records, key)
+				}
 			case step[0] == 's':
 				m.secrets = step[2:]
 			case step[0] == '*':
 				_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte(step[2:])})
 			case step[1] == '-':
 				nodes[i] = nil
-			case step[1] == '!':
-				nodes[i].Reload(t.Context())
 			default:
 				if step[1] == '=' {
 					saveValue(t, dirs[i], step[2:])
@@ -200,7 +226,7 @@ func TestFileThatIsBeingWritten(t *testing.T) {
 	a := m.start(t, dir, false)
 	for _, value := range []string{"A", "AB", "ABC", "ABC"} {
 		saveValue(t, dir, value)
-		a.poll(t.Context(), false)
+		a.poll(t.Context())
 	}
 	if m.values != "ABC" {
 		t.Errorf("the mesh had %s", m.values)
@@ -218,7 +244,7 @@ func TestJoinDuringUpgrade(t *testing.T) {
 		t.Error("open before the mesh has answered")
 	}
 	m.noLeader = false
-	if settle(t, a); a.CheckOpen() != nil || !strings.Contains(a.Status().Failure, "too old") {
+	if settle(t, a); a.CheckOpen() != nil || !strings.Contains(a.Status().Failure, "not applied") {
 		t.Errorf("after the refusal: %v, %+v", a.CheckOpen(), a.Status())
 	}
 	m.refusal = nil
@@ -227,5 +253,61 @@ func TestJoinDuringUpgrade(t *testing.T) {
 	a = m.start(t, dir, false)
 	if settle(t, a); m.values != "A" || a.Status() != (Status{}) {
 		t.Errorf("the mesh had %s: %+v", m.values, a.Status())
+	}
+}
+
+// TestDeferredSettings: settings hold back no other section of an existing mesh, and when they follow,
+// they undo no command.
+func TestDeferredSettings(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "A\nsettings: zones")
+	a := m.start(t, dir, false)
+	settle(t, a)
+	_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte("M")})
+	if settle(t, a); m.values != "AM" || !strings.Contains(a.Status().Failure, "too few zones") || a.Status().Difference == "" {
+		t.Errorf("without the zones, the mesh had %s: %+v", m.values, a.Status())
+	}
+	m.hasZones = true
+	if settle(t, a); m.values != "AM" || m.records[deferredField].Value == nil || a.Status().Failure != "" {
+		t.Errorf("with the zones, the mesh had %s: %+v", m.values, a.Status())
+	}
+}
+
+// TestJoinWithInvalidFile: the node serves once it has the mesh's settings, and its status quotes nothing.
+func TestJoinWithInvalidFile(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "{passwordFrom: {env: hunter2}}")
+	m.noLeader = true
+	a := m.start(t, dir, true)
+	if settle(t, a); a.CheckOpen() == nil {
+		t.Error("open before the mesh has answered")
+	}
+	m.noLeader = false
+	settle(t, a)
+	if failure := a.Status().Failure; a.CheckOpen() != nil || !strings.Contains(failure, "line 1") || strings.Contains(failure, "hunter2") {
+		t.Errorf("%v, %s", a.CheckOpen(), failure)
+	}
+}
+
+func TestFileCorrectedBeforeCreation(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "[")
+	a := m.start(t, dir, true)
+	if a.ApplyToNewMesh(t.Context()) == nil {
+		t.Error("a mesh is created with an invalid file")
+	}
+	saveValue(t, dir, "A")
+	if err := a.ApplyToNewMesh(t.Context()); err != nil || m.values != "A" {
+		t.Errorf("the mesh had %s: %v", m.values, err)
+	}
+}
+
+func TestRestAfterFullDisk(t *testing.T) {
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "A")
+	m.refusal = oci.ErrDiskFull
+	a := m.start(t, dir, false)
+	if a.poll(t.Context()); a.nextAttempt.IsZero() {
+		t.Error("the next poll stages the document again")
 	}
 }

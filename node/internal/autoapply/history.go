@@ -2,6 +2,7 @@ package autoapply
 
 import (
 	"crypto/hmac"
+	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -102,6 +103,29 @@ type seenVersion struct {
 	Version string `json:"version"`
 	// Sequence is that of the history when the file became this version, or 0 if the mesh had another.
 	Sequence uint64 `json:"sequence"`
+	// Superseded identifies the file while the mesh has a later version. It outlives the mesh's history.
+	Superseded fingerprint `json:"superseded,omitzero"`
+}
+
+// fingerprintIterations slows down guesses of the passwords in a document, as bcrypt does for accounts.
+const fingerprintIterations = 100_000
+
+// fingerprint identifies a document without the key of a history. The zero value matches none.
+type fingerprint struct {
+	Salt string `json:"salt"`
+	Hash string `json:"hash"`
+}
+
+func newFingerprint(document []byte, salt string) fingerprint {
+	hash, err := pbkdf2.Key(sha256.New, string(document), []byte(salt), fingerprintIterations, sha256.Size)
+	if err != nil { // only FIPS mode refuses parameters
+		return fingerprint{}
+	}
+	return fingerprint{salt, hex.EncodeToString(hash)}
+}
+
+func (f fingerprint) matches(document []byte) bool {
+	return f != fingerprint{} && f == newFingerprint(document, f.Salt)
 }
 
 // loadSeenVersion returns the zero value for a missing or damaged file. The node then applies only

@@ -2,13 +2,14 @@ package autoapply
 
 import (
 	"context"
+	"errors"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// deferredField is the section that a new mesh may be unable to take at first: a survival goal or a
-// main zone is refused until the members of these zones have joined.
+// deferredField is the section that must not hold back the others. Config.Check has accepted its values, so
+// a refusal can pass: the mesh lacks the members of a zone, or is being upgraded.
 const deferredField = "settings"
 
 // errOvertaken says that the decision to apply a file rests on an outdated history.
@@ -26,39 +27,61 @@ func stageHistory(p *settings.Plan, h history) error {
 	return historyTable().Put(p, historyID, h)
 }
 
-// withHistory returns a document whose commit also stores h. If h is partial, it ignores
-// deferredField.
-func withHistory(d settings.Document, h history) settings.Document {
+// deferrableError is the mesh's refusal of deferredField.
+type deferrableError struct{ error }
+
+func isDeferrable(err error) bool { return errors.As(err, new(deferrableError)) }
+
+// editedSection is a section whose drafts pass through edit.
+type editedSection struct {
+	settings.Section
+	edit func(settings.Section, *settings.Draft)
+}
+
+// NewDraft implements settings.Section.
+func (s editedSection) NewDraft() settings.Draft {
+	draft := s.Section.NewDraft()
+	s.edit(s.Section, &draft)
+	return draft
+}
+
+func editSections(d settings.Document, edit func(settings.Section, *settings.Draft)) settings.Document {
 	sections := make([]settings.Section, len(d.Sections))
 	for i, section := range d.Sections {
-		_, isDeferrable := section.NewDraft().Fields[deferredField]
-		sections[i] = recordingSection{section, h, isDeferrable && h.IsPartial}
+		sections[i] = editedSection{section, edit}
 	}
 	d.Sections = sections
 	return d
 }
 
-// recordingSection stages the history before its own changes. Every section does that, because a
-// document may have any one of them.
-type recordingSection struct {
-	settings.Section
-	history   history
-	isIgnored bool
+// withHistory returns a document whose commit also stores h, and that marks a refusal of deferredField.
+// Every section stages the history, because a document may have any one of them.
+func withHistory(d settings.Document, h history) settings.Document {
+	return editSections(d, func(_ settings.Section, draft *settings.Draft) {
+		stage := draft.Stage
+		draft.Stage = func(ctx context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+			if err := stageHistory(p, h); err != nil {
+				return nil, err
+			}
+			lines, err := stage(ctx, p, src)
+			if err != nil && !IsTemporary(err) && draft.Fields[deferredField] != nil {
+				err = deferrableError{err}
+			}
+			return lines, err
+		}
+	})
 }
 
-// NewDraft implements settings.Section.
-func (s recordingSection) NewDraft() settings.Draft {
-	draft := s.Section.NewDraft()
-	stage := draft.Stage
-	draft.Stage = func(ctx context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
-		if err := stageHistory(p, s.history); err != nil {
-			return nil, err
+// selectSections returns a document that changes only deferredField, or only the other sections.
+func selectSections(d settings.Document, isDeferred bool) settings.Document {
+	return editSections(d, func(section settings.Section, draft *settings.Draft) {
+		if (draft.Fields[deferredField] != nil) == isDeferred {
+			return
 		}
-		if s.isIgnored {
-			content, err := s.Export(p)
+		draft.Verify = nil
+		draft.Stage = func(_ context.Context, p *settings.Plan, _ *settings.Source) ([]string, error) {
+			content, err := section.Export(p)
 			return content.Lines, err
 		}
-		return stage(ctx, p, src)
-	}
-	return draft
+	})
 }
