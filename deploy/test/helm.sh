@@ -223,6 +223,8 @@ holds "GKE admits the critical pods" '^kind: ResourceQuota$'
 # The document replaces only the sections that the values set.
 understood "a mirror alone" --set 'upstreams[0].host=docker.io'
 lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|settings):|expectLogin|--username'
+understood "a held feature level" -f "$work/manual.yaml" --set featureLevel=6
+lacks "gets no field of a higher one" expectLogin
 understood "a section that is emptied" --set-json 'pins=[]'
 holds "is in the document" '^    pins: \[\]$'
 understood "a rule of one's own for the machines" -f "$work/manual.yaml" \

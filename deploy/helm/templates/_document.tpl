@@ -84,7 +84,11 @@ would need a section that they leave to commands.
       {{- $_ := set $sections "rules" (prepend $sections.rules $rule) -}}
     {{- end -}}
   {{- end -}}
-  {{- range $sections.upstreams }}{{ if not (hasKey . "expectLogin") }}{{ $_ := set . "expectLogin" true }}{{ end }}{{ end -}}
+  {{- /* expectLogin only turns off a warning, but a mesh below feature level 7 would refuse the whole document for it. */ -}}
+  {{- $level := get ($root.Values.env | default dict) "FLOTILLA_FEATURE_LEVEL" | default $root.Values.featureLevel -}}
+  {{- if or (not $level) (ge (int $level) 7) -}}
+    {{- range $sections.upstreams }}{{ if not (hasKey . "expectLogin") }}{{ $_ := set . "expectLogin" true }}{{ end }}{{ end -}}
+  {{- end -}}
 {{- else if and (include "flotilla.machinesEnabled" $root) $sections.accounts (not $isChosen) (not ($sections.anonymous).pull) -}}
   {{- fail "with accounts, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
 {{- end -}}
