@@ -3,6 +3,7 @@ package state
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -14,15 +15,49 @@ import (
 
 var modelSettings = []string{"s", "s/0", "s/1"}
 
+// modelGoals are the fields of the cluster record that a wire.Policy changes, besides the retention.
+type modelGoals struct {
+	replicas    int
+	surviveZone bool
+	mainZone    string
+}
+
+// change applies all changes and policies of op, or none.
 func (m *model) change(op *wire.Settings) *oci.Error {
-	if len(op.Changes) == 0 {
+	if len(op.Changes)+len(op.Policies) == 0 {
 		return oci.ErrDenied
+	}
+	goals, retention := m.goals, m.policy
+	zones := map[string]bool{} // every member of the model owns blobs and can lead
+	for _, o := range m.members {
+		if !o.Removed {
+			zones[o.Zone] = true
+		}
+	}
+	for _, p := range op.Policies {
+		isValid := m.founded && p.UntaggedAfter >= 0
+		switch {
+		case p.Replicas != nil:
+			goals.replicas = int(*p.Replicas)
+		case p.SurviveZone != nil:
+			isValid = isValid && (!*p.SurviveZone || goals.surviveZone || len(zones) > 1)
+			goals.surviveZone = *p.SurviveZone
+		case p.MainZone != nil:
+			goals.mainZone = *p.MainZone
+			isValid = isValid && (goals.mainZone == "" || zones[goals.mainZone])
+		default:
+			retention = p.UntaggedAfter
+		}
+		if !isValid || goals.replicas < 1 || goals.replicas > MaxReplicas || goals.surviveZone && goals.replicas == 1 {
+			return oci.ErrDenied
+		}
 	}
 	for _, c := range op.Changes {
 		if c.Revision != nil && m.settings[c.Key].Revision != *c.Revision {
 			return oci.ErrConflict
 		}
 	}
+	m.goals, m.policy = goals, retention
 	for _, c := range op.Changes {
 		delete(m.settings, c.Key)
 		if c.Value != nil {
@@ -43,6 +78,9 @@ func (m *model) agreeSettings(t *rapid.T, s *State) {
 	}
 	if err != nil || !slices.EqualFunc(got, want, same) {
 		t.Fatalf("settings %v %v, want %v", got, err, want)
+	}
+	if c := s.Cluster(); (modelGoals{c.Replicas, c.SurviveZone, c.MainZone}) != m.goals {
+		t.Fatalf("cluster %+v, want %+v", c, m.goals)
 	}
 	if sums, err := loadSettingsUsage(s.db); err != nil || sums != s.settingsUsage {
 		t.Fatalf("settings of %+v, counted as %+v: %v", sums, s.settingsUsage, err)
@@ -68,5 +106,20 @@ func drawChange(t *rapid.T, m *model) *wire.Settings {
 		}
 		op.Changes = append(op.Changes, c)
 	}
+	if rapid.Bool().Draw(t, "has policies") {
+		op.Policies = rapid.SliceOfN(rapid.Custom(drawPolicy), 1, 3).Draw(t, "policies")
+	}
 	return op
+}
+
+func drawPolicy(t *rapid.T) *wire.Policy {
+	switch rapid.IntRange(0, 3).Draw(t, "field") {
+	case 0:
+		return &wire.Policy{Replicas: new(rapid.SampledFrom([]int64{2, 1, MaxReplicas, 0, MaxReplicas + 1}).Draw(t, "copies"))}
+	case 1:
+		return &wire.Policy{SurviveZone: new(rapid.Bool().Draw(t, "survive zone"))}
+	case 2:
+		return &wire.Policy{MainZone: new(rapid.SampledFrom([]string{"z", "y", ""}).Draw(t, "main zone"))}
+	}
+	return &wire.Policy{UntaggedAfter: rapid.SampledFrom([]int64{int64(time.Hour), 0, 1, -1}).Draw(t, "retention")}
 }

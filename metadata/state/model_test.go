@@ -28,6 +28,7 @@ type model struct {
 	tags      map[[2]string]string
 	members   map[string]*wire.Member
 	policy    int64
+	goals     modelGoals
 	untagged  map[[2]string]int64      // manifest -> since when
 	placed    map[[2]string]linkRecord // manifests whose body is a blob
 	lost      map[string]bool
@@ -252,7 +253,7 @@ func (m *model) member(op *wire.Member) *oci.Error {
 		if m.founded {
 			return oci.ErrDenied
 		}
-		m.founded, m.sparse = true, op.Cluster.AllowSparse
+		m.founded, m.sparse, m.goals.replicas = true, op.Cluster.AllowSparse, int(op.Cluster.Replicas)
 	}
 	m.members[op.Id] = op
 	return nil
@@ -434,7 +435,7 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = dropped(repo, pick("manifest", modelManifests...))
 	case 9:
 		m := joined(pick("id", "1", "2", "3"), pick("name", "n1", "n2"), pick("key", "k1", "k2"))
-		m.Level = rapid.Uint32Range(1, FeatureLevel).Draw(t, "level")
+		m.Level, m.Zone = rapid.Uint32Range(1, FeatureLevel).Draw(t, "level"), pick("zone", "z", "y")
 		m.Removed = rapid.IntRange(0, 5).Draw(t, "removed") == 0
 		if !m.Removed && rapid.Bool().Draw(t, "founds") {
 			founded(m, rapid.Bool().Draw(t, "sparse"))
@@ -473,6 +474,11 @@ func TestModel(t *testing.T) {
 			c := drawCommand(rt, m)
 			if i == 0 && rapid.IntRange(0, 3).Draw(rt, "upgraded") > 0 {
 				c = command(0, levelled(rapid.SampledFrom([]uint32{LevelHealing, FeatureLevel}).Draw(rt, "to")))
+			}
+			if i == 1 && m.founded && rapid.Bool().Draw(rt, "second zone") { // a survival goal needs one
+				second := joined("2", "n2", "k2")
+				second.Level, second.Zone = m.level(), "y"
+				c = command(0, second)
 			}
 			if m.empties(c) {
 				continue
