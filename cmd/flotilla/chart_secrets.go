@@ -1,28 +1,20 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 )
 
-const (
-	generatedSecretBytes = 32
-	createSecretTimeout  = 30 * time.Second
-)
+const generatedSecretBytes = 32
 
 func createSecretsCommand() *cobra.Command {
 	var accountDir string
@@ -59,49 +51,27 @@ the right to create secrets.`,
 			return nil
 		},
 	}
-	c.Flags().StringVar(&accountDir, "service-account", "/var/run/secrets/kubernetes.io/serviceaccount", "directory with the files token, namespace and ca.crt")
+	c.Flags().StringVar(&accountDir, "service-account", kubeapi.ServiceAccountDir, "directory with the files token, namespace and ca.crt")
 	return c
 }
 
 // createSecret does not look first, because the API server refuses a second secret of one name
 // atomically. So jobs may run twice or at the same time.
 func createSecret(ctx context.Context, accountDir, name, key string) (isNew bool, _ error) {
-	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
-	if host == "" || port == "" {
-		return false, errors.New("this is not a Kubernetes pod: KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set")
-	}
-	namespace, namespaceErr := os.ReadFile(filepath.Join(accountDir, "namespace"))
-	token, err := os.ReadFile(filepath.Join(accountDir, "token"))
-	if err := errors.Join(namespaceErr, err); err != nil {
-		return false, err
-	}
-	body, err := json.Marshal(newRandomSecret(name, key))
+	cluster, err := kubeapi.InCluster(accountDir)
 	if err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, createSecretTimeout)
-	defer cancel()
-	url := fmt.Sprintf("https://%s/api/v1/namespaces/%s/secrets", net.JoinHostPort(host, port), bytes.TrimSpace(namespace))
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
-	if err != nil {
-		return false, err
-	}
-	req.Header.Set("Authorization", "Bearer "+string(bytes.TrimSpace(token)))
-	req.Header.Set("Content-Type", "application/json")
-	resp, err := (&remote{ca: filepath.Join(accountDir, "ca.crt")}).Do(req)
-	if err != nil {
-		return false, err
-	}
-	defer resp.Body.Close()
-	var status struct{ Reason, Message string }
-	_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&status) // the status code is reported in any case
+	answer, err := cluster.Create(ctx, "/api/v1/namespaces/"+cluster.Namespace+"/secrets", newRandomSecret(name, key))
 	switch {
-	case resp.StatusCode == http.StatusCreated:
+	case err != nil:
+		return false, err
+	case answer.StatusCode == http.StatusCreated:
 		return true, nil
-	case status.Reason == "AlreadyExists": // a quota's update can conflict too, with the same code
+	case answer.Reason == "AlreadyExists": // a quota's update can conflict too, with the same code
 		return false, nil
 	}
-	return false, fmt.Errorf("the Kubernetes API answered %s: %s", resp.Status, printable(status.Message))
+	return false, answer.Refusal()
 }
 
 // newRandomSecret returns a Kubernetes Secret. It has no label app.kubernetes.io/instance, by which

@@ -34,6 +34,7 @@ func TestCreateSecrets(t *testing.T) {
 			answer(http.StatusConflict, "AlreadyExists")
 		} else {
 			w.WriteHeader(http.StatusCreated)
+			fmt.Fprint(w, `{"kind":"Secret"}`)
 		}
 	}))
 	defer api.Close()
@@ -61,7 +62,7 @@ func TestCreateSecrets(t *testing.T) {
 	if value, err := base64.StdEncoding.DecodeString(fmt.Sprint(mesh)); err != nil || len(value) != 32 || !ok || mesh == other {
 		t.Errorf("the secrets are %q and %q", mesh, other)
 	}
-	for arg, want := range map[string]string{"contended/secret": "409 Conflict: it is Conflict", "mesh": "must be NAME/KEY"} {
+	for arg, want := range map[string]string{"contended/secret": `409 Conflict: "it is Conflict"`, "mesh": "must be NAME/KEY"} {
 		if err := create(arg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", arg, err, want)
 		}

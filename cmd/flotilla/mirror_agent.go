@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/mirroragent"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
@@ -109,8 +110,11 @@ func (m *mirrorAgent) completeConfig(c *cobra.Command) (err error) {
 		return errors.New("--hosts-dir must be an absolute path")
 	}
 	if cfg.Service != "" || cfg.DaemonSet != "" {
-		if cfg.Kubernetes, err = mirroragent.InCluster(m.tokenFile); err != nil {
+		if cfg.Kubernetes, err = kubeapi.InCluster(kubeapi.ServiceAccountDir); err != nil {
 			return fmt.Errorf("--service and --daemonset: %w", err)
+		}
+		if m.tokenFile != "" {
+			cfg.Kubernetes.TokenFiles = append(cfg.Kubernetes.TokenFiles, m.tokenFile)
 		}
 	}
 	if cfg.Containerd.Owner = "this machine"; cfg.DaemonSet != "" {

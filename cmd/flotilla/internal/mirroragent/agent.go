@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
 
@@ -30,9 +31,9 @@ type Config struct {
 	Interval   time.Duration // between attempts
 	Log        *slog.Logger
 
-	Kubernetes *Kubernetes // required with Service or DaemonSet
-	Service    string      // the Service whose cluster IP replaces the host of Server; optional
-	DaemonSet  string      // the DaemonSet whose deletion restores the files; optional
+	Kubernetes *kubeapi.Client // required with Service or DaemonSet
+	Service    string          // the Service whose cluster IP replaces the host of Server; optional
+	DaemonSet  string          // the DaemonSet whose deletion restores the files; optional
 }
 
 // Agent keeps a machine's files current. It is the handler of its own readiness probe.
@@ -142,7 +143,7 @@ func (a *Agent) restoreIfUninstalled(ctx context.Context) error {
 	if a.cfg.DaemonSet == "" {
 		return nil
 	}
-	isUninstalled, err := a.cfg.Kubernetes.isUninstalled(ctx, a.cfg.DaemonSet)
+	isUninstalled, err := isDaemonSetDeleted(ctx, a.cfg.Kubernetes, a.cfg.DaemonSet)
 	switch {
 	case err != nil:
 		a.cfg.Log.Warn("the files stay, because it is unknown whether the DaemonSet is being deleted", "error", err)

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 )
 
@@ -84,7 +85,7 @@ func TestFilesStayUnlessUninstalled(t *testing.T) {
 				Server: &url.URL{Scheme: "https", Host: strings.Replace(address, "127.0.0.1", "mesh.invalid", 1)}, CAFile: ca,
 				Containerd: runtimeconfig.Managed{Root: root, ConfigFile: "/config.toml", HostsDir: "/certs.d"},
 				Log:        slog.New(slog.DiscardHandler), Service: "mesh", DaemonSet: "agents",
-				Kubernetes: &Kubernetes{Server: server.URL, CAFile: ca, Namespace: "ns", TokenFiles: []string{writeFile(t, "a", "pod"), writeFile(t, "b", "secret\n")}},
+				Kubernetes: &kubeapi.Client{Server: server.URL, CAFile: ca, Namespace: "ns", TokenFiles: []string{writeFile(t, "a", "pod"), writeFile(t, "b", "secret\n")}},
 			})
 			err := a.reconcile(t.Context())
 			hosts, _ := os.ReadFile(filepath.Join(root, "certs.d/registry.internal/hosts.toml"))
@@ -108,12 +109,12 @@ func TestSilentAPIIsNoUninstall(t *testing.T) {
 		http.NotFound(w, r) // the page of a proxy, and no Kubernetes object
 	}))
 	defer server.Close()
-	k := &Kubernetes{Server: server.URL, CAFile: writeFile(t, "ca.crt", ""), Namespace: "ns", TokenFiles: []string{writeFile(t, "token", "pod")}}
-	if _, err := k.fetchObject(ctx, "/"); err == nil {
+	k := &kubeapi.Client{Server: server.URL, CAFile: writeFile(t, "ca.crt", ""), Namespace: "ns", TokenFiles: []string{writeFile(t, "token", "pod")}}
+	if _, err := k.Get(ctx, "/"); err == nil {
 		t.Error("a 404 that is not the API's counts as an answer")
 	}
 	cancel()
-	if isUninstalled, err := k.isUninstalled(ctx, "agents"); isUninstalled || err == nil {
+	if isUninstalled, err := isDaemonSetDeleted(ctx, k, "agents"); isUninstalled || err == nil {
 		t.Errorf("without an answer: %t, %v", isUninstalled, err)
 	}
 }

@@ -57,7 +57,7 @@ func (a *Agent) readConnectionSettings(ctx context.Context) (s runtimeconfig.Set
 	server := *a.cfg.Server
 	if a.cfg.Service != "" {
 		if a.clusterIP == "" {
-			if a.clusterIP, err = a.cfg.Kubernetes.fetchClusterIP(ctx, a.cfg.Service); err != nil {
+			if a.clusterIP, err = fetchClusterIP(ctx, a.cfg.Kubernetes, a.cfg.Service); err != nil {
 				return s, err
 			}
 		}

@@ -1,0 +1,128 @@
+// Package kubeapi is a minimal client of the Kubernetes API, for the commands that the Helm chart runs
+// in pods.
+package kubeapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// ServiceAccountDir is where Kubernetes mounts the files token, namespace and ca.crt.
+const ServiceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
+
+const (
+	requestTimeout = 30 * time.Second
+	maxObjectSize  = 4 << 20 // etcd stores no larger object
+)
+
+// Client sends requests to the Kubernetes API. It reads its files for each request, because Kubernetes
+// replaces them. It uses no proxy and follows no redirect, so a token goes only to Server.
+type Client struct {
+	Server    string // URL of the API
+	CAFile    string
+	Namespace string // of the pod
+
+	// TokenFiles are tried in order while the API answers 401. A pod's own token also ends when the
+	// pod is deleted by force, so only a second one, from a Secret, shows that the account is gone.
+	TokenFiles []string
+}
+
+// InCluster returns a client for the pod's service account, whose files are in accountDir.
+func InCluster(accountDir string) (*Client, error) {
+	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
+	if host == "" || port == "" {
+		return nil, errors.New("this is not a Kubernetes pod: KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set")
+	}
+	namespace, err := os.ReadFile(filepath.Join(accountDir, "namespace"))
+	if err != nil {
+		return nil, fmt.Errorf("the pod has no service account: %w", err)
+	}
+	return &Client{
+		Server: "https://" + net.JoinHostPort(host, port), CAFile: filepath.Join(accountDir, "ca.crt"),
+		Namespace: strings.TrimSpace(string(namespace)), TokenFiles: []string{filepath.Join(accountDir, "token")},
+	}, nil
+}
+
+// Object is an answer of the API, with the fields that the commands read.
+type Object struct {
+	Kind            string
+	Metadata        struct{ DeletionTimestamp string }
+	Spec            struct{ ClusterIP string }
+	Reason, Message string // of a refusal, whose Kind is Status
+
+	StatusCode int `json:"-"`
+}
+
+// Refusal returns the answer as an error.
+func (o Object) Refusal() error {
+	return fmt.Errorf("the Kubernetes API answered %d %s: %.500q", o.StatusCode, http.StatusText(o.StatusCode), o.Message)
+}
+
+// Get returns the object at path, or the API's refusal. An answer without an object is an error.
+func (c *Client) Get(ctx context.Context, path string) (Object, error) {
+	return c.send(ctx, http.MethodGet, path, nil)
+}
+
+// Create adds object to the collection at path. The result is as for Get.
+func (c *Client) Create(ctx context.Context, path string, object any) (Object, error) {
+	body, err := json.Marshal(object)
+	if err != nil {
+		return Object{}, err
+	}
+	return c.send(ctx, http.MethodPost, path, body)
+}
+
+func (c *Client) send(ctx context.Context, method, path string, body []byte) (o Object, err error) {
+	for _, file := range c.TokenFiles {
+		if o, err = c.sendWithToken(ctx, method, path, body, file); err != nil || o.StatusCode != http.StatusUnauthorized {
+			break
+		}
+	}
+	return o, err
+}
+
+func (c *Client) sendWithToken(ctx context.Context, method, path string, body []byte, tokenFile string) (o Object, err error) {
+	token, err := os.ReadFile(tokenFile)
+	if err != nil {
+		return o, err
+	}
+	authorities, err := os.ReadFile(c.CAFile)
+	if err != nil {
+		return o, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, method, c.Server+path, bytes.NewReader(body))
+	if err != nil {
+		return o, err
+	}
+	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(authorities)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return o, fmt.Errorf("%s: %w", c.Server, err)
+	}
+	defer resp.Body.Close()
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxObjectSize)).Decode(&o); err != nil || o.Kind == "" {
+		return Object{}, fmt.Errorf("%s answered %s without a Kubernetes object", c.Server, resp.Status)
+	}
+	o.StatusCode = resp.StatusCode
+	return o, nil
+}
