@@ -64,16 +64,34 @@ func Load(r io.Reader, dir string) (document []byte, err error) {
 	if resolved == 0 {
 		return text, nil
 	}
+	return src.encodeOnSameLines(text), nil
+}
+
+// AddSchemaField returns a document from Load with the field "$schema" as its last. This release ignores
+// the field, and earlier ones refuse the document for it.
+func AddSchemaField(document []byte) ([]byte, error) {
+	src, err := Parse(document)
+	if err != nil || src.root.Kind != yaml.MappingNode || slices.Contains(src.TopLevelFields(), schemaField) {
+		return document, err
+	}
+	for _, text := range []string{schemaField, "mesh.schema.json"} {
+		src.root.Content = append(src.root.Content, &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: text})
+	}
+	return src.encodeOnSameLines(document), nil
+}
+
+// encodeOnSameLines returns the document's tree below the leading comments of text, its original.
+func (s *Source) encodeOnSameLines(text []byte) []byte {
 	var w flowWriter
 	for line := range strings.Lines(string(text)) { // the leading comments may hold the revision
-		if w.newlines+1 >= src.root.Line {
+		if w.newlines+1 >= s.root.Line {
 			break
 		}
 		w.WriteString(line)
 		w.newlines++
 	}
-	w.writeNode(src.root, false)
-	return []byte(w.String() + "\n"), nil
+	w.writeNode(s.root, false)
+	return []byte(w.String() + "\n")
 }
 
 // resolveReferences replaces the references below n, and returns their number. It records problems,

@@ -78,7 +78,7 @@ func applyCommand(short string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := checkNodeSupports(c.Context(), r.client(), document); err != nil {
+			if document, err = guardAgainstOldNodes(c.Context(), r.client(), document); err != nil {
 				return err
 			}
 			done, err := r.client().ApplyPolicy(c.Context(), document, dryRun)
@@ -117,12 +117,13 @@ func printApplied(out io.Writer, done admin.Applied) error {
 	return err
 }
 
-// checkNodeSupports refuses a document that a node of an earlier release would misread. Such a node
-// knows only the access policy and the upstreams, and clears the policy if a document omits it.
-func checkNodeSupports(ctx context.Context, to *client.Client, document []byte) error {
+// guardAgainstOldNodes refuses a document that a node of an earlier release would misread. Such a node
+// knows only the access policy and the upstreams, and clears the policy if a document omits it. A load
+// balancer may send the next request to another node, so such a node must also refuse the result.
+func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byte) ([]byte, error) {
 	src, err := settings.Parse(document)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	isPolicy := func(field string) bool {
 		return slices.Contains([]string{"rules", "anonymous", "immutable", "limits"}, strings.ToLower(field))
@@ -132,13 +133,17 @@ func checkNodeSupports(ctx context.Context, to *client.Client, document []byte) 
 		problem = fmt.Sprintf("does not know the section %.40q", fields[i])
 	} else if len(fields) > 0 && !slices.ContainsFunc(fields, isPolicy) {
 		problem = "would clear the access policy, because the document omits it"
+		if document, err = settings.AddSchemaField(document); err != nil {
+			return nil, err
+		}
 	} else {
-		return nil
+		return document, nil
 	}
-	if current, err := to.Policy(ctx, true); err == nil && !hasAllSections(current) { // the request that follows reports an error
-		return fmt.Errorf("nothing was applied: the node runs an earlier release, which %s; upgrade it, or name an upgraded node with --server", problem)
+	current, err := to.Policy(ctx, true)
+	if err == nil && !hasAllSections(current) {
+		err = fmt.Errorf("nothing was applied: the node runs an earlier release, which %s; upgrade it, or name an upgraded node with --server", problem)
 	}
-	return nil
+	return document, err
 }
 
 // hasAllSections reports whether a node honoured the request for all sections. Such a document always

@@ -7,7 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api"
 )
 
 // TestApplyWithReferences sets up a mesh from files, and edits what get prints.
@@ -80,5 +83,26 @@ func TestPublishedSchemaIsCurrent(t *testing.T) {
 	}
 	if printed := newLaptop(t, build(t)).says([]string{"secretFrom"}, "", "schema"); printed != string(published) {
 		t.Error("the schema is outdated: go run ./cmd/flotilla schema > deploy/mesh.schema.json")
+	}
+}
+
+// TestGuardBehindLoadBalancer: the node that answers the check need not be the one that gets the document.
+func TestGuardBehindLoadBalancer(t *testing.T) {
+	t.Parallel()
+	var status atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(int(status.Load()))
+		io.WriteString(w, "# revision \"0\"\nsettings:\n  copies: 3\n")
+	}))
+	defer server.Close()
+	to, document := (&remote{server: server.URL}).client(), []byte("# revision \"1\"\nupstreams:\n  - host: a.example\n")
+	status.Store(http.StatusBadGateway)
+	if _, err := guardAgainstOldNodes(t.Context(), to, document); err == nil {
+		t.Error("the document is sent although the check failed")
+	}
+	status.Store(http.StatusOK)
+	sent, err := guardAgainstOldNodes(t.Context(), to, document)
+	if err != nil || !strings.HasPrefix(string(sent), "# revision") || !strings.Contains(string(sent), `"$schema"`) || api.CheckDocument(sent) != nil {
+		t.Errorf("%v:\n%s", err, sent)
 	}
 }
