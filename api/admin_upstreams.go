@@ -31,7 +31,12 @@ const levelUpstreams = 6
 
 // CheckUpstreamLevel returns ErrUnsupported while a member is too old to mirror upstreams.
 func CheckUpstreamLevel(c *metadata.Catalog) error {
-	if MeshLevel(c) < levelUpstreams {
+	return CheckLevelForUpstreams(MeshLevel(c))
+}
+
+// CheckLevelForUpstreams is CheckUpstreamLevel for a mesh at the given feature level.
+func CheckLevelForUpstreams(level uint32) error {
+	if level < levelUpstreams {
 		return oci.ErrUnsupported.Because("upstreams can be added only once all members run this release")
 	}
 	return nil

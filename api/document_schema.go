@@ -2,12 +2,14 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // documentFields has the top-level fields of the configuration document, for use without a mesh. A
@@ -34,6 +36,9 @@ type EntryChecks struct {
 	Upstream func(admin.Upstream) error
 	Sync     func(admin.Sync) error
 	Pin      func(admin.Pin) error
+
+	IsValidZone func(string) bool
+	LinkAge     time.Duration // see metadata.CheckRetention
 }
 
 func checkEntries[T any](src *settings.Source, field string, entries []T, check func(T) error) error {
@@ -58,15 +63,39 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	if err := (auth.Document{Rules: d.Rules, Anonymous: d.Anonymous, Immutable: d.Immutable, Limits: d.Limits}).Normalize(src); err != nil {
 		return err
 	}
-	if _, err := overlayMeshSettings(metadata.Cluster{}, d.Settings, src); err != nil {
-		return err
-	}
 	return cmp.Or(
+		checkMeshSettings(d.Settings, src, checks),
 		checkEntries(src, "upstreams", d.Upstreams, checks.Upstream),
 		checkEntries(src, "syncs", d.Syncs, checks.Sync),
 		checkEntries(src, "pins", d.Pins, checks.Pin),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
+}
+
+// CheckDocumentForNewMesh returns the error with which a mesh without any settings would refuse text. a
+// and featureSections must stand for such a mesh. The section "settings" is left to CheckDocumentWith,
+// because it depends on the members that will join.
+func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
+	policy := a.PolicySection(func() uint32 { return level })
+	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}})
+	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
+	return err
+}
+
+// ignoredMeshSection decodes the section "settings", and stages nothing.
+type ignoredMeshSection struct{}
+
+// Export implements settings.Section.
+func (ignoredMeshSection) Export(*settings.Plan) (settings.Content, error) {
+	return settings.Content{}, nil
+}
+
+// NewDraft implements settings.Section.
+func (ignoredMeshSection) NewDraft() settings.Draft {
+	return settings.Draft{
+		Fields: map[string]any{"settings": new(admin.MeshSettings)},
+		Stage:  func(context.Context, *settings.Plan, *settings.Source) ([]string, error) { return nil, nil },
+	}
 }
 
 // DocumentSchema returns the JSON Schema of the configuration document.

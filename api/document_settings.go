@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -91,11 +92,35 @@ func overlayMeshSettings(c metadata.Cluster, given admin.MeshSettings, src *sett
 	return c, src.Reject(problems...)
 }
 
+// checkMeshSettings returns the first mistake for which every mesh would refuse the settings.
+func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks EntryChecks) error {
+	const validCopies = 2 // stands for a number that the document omits
+	c, err := overlayMeshSettings(metadata.Cluster{Replicas: validCopies}, given, src)
+	if err != nil {
+		return err
+	}
+	if c.MainZone != "" && checks.IsValidZone != nil && !checks.IsValidZone(c.MainZone) {
+		return src.Reject(settings.Problem{Path: "settings.mainZone", Text: "is not a valid name of a zone"})
+	}
+	return cmp.Or(
+		src.Locate("settings.copies", metadata.CheckReplicaCount(c.Replicas)),
+		src.Locate("settings.keepUntagged", metadata.CheckRetention(c.UntaggedAfter, checks.LinkAge)),
+		checkCopiesForGoal(c, src),
+	)
+}
+
+func checkCopiesForGoal(c metadata.Cluster, src *settings.Source) error {
+	if c.SurviveZone && c.Replicas == 1 {
+		return src.Locate("settings", oci.ErrDenied.Because("survive: zone needs at least 2 copies of each blob"))
+	}
+	return nil
+}
+
 // stageCluster stages the fields in which wanted differs. It checks the change after each field that
 // it adds, so that an error names the line of that field.
 func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, current, wanted metadata.Cluster) error {
-	if wanted.SurviveZone && wanted.Replicas == 1 {
-		return src.Locate("settings", oci.ErrDenied.Because("survive: zone needs at least 2 copies of each blob"))
+	if err := checkCopiesForGoal(wanted, src); err != nil {
+		return err
 	}
 	var cc metadata.ClusterChange
 	for _, field := range []struct {

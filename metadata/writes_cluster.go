@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -43,7 +44,7 @@ func (cc ClusterChange) toPolicies() (ops []*wire.Policy) {
 // local replica. The errors are those of SetReplicas, SetSurviveZone, SetMainZone and SetPolicy.
 func (c *Catalog) CheckClusterChange(cc ClusterChange) error {
 	if cc.Replicas != nil {
-		if err := checkReplicaCount(*cc.Replicas); err != nil {
+		if err := CheckReplicaCount(*cc.Replicas); err != nil {
 			return err
 		}
 	}
@@ -72,7 +73,8 @@ func (c *Catalog) ChangeWithCluster(ctx context.Context, actor string, cc Cluste
 	return c.writeAndAwaitMembers(ctx, "change settings", &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}})
 }
 
-func checkReplicaCount(n int) error {
+// CheckReplicaCount returns an error unless a mesh can keep n copies of each blob.
+func CheckReplicaCount(n int) error {
 	if n < 1 || n > state.MaxReplicas {
 		return oci.ErrUnsupported.Because("the number of copies must be from 1 to %d", state.MaxReplicas)
 	}
@@ -80,7 +82,13 @@ func checkReplicaCount(n int) error {
 }
 
 func (c *Catalog) checkRetention(d time.Duration) error {
-	if least := c.cfg.Timing.LinkAge; d != 0 && d < least {
+	return CheckRetention(d, c.cfg.Timing.LinkAge)
+}
+
+// CheckRetention returns an error unless untagged manifests can be kept for d. linkAge is
+// Timing.LinkAge, or 0 for its default.
+func CheckRetention(d, linkAge time.Duration) error {
+	if least := cmp.Or(linkAge, state.LinkAge); d != 0 && d < least {
 		return oci.ErrUnsupported.Because("manifests without a tag are kept for %v at least", least)
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 // SetReplicas sets the number of copies of each blob. Once nodes learn of it, they create missing
 // copies and may evict surplus ones. It returns ErrUnsupported while a member below level 6 remains.
 func (c *Catalog) SetReplicas(ctx context.Context, actor string, n int) error {
-	if err := checkReplicaCount(n); err != nil {
+	if err := CheckReplicaCount(n); err != nil {
 		return fmt.Errorf("set the number of copies: %w", err)
 	}
 	copies := int64(n)

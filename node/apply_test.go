@@ -130,3 +130,35 @@ func TestApplyFile(t *testing.T) {
 	c.restart(1)
 	c.awaitLogin(1, secondSecret)
 }
+
+// TestValidateDocument: config validate refuses what a new mesh would, but lets a joining node rely on
+// what its mesh has stored.
+func TestValidateDocument(t *testing.T) {
+	const user = "accounts: [{name: ann, admin: true, password: long-enough}]\n"
+	const upstream = "upstreams: [{host: a.example, username: u, password: p, expectLogin: true}, {host: '*', url: 'https://b.example'}]\n"
+	for _, row := range []struct {
+		document                string
+		level                   int
+		canCreate, canJoinOther bool
+	}{
+		{user + upstream + "rules: []\nsyncs: [{repo: a.example/app}]\npins: [{zone: b, repo: app}]\nsettings: {survive: zone, mainZone: b}", 0, true, true},
+		{upstream, 6, false, true},
+		{"upstreams: [{host: a.example}]", 4, false, true},
+		{"accounts: [{name: ann}]", 0, false, true},
+		{"accounts: [{name: operator, password: long-enough}]", 0, false, true},
+		{"syncs: [{repo: a.example/app}]", 0, false, true},
+		{user + "robots: [{name: ann, secret: " + firstSecret + "}]", 0, false, false},
+		{"settings: {copies: 99}", 0, false, false},
+		{"settings: {copies: 0}", 0, false, false},
+		{"settings: {keepUntagged: 1s}", 0, false, false},
+		{"settings: {mainZone: new york}", 0, false, false},
+		{"settings: {survive: zone, copies: 1}", 0, false, false},
+	} {
+		cfg := Config{Apply: mountVersion(t, t.TempDir(), row.document, ""), FeatureLevel: row.level}
+		created := cfg.checkApplyFile(nodeState{})
+		cfg.Join = []string{"a.example:5002"}
+		if joined := cfg.checkApplyFile(nodeState{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
+			t.Errorf("%s\nfor a new mesh: %v\nfor another: %v", row.document, created, joined)
+		}
+	}
+}

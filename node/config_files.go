@@ -14,7 +14,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -70,12 +69,11 @@ func (c Config) CheckFiles() error {
 	if c.AuditLog != "" && c.AuditLog != "-" {
 		check("audit-log", c.checkWritableFile(c.AuditLog))
 	}
-	if c.Apply != "" {
-		_, err := autoapply.Load(c.Apply, checkDocument)
-		check("apply", err)
-	}
 	state, err := inspectDataDir(c.Data, c.Managed)
 	check("data", err)
+	if c.Apply != "" {
+		check("apply", c.checkApplyFile(state))
+	}
 	check("zone", checkZoneSpelling(c.Zone, readKnownZones(c.Data)))
 	check("secret-file", c.checkSecretFile(state))
 	for _, l := range c.listenFlags() {

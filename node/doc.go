@@ -22,6 +22,7 @@
 // Configuration and data directory:
 //
 //	config.go                 settings, defaults and validation
+//	config_document.go        checks of the file of --apply that need no mesh
 //	config_files.go           checks of the files and addresses that the settings name
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file

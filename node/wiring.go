@@ -278,6 +278,7 @@ func (n *Node) servePeers() {
 }
 
 // featureSections returns the sections of the configuration document that package api does not have.
+// checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
 	return append(n.mirror.Sections(), n.prefetch.Section())
 }

@@ -9,12 +9,9 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
-	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
-	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
@@ -31,7 +28,7 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 		IsNewNode:    state.meshID() == "" || state.Founding,
 		CreatesMesh:  n.cfg.createsMesh(state) || state.Founding,
 		Document:     func() settings.Document { return api.Document(n.catalog, n.auth, n.featureSections()) },
-		Check:        checkDocument,
+		Check:        n.cfg.checkDocument,
 		Seal:         func(use, text string) ([]byte, error) { return n.trust.Seal(use, text) },
 		Unseal:       func(use string, sealed []byte) (string, bool, error) { return n.trust.Unseal(use, sealed) },
 		Actor:        auth.OperatorName,
@@ -43,15 +40,6 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 		return nil, fmt.Errorf("%w: --apply: %w", ErrConfig, err)
 	}
 	return applier, nil
-}
-
-// checkDocument returns the mistakes in a configuration document that show without a mesh.
-func checkDocument(document []byte) error {
-	return api.CheckDocumentWith(document, api.EntryChecks{
-		Upstream: func(u admin.Upstream) error { _, err := mirror.Check(u); return err },
-		Sync:     mirror.CheckSync,
-		Pin:      func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
-	})
 }
 
 // classifyApplyError marks a document that a new mesh has refused as an error in the configuration,

@@ -3,6 +3,7 @@ package auth
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -32,6 +33,9 @@ func CheckAccountEntries(src *settings.Source, users []admin.UserEntry, robots [
 	for i, robot := range robots {
 		if _, err := specOfRobot(robot).normalize(); err != nil {
 			return src.Locate(fmt.Sprintf("robots[%d]", i), err)
+		}
+		if slices.ContainsFunc(users, func(user admin.UserEntry) bool { return user.Name == robot.Name }) {
+			return src.Reject(settings.Problem{Path: fmt.Sprintf("robots[%d]", i), Text: robot.Name + " is also in accounts; choose another name"})
 		}
 	}
 	return nil

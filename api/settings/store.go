@@ -1,6 +1,9 @@
 package settings
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
 // Record is a stored setting.
 type Record struct {
@@ -34,3 +37,20 @@ type Store interface {
 type Reader interface {
 	List(prefix string) ([]Record, error)
 }
+
+// EmptyStore has no settings and takes none. A dry run on it shows how a new mesh would answer.
+type EmptyStore struct{}
+
+// Version implements Store.
+func (EmptyStore) Version() uint64 { return 0 }
+
+// List implements Store.
+func (EmptyStore) List(string) ([]Record, error) { return nil, nil }
+
+// Change implements Store.
+func (EmptyStore) Change(context.Context, string, ...Change) (bool, error) {
+	return false, errors.ErrUnsupported
+}
+
+// Sync implements Store.
+func (EmptyStore) Sync(context.Context) error { return nil }

@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -21,6 +22,23 @@ func (m *Mirror) openSettings() {
 		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
 		MeshLevel: m.MeshLevel, AnonymousPatterns: m.AnonymousPatterns,
 	})
+}
+
+// NewForDryRun returns a Mirror of a mesh without repositories, of which only Sections and
+// PatternResolver work. It uses only the levels and the Log of cfg.
+func NewForDryRun(cfg Config) *Mirror {
+	return &Mirror{Config: cfg, settings: settings.EmptyStore{}, upstreams: upstreams.New(upstreams.Config{
+		Settings: settings.EmptyStore{}, Catalog: noRepositories{}, CheckLevel: cfg.CheckUpstreamLevel, MeshLevel: cfg.MeshLevel, Log: cfg.Log,
+		Seal:   func(_, text string) ([]byte, error) { return []byte(text), nil }, // nothing is stored
+		Unseal: func(_ string, sealed []byte) (string, bool, error) { return string(sealed), true, nil },
+	})}
+}
+
+type noRepositories struct{}
+
+// Repositories implements upstreams.Catalog.
+func (noRepositories) Repositories(context.Context, metadata.Page, func(string) bool) (metadata.List[string], error) {
+	return metadata.List[string]{}, nil
 }
 
 // Sections returns the mirror's sections of the configuration document: upstreams, then syncs.

@@ -107,8 +107,9 @@ type seenVersion struct {
 	Superseded fingerprint `json:"superseded,omitzero"`
 }
 
-// fingerprintIterations slows down guesses of the passwords in a document, as bcrypt does for accounts.
-const fingerprintIterations = 100_000
+// fingerprintIterations slows down guesses of the passwords in a document for somebody who can read the
+// data directory but not the file.
+const fingerprintIterations = 25_000
 
 // fingerprint identifies a document without the key of a history. The zero value matches none.
 type fingerprint struct {

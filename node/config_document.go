@@ -1,0 +1,70 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// checkApplyFile returns the mistakes in the file of --apply, for a node in this state.
+func (c Config) checkApplyFile(state nodeState) error {
+	mayCreateMesh := c.createsMesh(state) || state.Founding || state.meshID() == "" && slices.Contains(c.Expect, c.Name)
+	_, err := autoapply.Load(c.Apply, func(document []byte) error {
+		if err := c.checkDocument(document); err != nil || !mayCreateMesh {
+			return err
+		}
+		return c.checkDocumentForNewMesh(document)
+	})
+	return err
+}
+
+// checkDocument returns the mistakes for which every mesh would refuse a configuration document.
+func (c Config) checkDocument(document []byte) error {
+	return api.CheckDocumentWith(document, api.EntryChecks{
+		Upstream:    func(u admin.Upstream) error { _, err := mirror.Check(u); return err },
+		Sync:        mirror.CheckSync,
+		Pin:         func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
+		IsValidZone: namePattern.MatchString,
+		LinkAge:     c.Unused,
+	})
+}
+
+// checkDocumentForNewMesh makes a dry run through the code that a node's sections use, so that it
+// refuses what they refuse. Its sections must be those of featureSections.
+func (c Config) checkDocumentForNewMesh(document []byte) error {
+	const cheapestHashCost = 4 // no hash is stored
+	log := slog.New(slog.DiscardHandler)
+	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, Cost: cheapestHashCost, Log: log})
+	if err != nil {
+		return err
+	}
+	m := mirror.NewForDryRun(mirror.Config{
+		MeshLevel: c.announcedLevel, Log: log,
+		CheckUpstreamLevel: func() error { return api.CheckLevelForUpstreams(c.announcedLevel()) },
+	})
+	pins := prefetch.New()
+	pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: c.announcedLevel, Log: log})
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section()))
+}
+
+// emptyCatalog has the methods that the staging of a pin calls.
+type emptyCatalog struct{ prefetch.Catalog }
+
+// Members implements prefetch.Catalog.
+func (emptyCatalog) Members() []metadata.Member { return nil }
+
+// Images implements prefetch.Catalog.
+func (emptyCatalog) Images(context.Context, func(string) bool, func(string, digest.Digest, []string) bool) error {
+	return nil
+}
