@@ -86,15 +86,17 @@ type Config struct {
 	// Capacity is the most space that the data directory may take: bytes with a unit, or a percentage
 	// of the disk. Empty or 0 means the whole disk.
 	Capacity string
+	// VolumeSize is the size that was requested for the data volume, in bytes with a unit. It stands in
+	// for Capacity, except in a data directory that was created without either and may hold more.
+	VolumeSize string
 	// MinFree is the free space of the disk below which cached blobs are evicted, in the same forms.
 	// Empty or 0 means that only the reserve for metadata stays free.
 	MinFree string
 	// Apply is the path of a configuration document that the node applies when it creates a mesh, and
 	// whenever the file changes. It is optional.
 	Apply string
-	// BehindService says that clients reach the node through a Kubernetes Service, and proxies through
-	// an Ingress; see auth.Config.BehindService.
-	BehindService bool
+	// DirectLogin lets a client that names the node by its address log in there; see auth.Config.
+	DirectLogin bool
 	// AlwaysDelayStop makes StopDelay apply even if there were no recent clients.
 	AlwaysDelayStop bool
 	// Supervisor is told about starts and reloads. It is optional.
@@ -125,6 +127,7 @@ type Config struct {
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.
 type parsedSizes struct {
 	cache, capacity, minFree        sizeOrPercent
+	volume                          sizeOrPercent
 	repairRate, zoneRate, scrubRate int64
 	wholeDiskWeight                 int64 // set by openDisk: what OfDisk means without a capacity; 0 if the weight was given
 }
@@ -150,6 +153,7 @@ func Defaults() Config {
 		StopDelay:    5 * time.Second,
 		Drain:        30 * time.Second,
 		Capacity:     "0",
+		VolumeSize:   "0",
 		MinFree:      "0",
 	}
 }
@@ -232,6 +236,7 @@ func (c Config) withDefaults() (Config, error) {
 	c.SecretFile = cmp.Or(c.SecretFile, filepath.Join(c.Data, "mesh.secret"))
 	c.CacheSize = cmp.Or(c.CacheSize, d.CacheSize)
 	c.Capacity = cmp.Or(c.Capacity, d.Capacity)
+	c.VolumeSize = cmp.Or(c.VolumeSize, d.VolumeSize)
 	c.MinFree = cmp.Or(c.MinFree, d.MinFree)
 	c.RepairRate = cmp.Or(c.RepairRate, d.RepairRate)
 	c.ZoneRate = cmp.Or(c.ZoneRate, d.ZoneRate)
@@ -384,10 +389,15 @@ func (c *Config) parseSizes() error {
 	if c.sizes.cache, err = parseSizeOrPercent(c.CacheSize); err != nil {
 		errs = append(errs, fmt.Errorf("--cache-size: %w", err))
 	}
-	if c.sizes.capacity, err = parseSizeOrPercent(c.Capacity); err != nil {
-		errs = append(errs, fmt.Errorf("--capacity: %w", err))
-	} else if bytes := c.sizes.capacity.bytes; bytes > 0 && bytes < minCapacity {
-		errs = append(errs, fmt.Errorf("--capacity %q: must be at least 1MiB, or 0 for the whole disk", c.Capacity))
+	for _, limit := range []struct {
+		flag, text string
+		to         *sizeOrPercent
+	}{{"capacity", c.Capacity, &c.sizes.capacity}, {"volume-size", c.VolumeSize, &c.sizes.volume}} {
+		if *limit.to, err = parseSizeOrPercent(limit.text); err != nil {
+			errs = append(errs, fmt.Errorf("--%s: %w", limit.flag, err))
+		} else if bytes := limit.to.bytes; bytes > 0 && bytes < minCapacity {
+			errs = append(errs, fmt.Errorf("--%s %q: must be at least 1MiB, or 0 for the whole disk", limit.flag, limit.text))
+		}
 	}
 	if c.sizes.minFree, err = parseSizeOrPercent(c.MinFree); err != nil {
 		errs = append(errs, fmt.Errorf("--min-free: %w", err))

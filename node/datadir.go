@@ -35,6 +35,7 @@ import (
 //   - lost-changes: a warning that a recovery may have dropped changes of this node
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
+//   - limited: present if the node first started with --capacity or --volume-size
 //   - raft/: the metadata
 type dataDir struct {
 	dir  string

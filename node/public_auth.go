@@ -23,7 +23,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
 
-		BehindService:  n.cfg.BehindService,
+		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,
 
 		TakenOverName: func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },

@@ -1,10 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
@@ -23,10 +26,14 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
 	sizes := &n.cfg.sizes
+	capacity, err := n.dataDir.chooseCapacity(sizes.capacity.bytesFor(size), sizes.volume.bytesFor(size))
+	if err != nil {
+		return nil, fmt.Errorf("data folder: %w", err)
+	}
 	store, err := disk.Open(disk.Config{
 		Dir:             n.cfg.Data,
 		Reserve:         int64(min(metadataReserve, size/4)),
-		Capacity:        sizes.capacity.bytesFor(size),
+		Capacity:        capacity,
 		MinFree:         sizes.minFree.bytesFor(size),
 		ScrubRate:       sizes.scrubRate,
 		PartialTTL:      partialDownloadTTL,
@@ -51,12 +58,25 @@ func (n *Node) openDisk() (*disk.Store, error) {
 	return store, nil
 }
 
+// chooseCapacity returns capacity, or else volumeSize if the directory has been limited from its first
+// start. Another directory may hold more than volumeSize, because its volume was enlarged or does not
+// enforce its size, and the Helm chart sets volumeSize without being asked.
+func (f *dataDir) chooseCapacity(capacity, volumeSize int64) (int64, error) {
+	marker := f.path("limited")
+	if _, err := os.Stat(marker); err == nil {
+		return cmp.Or(capacity, volumeSize), nil
+	}
+	if limit := cmp.Or(capacity, volumeSize); limit > 0 && f.currentState().meshID() == "" {
+		return limit, durable.WriteFile(marker, nil)
+	}
+	return capacity, nil
+}
+
 // weightOf returns the default weight of a node that may use so many bytes.
 func weightOf(bytes uint64) int64 { return int64(max(1, bytes>>30)) }
 
 // announcedWeight returns the weight for this node's member record. A member whose weight is the size
-// of its whole disk keeps it when it gets a capacity: a new weight would move blobs, and the Helm
-// chart sets a capacity without being asked.
+// of its whole disk keeps it when it gets a capacity: a new weight would move blobs.
 func (n *Node) announcedWeight() uint32 {
 	if whole := uint32(n.cfg.sizes.wholeDiskWeight); whole > 0 {
 		for _, m := range n.catalog.Members() {

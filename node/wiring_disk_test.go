@@ -69,3 +69,17 @@ func TestCapacityKeepsWeightOfMember(t *testing.T) {
 		}
 	}
 }
+
+// TestVolumeSizeSparesOlderDirectories: an upgrade that adds --volume-size refuses no pushes.
+func TestVolumeSizeSparesOlderDirectories(t *testing.T) {
+	fresh, older := &dataDir{dir: t.TempDir()}, &dataDir{dir: t.TempDir(), state: nodeState{Cluster: "mesh"}}
+	for i, row := range []struct {
+		dir                        *dataDir
+		capacity, volumeSize, want int64
+	}{{fresh, 0, 50, 50}, {fresh, 0, 60, 60}, {fresh, 70, 60, 70}, {older, 0, 50, 0}, {older, 70, 50, 70}, {older, 0, 50, 0}} {
+		if got, err := row.dir.chooseCapacity(row.capacity, row.volumeSize); got != row.want || err != nil {
+			t.Errorf("start %d: capacity %d, want %d: %v", i, got, row.want, err)
+		}
+		row.dir.state.Cluster = "mesh"
+	}
+}

@@ -43,10 +43,10 @@ type Config struct {
 	// PublicURL is the scheme and host that clients use. It is needed only if they cannot be derived
 	// from the request.
 	PublicURL string
-	// TrustedProxies and BehindService let Origin recognize requests that did not come through the
-	// proxy of PublicURL. BehindService says that the node runs behind a Kubernetes Service.
+	// TrustedProxies and DirectLogin let Origin recognize requests that did not come through the
+	// proxy of PublicURL. DirectLogin says that every proxy sends forwarding headers, or a host name.
 	TrustedProxies []netip.Prefix
-	BehindService  bool
+	DirectLogin    bool
 	// TakenOverName returns the mesh's name for a repository of the registry host, if the mesh has
 	// taken that registry over. It is optional.
 	TakenOverName func(host, name string) (repo string, ok bool)
@@ -68,7 +68,7 @@ type Authority struct {
 	acceptsClientCerts bool
 	publicURL          string
 	trustedProxies     []netip.Prefix
-	isBehindService    bool
+	hasDirectLogin     bool
 	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
@@ -114,7 +114,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		trustedProxies: cfg.TrustedProxies, isBehindService: cfg.BehindService,
+		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),

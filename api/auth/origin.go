@@ -59,8 +59,8 @@ func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 // the public URL: a kubelet must log in to pull the image of the Ingress controller itself.
 //
 // A lack of proxy headers alone proves nothing, because nginx by default sends none and replaces the
-// Host. So r must also come from an address that is not a listed proxy, or, in Kubernetes, name the
-// node as machines do, which cannot resolve the name of a Service.
+// Host. So r must also come from an address that is not a listed proxy, or, with DirectLogin, name
+// the node as Kubernetes' machines do, which cannot resolve the name of a Service.
 func (a *Authority) hasBypassedProxy(r *http.Request, proxy forwardedInfo) bool {
 	scheme, publicHost, _ := strings.Cut(a.publicURL, "://")
 	if proxy.isProxied || !r.ProtoAtLeast(1, 1) || !isValidHost(r.Host) || SameHost(scheme, publicHost, r.Host) {
@@ -68,7 +68,7 @@ func (a *Authority) hasBypassedProxy(r *http.Request, proxy forwardedInfo) bool 
 	}
 	// A machine's own requests to a Service come from an address in the pods' network, which is often
 	// listed for the sake of the Ingress controller.
-	if name, _ := splitHost(r.Host); a.isBehindService && (net.ParseIP(name) != nil || strings.EqualFold(name, "localhost")) {
+	if name, _ := splitHost(r.Host); a.hasDirectLogin && (net.ParseIP(name) != nil || strings.EqualFold(name, "localhost")) {
 		return true
 	}
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)

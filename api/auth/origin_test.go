@@ -57,7 +57,7 @@ func TestPublicURLOnlyThroughProxy(t *testing.T) {
 	const public = "https://registry.example"
 	n := house(t)
 	plain := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.PublicURL = public })
-	pod := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.PublicURL, cfg.BehindService = public, true })
+	pod := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.PublicURL, cfg.DirectLogin = public, true })
 	listed := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) {
 		cfg.PublicURL, cfg.TrustedProxies = public, []netip.Prefix{netip.MustParsePrefix("10.0.0.5/32")}
 	})

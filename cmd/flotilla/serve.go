@@ -76,8 +76,7 @@ func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *logOptions, logTo 
 		cfg.Drain = time.Nanosecond
 	}
 	cfg.Version = version()
-	cfg.BehindService = os.Getenv("KUBERNETES_SERVICE_HOST") != ""
-	cfg.AlwaysDelayStop = cfg.BehindService || f.Changed("stop-delay")
+	cfg.AlwaysDelayStop = os.Getenv("KUBERNETES_SERVICE_HOST") != "" || f.Changed("stop-delay")
 	cfg.Log, err = logs.newLogger(logTo)
 	return append(findOctalNumbers(f), cfg.LikelyMistakes()...), err
 }
@@ -109,6 +108,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringVar(&cfg.TLSKey, "tls-key", "", "private key of the TLS certificate, a PEM file")
 	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", "", "PEM file of the CAs for client certificates; a certificate's common name is the account")
 	f.StringVar(&cfg.PublicURL, "public-url", "", "URL that clients use if the nodes are behind a proxy, such as https://registry.example")
+	f.BoolVar(&cfg.DirectLogin, "direct-login", false, "ignore --public-url for requests that name the node by an IP address or as localhost, and have no proxy headers")
 	f.StringVar(&cfg.RegistryName, "registry-name", "", "host by which image names refer to this mesh on machines that use it as a mirror, such as registry.internal; needs no DNS entry")
 	f.StringSliceVar(&cfg.TrustedProxies, "trusted-proxies", nil, "addresses or networks (10.0.0.0/8) of proxies whose X-Forwarded-For header gives the client's address for logs and rate limits")
 	f.Var(negatedBool{&cfg.NoWeb}, "web", "serve web pages for browsers on the public port; --web=false turns them off")
@@ -137,6 +137,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.StringVar(&cfg.SecretFile, "secret-file", "", "file with the mesh's secret: at least 32 random bytes in base64; a second line may hold another accepted secret (default <data>/mesh.secret, written when the mesh is created)")
 	f.StringVar(&cfg.CacheSize, "cache-size", cfg.CacheSize, "maximum size of cached blobs, in bytes (500GiB) or as a share of the disk or of --capacity")
 	f.StringVar(&cfg.Capacity, "capacity", cfg.Capacity, "most space that the data directory may take, in bytes (50GiB) or as a share of the disk; 0 for the whole disk")
+	f.StringVar(&cfg.VolumeSize, "volume-size", cfg.VolumeSize, "size that was requested for the data volume; the default of --capacity, unless the data directory was created without either flag")
 	f.StringVar(&cfg.MinFree, "min-free", cfg.MinFree, "evict cached blobs to keep this much of the disk free, in bytes (10GiB) or as a share of the disk (20%)")
 	f.StringVar(&cfg.RepairRate, "repair-rate", cfg.RepairRate, "bandwidth limit for background replication, in bytes per second")
 	f.StringVar(&cfg.ScrubRate, "scrub-rate", cfg.ScrubRate, "how fast stored blobs are checked for damage, in bytes per second")

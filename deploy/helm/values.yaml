@@ -97,7 +97,8 @@ env: {}
 
 persistence:
   size: 50Gi
-  # Most space that a node uses; pushes beyond it are refused. The default is size, because local volumes do not enforce it.
+  # Most space that a node uses; pushes beyond it are refused. The default is size, because local volumes do not enforce it;
+  # volumes from a chart without this value have no default.
   # Set it after you enlarge the volumes by hand: 100GiB, or "0" for the whole volume.
   capacity: ""
   # Cached blobs are evicted to keep this much of the disk free. The kubelet evicts pods at 15 %, if the volume is on its disk.

@@ -109,12 +109,17 @@ holds "as often as it should" '^ +interval: 15s$'
 holds "and selects the monitor by its label" '^    release: prometheus$'
 understood "an Ingress without TLS" --set ingress.enabled=true,ingress.host=plain.example
 holds "clients are sent there by http" 'FLOTILLA_PUBLIC_URL, value: "http://plain.example"'
+holds "but kubelets are not" 'FLOTILLA_DIRECT_LOGIN, value: "true"'
+understood "a proxy of one's own" --set ingress.enabled=true,env.FLOTILLA_PUBLIC_URL=https://own.example
+lacks "need not send forwarding headers" FLOTILLA_DIRECT_LOGIN
 understood "a size with a fraction and a decimal unit" --set persistence.size=1.5T
-holds "is the capacity, in bytes" 'FLOTILLA_CAPACITY, value: "1500000000000"'
+holds "is the capacity, in bytes" 'FLOTILLA_VOLUME_SIZE, value: "1500000000000"'
 understood "volumes that were enlarged by hand" --set-string persistence.capacity=0
 holds "are used in full" 'FLOTILLA_CAPACITY, value: "0"'
+lacks "whatever was claimed" FLOTILLA_VOLUME_SIZE
 understood "the defaults"
-holds "a node uses no more than it has claimed" 'FLOTILLA_CAPACITY, value: "53687091200"'
+holds "a node uses no more than it has claimed" 'FLOTILLA_VOLUME_SIZE, value: "53687091200"'
+lacks "unless its volume is older than that limit" FLOTILLA_CAPACITY
 holds "and gives way before the kubelet acts" 'FLOTILLA_MIN_FREE, value: "20%"'
 holds "all pods start at once" 'podManagementPolicy: Parallel'
 holds "addresses are published before pods are ready" 'publishNotReadyAddresses: true'

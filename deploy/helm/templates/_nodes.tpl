@@ -94,15 +94,20 @@ scheduler would then ignore all constraints on machines that have no zone label.
   "FLOTILLA_ZONE" .Values.zone
   "FLOTILLA_REPLICAS" .Values.replicas
   "FLOTILLA_JOIN" (concat $seeds .Values.join | join ",")
-  "FLOTILLA_CAPACITY" (.Values.persistence.capacity | default (include "flotilla.bytes" .Values.persistence.size))
 -}}
 {{- $optional := dict
+  "FLOTILLA_CAPACITY" .Values.persistence.capacity
   "FLOTILLA_MIN_FREE" .Values.persistence.minFree
   "FLOTILLA_FEATURE_LEVEL" .Values.featureLevel
   "FLOTILLA_REGISTRY_NAME" .Values.name
   "FLOTILLA_RECOVER" (include "flotilla.recoveryRequest" .)
 -}}
 {{- range $name, $value := $optional }}{{ if $value }}{{ $_ := set $env $name $value }}{{ end }}{{ end -}}
+{{- $own := .Values.env | default dict -}}
+{{- if not (or .Values.persistence.capacity (hasKey $own "FLOTILLA_CAPACITY")) -}}
+  {{- /* The node decides whether this is its capacity. Only it knows the age of its volume, also under "helm template". */ -}}
+  {{- $_ := set $env "FLOTILLA_VOLUME_SIZE" (include "flotilla.bytes" .Values.persistence.size) -}}
+{{- end -}}
 {{- if not .Values.join -}}
   {{- /* With join, the expected nodes would create a second mesh while the first is unreachable. */ -}}
   {{- $_ := set $env "FLOTILLA_EXPECT" (include "flotilla.founders" .) -}}
@@ -119,9 +124,10 @@ scheduler would then ignore all constraints on machines that have no zone label.
 {{- if .Values.ingress.enabled -}}
   {{- /* Clients are sent there for their tokens; a node behind the Ingress cannot tell that they came by https. */ -}}
   {{- $_ := set $env "FLOTILLA_PUBLIC_URL" (printf "%s://%s" (empty .Values.ingress.tlsSecretName | ternary "http" "https") .Values.ingress.host) -}}
+  {{- /* Ingress controllers send forwarding headers. The proxy of another URL may not. */ -}}
+  {{- if not (hasKey $own "FLOTILLA_PUBLIC_URL") }}{{ $_ := set $env "FLOTILLA_DIRECT_LOGIN" "true" }}{{ end -}}
 {{- end -}}
 {{- with .Values.monitor.port }}{{ $_ := set $env "FLOTILLA_METRICS_LISTEN" (printf ":%d" (int .)) }}{{ end -}}
-{{- $own := .Values.env | default dict -}}
 {{- /* $(NAME) expands only variables that come earlier. */ -}}
 {{- range $group := list (dict "POD_NAME" $podName) $env -}}
 {{- range $name, $value := $group }}{{ if not (hasKey $own $name) }}{{ include "flotilla.envEntry" (list $name $value) }}{{ end }}{{ end -}}
