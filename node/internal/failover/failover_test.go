@@ -1,11 +1,14 @@
 package failover
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -121,5 +124,41 @@ func TestAnotherID(t *testing.T) {
 	}
 	if r.schedule(Plan{ID: "1", Epoch: 1}, "a") == nil {
 		t.Error("a candidate goes ahead after its promise to another")
+	}
+}
+
+// leaderlessCatalog is the metadata of node a0, which has lost the other voter in zone b.
+type leaderlessCatalog struct{ Catalog }
+
+func (leaderlessCatalog) Status() metadata.Status {
+	return metadata.Status{Voters: []string{"a0", "b0"}}
+}
+func (leaderlessCatalog) Cluster() metadata.Cluster { return metadata.Cluster{ID: "mesh", Epoch: 1} }
+func (leaderlessCatalog) Members() []metadata.Member {
+	return []metadata.Member{{ID: "a0", Name: "a0", Zone: "a"}, {ID: "b0", Name: "b0", Zone: "b"}}
+}
+
+func (leaderlessCatalog) LastLogEntry(context.Context) (term, index uint64, err error) {
+	return 1, 1, nil
+}
+
+// TestNextRequest checks that a node gives up an ID that cannot succeed, and acts on the next one.
+func TestNextRequest(t *testing.T) {
+	records, err := OpenRecords(filepath.Join(t.TempDir(), "failover.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := New(Config{
+		ID: "a0", Name: "a0", Zone: "a", Request: "first", Records: records, Catalog: leaderlessCatalog{},
+		Peers: func() []gossip.Peer { return nil }, Restart: func() {}, Log: slog.New(slog.DiscardHandler),
+	})
+	s.Check(t.Context())
+	if request := s.openRequest(); request != "" || records.Plan() != nil {
+		t.Fatalf("without a zone, the request is %q and the plan %+v", request, records.Plan())
+	}
+	s.adoptRequest([]nodeState{{Zone: "a", Request: "second@a"}})
+	s.Check(t.Context())
+	if plan := records.Plan(); plan == nil || plan.ID != "second" {
+		t.Errorf("the plan is %+v", plan)
 	}
 }
