@@ -203,7 +203,7 @@ func printDocumentAsJSON(out io.Writer, text []byte, allSections bool) (err erro
 }
 
 func schemaCommand() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "schema",
 		Short: "Print the JSON Schema of the configuration document, for editors",
 		Long: `Print the JSON Schema of the configuration document. Editors use it to complete and check
@@ -218,4 +218,6 @@ the document. Save it beside the document, and add this comment to the document:
 			return err
 		},
 	}
+	c.Flags().Bool("json", false, "no effect: the schema is always JSON")
+	return c
 }

@@ -11,9 +11,12 @@ import (
 )
 
 // TestEveryCommandHasJSON: scripts can read what any command answers. Only those that
-// run a node, or write something else than an answer, have no such flag.
+// run a node, an agent or a job of the chart, or write something else than an answer, have no such flag.
 func TestEveryCommandHasJSON(t *testing.T) {
-	others := []string{"flotilla serve", "flotilla dev", "flotilla manual", "flotilla help"}
+	others := []string{
+		"flotilla serve", "flotilla dev", "flotilla mirror agent", "flotilla chart check-push", "flotilla chart create-secrets",
+		"flotilla manual", "flotilla help",
+	}
 	seen := 0
 	var check func(c *cobra.Command)
 	check = func(c *cobra.Command) {
