@@ -6,10 +6,10 @@ SHELL       := /bin/bash
 GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
-SCRIPTS        := .ci/run deploy/test/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node lab repeat-short repeat
+SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
+RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -84,6 +84,9 @@ screenshots: ## take the screenshots in docs/images again (as root on Debian)
 
 helm: ## render the Helm chart and hold it against Kubernetes' types
 	@deploy/test/helm.sh
+
+kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of three machines (as root on Debian; KUBE_CASES)
+	@deploy/test/kube.sh $(KUBE_CASES)
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
 	@deploy/test/monitoring.sh

@@ -1,0 +1,170 @@
+# shellcheck shell=bash disable=SC2154 # kube.sh sources this after lib.sh
+# Cases that disturb the shared release, most of them under load.
+
+# case_rolling_upgrade first changes only chart and image, and then adopts the values of the shared release.
+case_rolling_upgrade() {
+  local mesh
+  reset_cluster
+  publish_image "$released_dir/image" "flotilla:$released"
+  helm install flotilla "$released_dir/helm" --set "image.repository=upstream.test/flotilla,image.tag=$released" --wait "--timeout=${timeout}s"
+  find_mesh
+  eventually "$timeout" status_is '.votes.voters == 3'
+  mesh=$(query_status '[.cluster.id, (.members[].id)] | sort | join(" ")')
+  cp "$work/mesh.secret" "$work/released.secret"
+  start_load
+  upgrade_release --set "image.tag=$image_tag"
+  await_healthy 3
+  write_values
+  helm upgrade flotilla "$chart" -f "$work/values.yaml" --wait "--timeout=${timeout}s"
+  await_healthy 3
+  stop_load
+  find_mesh
+  cmp "$work/mesh.secret" "$work/released.secret"
+  equal "$(query_status '[.cluster.id, (.members[].id)] | sort | join(" ")')" "$mesh"
+  equal "$(count_restarts)" 0
+  answers 401 "http://$(server)/v2/team/load/tags/list"
+  push_app upgraded
+  run_app upgraded registry.internal/team/upgraded "${machines[@]}"
+  delete_app upgraded
+  touch "$work/installed"
+  summarize "from $released to this build, then to declared accounts: $load_summary"
+}
+
+find_leader() { query_status '.members[] | select(.role == "leader").name'; }
+drain_machine() { kubectl drain "$1" --ignore-daemonsets --force "--timeout=${timeout}s"; }
+
+case_drain() {
+  local pod machine uid
+  need_release
+  pod=$(find_leader)
+  machine=$(pod_machine "$pod")
+  uid=$(pod_uid "$pod")
+  start_load
+  drain_machine "$machine"
+  eventually "$timeout" status_is "any(.members[]; .name == \"$pod\" and .state == \"down\")"
+  kubectl uncordon "$machine"
+  await_new_pod "$pod" "$uid"
+  await_healthy 3
+  stop_load
+  summarize "the leader's machine was drained and came back: $load_summary"
+}
+
+member_id() { query_status ".members[] | select(.name == \"$1\").id"; }
+
+# lose_volumes POD...: deletes the claims and the pods, which then start empty.
+lose_volumes() {
+  add_volumes "${machines[@]}"
+  kubectl delete pvc "${@/#/data-}" --wait=false
+  kubectl delete pod "$@" --wait=false
+}
+
+# flotilla-0 is the first of the nodes that create a mesh, so it is the one that might create a second.
+case_lost_volume() {
+  local member uid
+  need_release
+  member=$(member_id flotilla-0)
+  uid=$(pod_uid flotilla-0)
+  start_load
+  lose_volumes flotilla-0
+  await_new_pod flotilla-0 "$uid"
+  await_healthy 3
+  stop_load
+  [[ $(member_id flotilla-0) != "$member" ]]
+  check_confirmed "$(pod_address flotilla-0)"
+  equal "$(kubectl get pod flotilla-0 -o 'jsonpath={.status.containerStatuses[0].restartCount}')" 0
+  summarize "an empty flotilla-0 replaced its member: $load_summary"
+}
+
+case_scale_up() {
+  need_release
+  start_load
+  upgrade_release --set nodes=5
+  await_healthy 5
+  stop_load
+  summarize "3 to 5 nodes: $load_summary"
+}
+
+list_voters() { query_status '.members[] | select(.role == "leader" or .role == "voter") | .name'; }
+
+# has_votes_apart asks Kubernetes, not the mesh, where the voters run.
+has_votes_apart() {
+  local voters
+  mapfile -t voters < <(list_voters)
+  equal "$(kubectl get pods "${voters[@]}" -o json | jq -c '[.items[].spec.nodeName] | sort')" '["n1","n2","n3"]'
+}
+
+has_no_vote_on() { status_is "all(.members[]; .failureDomain != \"$1\" or .role == \"replica\")"; }
+
+# case_votes_apart drains the machine that has one of five nodes, until its vote has moved to a machine that has one already.
+case_votes_apart() {
+  local single shared survivor failed_at
+  need_release 5
+  eventually "$timeout" has_votes_apart
+  read -r single shared < <(kubectl get pods -l "$node_pods" -o json | jq -r '[.items[].spec.nodeName] | group_by(.) | sort_by(length) | "\(.[0][0]) \(.[2][0])"')
+  drain_machine "$single"
+  eventually "$timeout" has_no_vote_on "$single"
+  eventually 60 status_is 'any(.notes[]; test("share the failure domain"))'
+  kubectl uncordon "$single"
+  await_pods
+  await_healthy 5
+  eventually "$timeout" has_votes_apart
+
+  # Kubernetes needs a minute to notice a dead machine, and until then the Service sends requests to it.
+  survivor=$(kubectl get pods -l "$node_pods" --field-selector "spec.nodeName=$single" -o 'jsonpath={.items[0].status.podIP}:5000')
+  power_off "$shared"
+  failed_at=$SECONDS
+  eventually 60 push_artifact "$survivor"
+  failed_at=$((SECONDS - failed_at))
+  check_confirmed "$survivor"
+  boot_machine "${shared#n}"
+  await_healthy 5
+  await_pods
+  summarize "the votes returned to three machines after a drain; without a machine that had two nodes, a push worked after $failed_at s, and nothing was lost"
+}
+
+case_scale_down() {
+  need_release 5
+  start_load
+  upgrade_release --set nodes=3
+  status_is '[.members[].name] | sort == ["flotilla-0", "flotilla-1", "flotilla-2"]'
+  kubectl wait --for=delete pod/flotilla-3 pod/flotilla-4 "--timeout=${timeout}s"
+  await_healthy 3
+  stop_load
+  summarize "5 to 3 nodes, drained by the upgrade: $load_summary"
+}
+
+case_old_volume() {
+  local volume
+  if [[ ! -e $work/installed ]] || ! kubectl get pvc data-flotilla-3; then need_release 4; fi
+  need_release 3
+  volume=$(kubectl get pvc data-flotilla-3 -o 'jsonpath={.spec.volumeName}')
+  start_load
+  upgrade_release --set nodes=4
+  await_healthy 4
+  stop_load
+  equal "$(kubectl get pvc data-flotilla-3 -o 'jsonpath={.spec.volumeName}')" "$volume"
+  equal "$(kubectl get pod flotilla-3 -o 'jsonpath={.status.containerStatuses[0].restartCount}')" 0
+  summarize "flotilla-3 joined again with the volume that it had before it was drained: $load_summary"
+}
+
+# case_recovery loses the volumes of two of the three voters at once.
+case_recovery() {
+  local nodes=3 mesh voters uids=() i
+  [[ ! -e $work/installed ]] || nodes=$(kubectl get statefulset flotilla -o 'jsonpath={.spec.replicas}')
+  need_release "$nodes"
+  push_artifact "$(server)"
+  await_healthy "$nodes"
+  mesh=$(query_status .cluster.id)
+  mapfile -t voters < <(list_voters | sort | head -n 2)
+  for i in 0 1; do uids[i]=$(pod_uid "${voters[i]}"); done
+  lose_volumes "${voters[@]}"
+  eventually "$timeout" status_is '.votes.spare < 0'
+  eventually 60 check_confirmed "$(server)"
+  upgrade_release --set recover=first
+  for i in 0 1; do await_new_pod "${voters[i]}" "${uids[i]}"; done
+  await_healthy "$nodes"
+  equal "$(query_status .cluster.id)" "$mesh"
+  push_artifact "$(server)"
+  check_confirmed "$(server)"
+  summarize "two of three voters lost their volumes; recover=first brought pushes back, and all $(wc -l <"$load/confirmed") images"
+}
