@@ -78,6 +78,7 @@ prepare_kernel() {
   done
   mount --make-rshared /
   sysctl -q net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
+  iptables -t nat -A POSTROUTING -s 10.78.0.0/16 -d $upstream_ip -j MASQUERADE
 }
 
 # configure_machine N: writes the files of a new machine. Later boots find them as the machine left them.
@@ -110,7 +111,7 @@ END
   (($1 > 2)) || mkdir /etc/containerd/certs.d
   if (($1 == 1)); then
     mkdir -m 0750 /etc/containerd/certs.d/upstream.test
-    printf '# Written by hand.\nserver = "https://upstream.test"\nca = "%s"\n' "$state/authority.crt" |
+    printf '# Written by hand.\nserver = "https://upstream.test"\n\n[host."https://upstream.test"]\n  ca = "%s"\n' "$state/authority.crt" |
       install -m 0640 /dev/stdin /etc/containerd/certs.d/upstream.test/hosts.toml
   fi
   # syncFrequency, a minute by default, is how long a changed ConfigMap or Secret takes to reach a pod.
