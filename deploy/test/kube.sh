@@ -27,16 +27,21 @@ source "$root/deploy/test/kube/cases_setups.sh"
 # Each case can run alone. In this order, most find the release that they need already installed.
 cases=(install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall
   rolling_upgrade drain lost_volume scale_up votes_apart scale_down old_volume recovery
-  rendered_twice two_clusters ordinary_values ingress_login shared_disk)
+  rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk)
 
 # run_case NAME: runs in a shell of its own, which ends the processes that the case leaves.
 run_case() {
   local started=$SECONDS
   trap 'for name in "${!pid[@]}"; do end "$name" || true; done' EXIT
   set -E
-  trap 'say "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
+  trap print_stack ERR
   "case_$1"
   summarize "$(<"$work/summary") ($((SECONDS - started)) s)"
+}
+
+print_stack() {
+  local i
+  for ((i = 1; i < ${#FUNCNAME[@]} - 3; i++)); do say "failed in ${FUNCNAME[i]}, ${BASH_SOURCE[i]##*/}:${BASH_LINENO[i - 1]}" >&2; done
 }
 
 summarize() { say "$*" >"$work/summary"; }

@@ -3,19 +3,21 @@
 
 # case_rolling_upgrade first changes only chart and image, and then adopts the values of the shared release.
 case_rolling_upgrade() {
-  local mesh
+  local mesh version
   reset_cluster
   publish_image "$released_dir/image" "flotilla:$released"
-  helm install flotilla "$released_dir/helm" --set "image.repository=upstream.test/flotilla,image.tag=$released" --wait "--timeout=${timeout}s"
+  helm install flotilla "$released_dir/helm" --set "image.repository=upstream.test/flotilla,image.tag=$released" "${helm_flags[@]}"
   find_mesh
   eventually "$timeout" status_is '.votes.voters == 3'
   mesh=$(query_status '[.cluster.id, (.members[].id)] | sort | join(" ")')
+  version=$(query_status .node.version)
   cp "$work/mesh.secret" "$work/released.secret"
   start_load
   upgrade_release --set "image.tag=$image_tag"
   await_healthy 3
+  status_is ".node.version as \$new | \$new != \"$version\" and all(.members[]; .version == \$new)"
   write_values
-  helm upgrade flotilla "$chart" -f "$work/values.yaml" --wait "--timeout=${timeout}s"
+  helm upgrade flotilla "$chart" -f "$work/values.yaml" "${helm_flags[@]}"
   await_healthy 3
   stop_load
   find_mesh

@@ -31,6 +31,39 @@ case_rendered_twice() {
   summarize "three times \"helm template | kubectl apply\" kept the secrets, and a restarted pod rejoined; \"kubectl delete\" restored the machines"
 }
 
+# case_tls has a certificate for the Service's address, from an authority that the machines do not know.
+case_tls() {
+  local scheme=https
+  reset_cluster
+  write_values
+  authority mesh-authority
+  certificate mesh-authority mesh serverAuth IP:10.79.0.6
+  kubectl create secret generic mesh-tls "--from-file=tls.crt=$work/mesh.crt,tls.key=$work/mesh.key,ca.crt=$work/mesh-authority.crt"
+  install_release -f "$work/values.yaml" --set nodes=1,tls.secretName=mesh-tls,service.clusterIP=10.79.0.6
+  find_mesh
+  push_app secure
+  run_app secure registry.internal/team/secure "${machines[@]}"
+  equal "$(on_machine 1 grep -c skip_verify /etc/containerd/certs.d/registry.internal/hosts.toml)" 0
+  helm test flotilla "--timeout=${timeout}s"
+  upgrade_release --set nodes=2
+  await_healthy 2
+  helm uninstall flotilla --wait
+  eventually "$timeout" has_no_pods "$agent_pods"
+  check_containerd_files
+  summarize "machines verified the mesh's certificate; test, upgrade and uninstall work with TLS"
+}
+
+# case_shared_machine installs three nodes while only two machines take pods.
+case_shared_machine() {
+  reset_cluster
+  restrict_namespace
+  kubectl cordon n3
+  install_release
+  find_mesh
+  eventually "$timeout" status_is '.votes.voters == 3 and any(.notes[]?; test("share the failure domain .*, so pushes stop"))'
+  summarize "status warns that pushes stop without the machine that has two voters"
+}
+
 has_logged() { kubectl logs "$1" | grep -F -- "$2"; }
 
 # case_two_clusters installs two releases of one name in two namespaces, the joining one first.

@@ -56,7 +56,7 @@ case_changed_values() {
   kubectl create secret generic private-login --from-literal=username=guest '--from-literal=password=a secret of node 2'
   upstreams=$(jq -Rsc '[{host: "upstream.test", ca: .}, {host: "private.test:5443", ca: ., credentialsFrom: "private-login"}]' "$state/authority.crt")
   upgrade_release --set-json "upstreams=$upstreams"
-  for n in "${machines[@]}"; do eventually "$timeout" on_machine "$n" grep -rq "$(server)" /etc/containerd/certs.d/private.test:5443; done
+  for n in "${machines[@]}"; do eventually "$timeout" uses_mesh "$n" private.test:5443; done
   run_app private private.test:5443/library/private "${machines[@]}"
   delete_app private
 
@@ -112,7 +112,7 @@ case_backup_restore() {
   mesh=$(query_status .cluster.id)
   upgrade_release --set 'backup.enabled=true,backup.schedule=* * * * *'
   kubectl exec flotilla-0 -- /flotilla backup --with-blobs - >"$work/backup.tar"
-  manage restore "$work/backup.tar"
+  { manage restore "$work/backup.tar" 2>&1 || true; } | grep -F 'All of it would be restored' # without --yes, it only verifies
   eventually "$timeout" has_succeeded backup
 
   helm uninstall flotilla --wait
@@ -125,6 +125,7 @@ case_backup_restore() {
   find_mesh
   [[ $(query_status .cluster.id) != "$mesh" ]]
   upgrade_release --set restore.directory=
+  eventually "$timeout" uses_mesh 2 registry.internal upstream.test
   eventually "$timeout" check_confirmed "$(server)"
   start_pods saved registry.internal/team/saved 2
   eventually "$timeout" has_printed saved-2 saved
@@ -135,7 +136,7 @@ case_backup_restore() {
 case_uninstall() {
   local n
   need_release
-  for n in "${machines[@]}"; do on_machine "$n" grep -q "$(server)" /etc/containerd/certs.d/{registry.internal,upstream.test}/hosts.toml; done
+  for n in "${machines[@]}"; do uses_mesh "$n" registry.internal upstream.test; done
   forget_release
   helm uninstall flotilla --wait
   eventually "$timeout" has_no_pods "$agent_pods"

@@ -7,6 +7,7 @@ node_pods=app.kubernetes.io/name=flotilla
 agent_pods=app.kubernetes.io/name=flotilla-machines
 robot_secret=the-secret-of-the-robot-ci
 asking=(-u "ci:$robot_secret")
+helm_flags=(--wait "--timeout=${timeout}s" --hide-notes)
 
 forget_release() { rm -rf "$work"/{installed,single-node,load}; }
 
@@ -65,16 +66,16 @@ END
 
 # install_release FLAGS...: installs this tree's chart and image, and waits as Helm does.
 install_release() {
-  helm install flotilla "$chart" --set "image.repository=upstream.test/flotilla,image.tag=$image_tag" --wait "--timeout=${timeout}s" "$@"
+  helm install flotilla "$chart" --set "image.repository=upstream.test/flotilla,image.tag=$image_tag" "${helm_flags[@]}" "$@"
 }
 
 # upgrade_release FLAGS...: changes some values of the release.
-upgrade_release() { helm upgrade flotilla "$chart" --reuse-values --wait "--timeout=${timeout}s" "$@"; }
+upgrade_release() { helm upgrade flotilla "$chart" --reuse-values "${helm_flags[@]}" "$@"; }
 
 install_shared_release() {
   reset_cluster
   write_values
-  helm install flotilla "$chart" -f "$work/values.yaml" --wait "--timeout=${timeout}s"
+  helm install flotilla "$chart" -f "$work/values.yaml" "${helm_flags[@]}"
   touch "$work/installed"
 }
 
@@ -99,7 +100,7 @@ pod_address() { kubectl get pod "$1" -o 'jsonpath={.status.podIP}:5000'; }
 pod_machine() { kubectl get pod "$1" -o 'jsonpath={.spec.nodeName}'; }
 
 # manage COMMAND...: replaces that of lib.sh. The command runs outside the cluster, so that no case depends on "kubectl exec".
-manage() { in_network timeout 60 "$flotilla" "$@" --server "http://$(server)" --plaintext --secret-file "$work/mesh.secret"; }
+manage() { in_network timeout 60 "$flotilla" "$@" --server "$scheme://$(server)" --plaintext --insecure-tls --secret-file "$work/mesh.secret"; }
 
 # query_status FILTER: applies a filter of jq to the status. The status of an unhealthy mesh is printed with exit code 1.
 query_status() { { manage status --json || true; } | jq -er "$1"; }
@@ -174,6 +175,12 @@ run_app() {
 
 has_printed() { equal "$(kubectl logs "$1")" "$2"; }
 delete_app() { kubectl delete pods -l "app=$1" --wait=false; }
+
+# uses_mesh N HOST...: containerd on machine N is set to ask the mesh for the images of these hosts.
+uses_mesh() {
+  local host
+  for host in "${@:2}"; do on_machine "$1" grep -qF "$(server)" "/etc/containerd/certs.d/$host/hosts.toml" || return; done
+}
 
 # check_containerd_files: every machine has the files that it had before the first installation.
 check_containerd_files() {
