@@ -126,6 +126,16 @@ func TestExportedDocumentReplacesPolicy(t *testing.T) {
 	}
 }
 
+func TestExpectLoginSilencesAdvice(t *testing.T) {
+	t.Parallel()
+	applied := newCluster(t, 1).applyDocument(`
+accounts: [{name: ann, admin: true, password: a long password}]
+upstreams: [{host: a.example}, {host: b.example, expectLogin: true}]`)
+	if said := strings.Join(applied.Warnings, "\n"); !strings.Contains(said, "may pull a.example/**") || strings.Contains(said, "b.example") {
+		t.Errorf("the warnings are %q", said)
+	}
+}
+
 func TestDocumentIsAtomic(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

@@ -102,7 +102,7 @@ func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
 		repo, names = "any/any", "**"
 	}
 	isPublic := n.auth.Open() || n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil
-	if !isPublic {
+	if !isPublic && !u.ExpectLogin {
 		notes = append(notes, fmt.Sprintf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}`, names))
 	}
 	if u.Username != "" || u.Helper != "" || u.ClientCert != "" {
