@@ -144,12 +144,13 @@ case_ingress_login() {
 
 free_percent() { on_machine 4 stat -f -c '%a %b' /var/lib | awk '{ print int(100 * $1 / $2) }'; }
 
-# case_shared_disk pulls more through a node than fits above the kubelet's threshold of 15 %, on the disk that the two share.
+# case_shared_disk pulls more through a node than fits above the kubelet's threshold of 15 %, on the disk that the two share. On a
+# smaller disk, the reserve that every node keeps would lie above that threshold anyway.
 case_shared_disk() {
   local i free lowest=100 uid
   reset_cluster
   mkdir "$state/n4"
-  mkfs.ext4 -q -m 0 "$state/n4/disk" 2G >/dev/null
+  mkfs.ext4 -q -m 0 "$state/n4/disk" 8G >/dev/null
   boot_machine 4
   await_machine 4
   add_volumes 4
@@ -158,7 +159,7 @@ case_shared_disk() {
   find_mesh
   uid=$(pod_uid flotilla-0)
   status_is '.disk.total <= 500 * 1024 * 1024'
-  on_machine 4 fallocate -l "$(on_machine 4 stat -f -c '%a %b %S' /var/lib | awk '{ printf "%d", ($1 - $2 * 0.25) * $3 }')" /var/lib/other
+  on_machine 4 fallocate -l "$(on_machine 4 stat -f -c '%a %b %S' /var/lib | awk '{ printf "%d", ($1 - $2 * 0.175) * $3 }')" /var/lib/other
   asking=()
   mkdir -p "$work/large"
   for i in {1..10}; do
@@ -170,9 +171,10 @@ case_shared_disk() {
     say "image $i: $free % free"
     ((free >= lowest)) || lowest=$free
   done
-  ((lowest > 15))
+  ((lowest >= 15))
+  eventually 30 status_is 'any(.notes[]?; test("less free space than --min-free"))'
   kubectl wait --for=condition=DiskPressure=False node/n4 --timeout=0s
   equal "$(pod_uid flotilla-0) $(count_restarts)" "$uid 0"
   remove_extra_machine
-  summarize "320 MiB went through a disk of 2 GiB that had 25 % free; it kept at least $lowest % free"
+  summarize "320 MiB went through a disk of 8 GiB that had 17 % free; it kept at least $lowest % free"
 }

@@ -29,8 +29,7 @@ reset_cluster() {
 remove_extra_machine() {
   [[ -d $state/n4 ]] || return 0
   power_off n4
-  kubectl delete node n4 --ignore-not-found
-  kubectl delete pods --all-namespaces --field-selector spec.nodeName=n4 --force 2>/dev/null
+  kubectl delete node n4 --ignore-not-found # Kubernetes then deletes its pods
   rm -rf --one-file-system "$state/n4"
 }
 
