@@ -43,7 +43,7 @@ case_tls() {
   find_mesh
   push_app secure
   run_app secure registry.internal/team/secure "${machines[@]}"
-  equal "$(on_machine 1 grep -c skip_verify /etc/containerd/certs.d/registry.internal/hosts.toml)" 0
+  on_machine 1 sed -n /skip_verify/p /etc/containerd/certs.d/registry.internal/hosts.toml | diff - /dev/null
   helm test flotilla "--timeout=${timeout}s"
   upgrade_release --set nodes=2
   await_healthy 2

@@ -35,7 +35,7 @@ case_upstream_name() {
   run_app web upstream.test/library/web "${machines[@]}"
   delete_app web
   list_upstream_requests library/web | tee "$work/requests"
-  equal "$(grep -c containerd "$work/requests")" 0
+  sed -n /containerd/p "$work/requests" | diff - /dev/null
   equal "$(grep -c '"GET [^ ]*/blobs/' "$work/requests")" 2
   summarize "every machine ran upstream.test/library/web; none asked the upstream, and the mesh fetched each blob once"
 }
