@@ -58,6 +58,7 @@ type Catalog struct {
 
 	readOnly     readOnlyState
 	shutDownRaft func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft
+	raftShutdown chan struct{}      // closed by shutDownRaft
 	failOnce     sync.Once          // guards the call of Config.Fatal
 	failed       chan error         // capacity 1; receives the failure of a store, for Open
 

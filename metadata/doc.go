@@ -23,6 +23,7 @@
 //	link_kinds.go          reads and writes of provisional links
 //	settings.go            reads and writes of settings
 //	propose.go             sends a command to the leader, with safe retries
+//	futures.go             waits for Raft's futures, also across a shutdown
 //	peer.go                HTTP requests between nodes
 //
 //	expire.go              expiry of unused links and untagged manifests

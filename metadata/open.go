@@ -60,7 +60,7 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	c := &Catalog{
 		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: newTaskGroup(), openedAt: time.Now(),
 		barrierDue: make(chan struct{}, 1), membersChanged: make(chan struct{}, 1), reconcileDue: make(chan struct{}, 1),
-		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1),
+		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1), raftShutdown: make(chan struct{}),
 	}
 	c.readOnly.begun = make(chan struct{})
 	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
@@ -187,7 +187,10 @@ func (c *Catalog) startRaft(stores raftStores) error {
 	if c.raft, err = raft.NewRaft(conf, markingFSM{fsm{c.state}, c.commitMark}, cached, stores.stable, stores.snaps, c.trans); err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
-	c.shutDownRaft = sync.OnceValue(c.raft.Shutdown) // only the first call returns a future that waits
+	c.shutDownRaft = sync.OnceValue(func() raft.Future { // only Raft's first call returns a future that waits
+		defer close(c.raftShutdown)
+		return c.raft.Shutdown()
+	})
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch data := o.Data.(type) {
 		case raft.LeaderObservation:
@@ -394,22 +397,6 @@ func (c *Catalog) close() error {
 		return fmt.Errorf("close metadata: %w", err)
 	}
 	return nil
-}
-
-// awaitRaftFutures waits for all pending Raft futures. After a shutdown Raft may never complete
-// them, which would leak their goroutines. A leader without a quorum completes them when its lease
-// ends. With a hung disk it never does, so the wait is bounded; the process is about to exit then.
-func (c *Catalog) awaitRaftFutures() {
-	answered := make(chan struct{})
-	go func() {
-		c.futures.Wait()
-		close(answered)
-	}()
-	select {
-	case <-answered:
-	case <-time.After(c.cfg.Timing.Election + 5*time.Second):
-		c.log.Warn("Raft did not answer every call before shutdown")
-	}
 }
 
 func (c *Catalog) closeTransport() {

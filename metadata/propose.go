@@ -199,7 +199,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 	var f raft.ApplyFuture
 	err = c.awaitFuture(ctx, func() raft.Future {
 		f = c.raft.Apply(data, enqueueTimeout)
-		_ = f.Error() // only wait here; awaitFuture reads the error
+		_ = failOnShutdown(f, c.raftShutdown).Error() // only wait here; awaitFuture reads the error
 		if c.pendingProposals.Add(-1) == 0 {
 			wake(c.barrierDue)
 		}
@@ -231,20 +231,6 @@ func translateApplyError(err error) error {
 		}
 	}
 	return oci.ErrUnavailable.Because("the leader did not finish the write").Wrap(err)
-}
-
-// awaitFuture runs call and waits for its future, or until ctx ends. Neither call nor the future
-// takes a context, so both run on a separate goroutine. Close waits for these goroutines before it
-// shuts Raft down (see awaitRaftFutures).
-func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) error {
-	answer := make(chan error, 1)
-	c.futures.Go(func() { answer <- call().Error() })
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // leader returns the UUID of the current leader, or "" if none is known.
