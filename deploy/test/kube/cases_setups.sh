@@ -159,7 +159,8 @@ case_shared_disk() {
   find_mesh
   uid=$(pod_uid flotilla-0)
   status_is '.disk.total <= 500 * 1024 * 1024'
-  on_machine 4 fallocate -l "$(on_machine 4 stat -f -c '%a %b %S' /var/lib | awk '{ printf "%d", ($1 - $2 * 0.175) * $3 }')" /var/lib/other
+  on_machine 4 fallocate -l "$(on_machine 4 stat -f -c '%a %b %S' /var/lib | awk '{ printf "%.0f", ($1 - $2 * 0.175) * $3 }')" /var/lib/other
+  equal "$(free_percent)" 17
   asking=()
   mkdir -p "$work/large"
   for i in {1..10}; do
