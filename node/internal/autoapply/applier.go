@@ -27,8 +27,10 @@ const (
 	// pollsPerComparison is the least number of poll intervals between two comparisons of an unchanged
 	// file with the mesh, and between two attempts to apply a file that the mesh has refused.
 	pollsPerComparison = 5
-	// restFactor limits these repetitions to a twentieth of the time.
-	restFactor = 20
+	// restFactor limits these repetitions to a twentieth of the time, with at most maxRestPolls poll
+	// intervals between two of them.
+	restFactor   = 20
+	maxRestPolls = 150
 )
 
 // Config holds the dependencies of an Applier.
@@ -238,8 +240,18 @@ func (a *Applier) poll(ctx context.Context) {
 	}
 	// While the mesh is unavailable, an attempt ends before it hashes a password. With a full disk it does not.
 	if isUrgent := errors.Is(err, oci.ErrUnavailable) && (!errors.Is(err, errNotCompared) || a.isWaiting.Load()); !isUrgent {
-		a.nextAttempt = time.Now().Add(max(pollsPerComparison*a.cfg.PollInterval, min(restFactor*time.Since(began), applyTimeout)))
+		a.nextAttempt = time.Now().Add(a.restAfter(time.Since(began), err))
 	}
+}
+
+// restAfter returns the pause after an attempt. A deferred section is retried soon however long the
+// passwords took, because pushes are confirmed in one zone until its survival goal applies.
+func (a *Applier) restAfter(took time.Duration, err error) time.Duration {
+	least := pollsPerComparison * a.cfg.PollInterval
+	if errors.Is(err, errPartial) {
+		return least
+	}
+	return min(max(restFactor*took, least), maxRestPolls*a.cfg.PollInterval)
 }
 
 func (a *Applier) syncReplica(ctx context.Context) error {
