@@ -280,7 +280,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 }
 
 // requestAdmissionFromAny asks first, and then each other member that gossip has found, until one admits
-// this node or refuses it for good. A single member may be cut off, or too old to replace a dead one.
+// this node or refuses it permanently. A single member may be cut off, or too old to replace a dead one.
 func (n *Node) requestAdmissionFromAny(ctx context.Context, first mesh.Peer) error {
 	err := n.requestAdmission(ctx, first)
 	for _, p := range n.members.Peers() {

@@ -119,7 +119,7 @@ type RegistryList struct {
 	Upstreams []Registry `json:"upstreams"`
 }
 
-// Registry is what a client needs to know of an upstream.
+// Registry describes an upstream for the configuration of a client.
 type Registry struct {
 	Host       string `json:"host"`                 // "*" for the wildcard upstream, until that is taken over
 	TakenOver  bool   `json:"takenOver,omitempty"`  // the mesh has replaced it, so clients must not fall back to it

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// FieldDoc is what a schema says about a field beyond its Go type.
+// FieldDoc holds the parts of a field's schema that its Go type does not give.
 type FieldDoc struct {
 	Text       string
 	IsRequired bool

@@ -49,7 +49,7 @@ func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 }
 
 // ListsOnlyCached reports whether the registry is a mesh that mirrors the repositories of a pattern, so
-// that Repositories lacks those which nobody has pulled there. isKnown is false for a mesh that is too
+// that Repositories lacks those that no client has pulled there. isKnown is false for a mesh that is too
 // old to tell.
 func (r *Registry) ListsOnlyCached(ctx context.Context, pattern string) (isCachedOnly, isKnown bool, err error) {
 	if !r.IsMesh(ctx) {

@@ -11,7 +11,7 @@ helm_flags=(--wait "--timeout=${timeout}s" --hide-notes)
 
 forget_release() { rm -rf "$work"/{installed,single-node,load}; }
 
-# reset_cluster removes what earlier cases and runs have left, also after a failure, and creates the namespace anew.
+# reset_cluster removes what earlier cases and runs have left, also after a failure, and recreates the namespace.
 reset_cluster() {
   local n
   forget_release

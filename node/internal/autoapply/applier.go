@@ -108,7 +108,7 @@ func Load(path string, check func(document []byte) error) ([]byte, error) {
 	return document, nil
 }
 
-// readDocument opens the path anew each time, and so follows the symbolic links that Kubernetes swaps.
+// readDocument reopens the path each time, and so follows the symbolic links that Kubernetes swaps.
 func readDocument(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // reading a pipe would block
 		return nil, fmt.Errorf("%s is not a regular file", path)

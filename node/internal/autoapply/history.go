@@ -107,7 +107,7 @@ type seenVersion struct {
 	Superseded fingerprint `json:"superseded,omitzero"`
 }
 
-// fingerprintIterations slows down guesses of the passwords in a document for somebody who can read the
+// fingerprintIterations slows down guesses of the passwords in a document by an attacker who can read the
 // data directory but not the file.
 const fingerprintIterations = 25_000
 

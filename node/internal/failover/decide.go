@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// nodeState is what a running node reports about itself.
+// nodeState is a running node's report about itself.
 type nodeState struct {
 	ID   string `json:"-"` // from the TLS handshake
 	Name string `json:"name"`

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// maxRecords is how many IDs a node remembers.
+// maxRecords limits the recovery IDs that a node remembers.
 const maxRecords = 32
 
 // Plan is a recovery that this node must carry out before it starts Raft again.

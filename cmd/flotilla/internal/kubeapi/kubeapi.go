@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// ServiceAccountDir is where Kubernetes mounts the files token, namespace and ca.crt.
+// ServiceAccountDir is the directory in which Kubernetes mounts the files token, namespace and ca.crt.
 const ServiceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 const (

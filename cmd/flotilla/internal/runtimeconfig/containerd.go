@@ -9,7 +9,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 )
 
-// DefaultContainerdConfig is where containerd's own packages have its configuration.
+// DefaultContainerdConfig is the path of the configuration file in containerd's own packages.
 const DefaultContainerdConfig = "/etc/containerd/config.toml"
 
 const defaultContainerdHostsDir = "/etc/containerd/certs.d"

@@ -19,7 +19,7 @@ const managedRemark = "# Written by flotilla mirror agent, which reverts changes
 const managedCAFile = "flotilla-ca.pem"
 
 // Managed is the containerd of a machine whose files a program keeps current. Unlike
-// [Runtime.Install], it treats each registry separately, because nobody is there to resolve a conflict.
+// [Runtime.Install], it treats each registry separately, because no operator is there to resolve a conflict.
 type Managed struct {
 	Root       string // where the machine's file system is mounted
 	ConfigFile string // absolute path of config.toml on the machine

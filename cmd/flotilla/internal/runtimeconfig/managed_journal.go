@@ -29,7 +29,7 @@ type journal struct {
 	changes []Change // made since the journal was opened
 }
 
-// originalFile is what removing the fragments from a file does not bring back.
+// originalFile records the properties of a file that removing its fragments would not restore.
 type originalFile struct {
 	Existed bool        `json:"existed,omitempty"`
 	Mode    fs.FileMode `json:"mode,omitempty"`
