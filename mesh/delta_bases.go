@@ -155,6 +155,11 @@ func (b *Blobs) openBase(ctx context.Context, from deltaBase) (io.ReadCloser, er
 // multiple of the target's compressed size.
 const maxExpansionRatio = 20
 
+// decompressBases writes the base of a delta to a temporary file. size is that of the target blob.
+func (b *Blobs) decompressBases(ctx context.Context, from []deltaBase, _ deltaFormat, size int64) (Scratch, error) {
+	return b.decompressAndVerifyBase(ctx, from[0], maxExpansionRatio*size)
+}
+
 // decompressAndVerifyBase decompresses a base into a temporary file of at most maxSize bytes. If the
 // base does not match its digest, it reports the damage and fails.
 func (b *Blobs) decompressAndVerifyBase(ctx context.Context, from deltaBase, maxSize int64) (Scratch, error) {

@@ -30,7 +30,11 @@ type deltaCache struct {
 	closed  bool
 }
 
-type deltaKey struct{ blob, base digest.Digest }
+type deltaKey struct {
+	blob   digest.Digest
+	base   baseList
+	format deltaFormat
+}
 
 // cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
 type cachedDelta struct {
@@ -53,17 +57,16 @@ func newDeltaCache() deltaCache {
 	}
 }
 
-// acquire looks for a cached delta of blob from any of bases. It returns a delta, which the caller
-// must release, or the reason for a cached failure, or neither on a cache miss.
-func (c *deltaCache) acquire(blob digest.Digest, bases []digest.Digest) (*cachedDelta, string) {
+// acquire looks for a cached delta of q.digest from some of q.bases. It returns a delta, which the
+// caller must release, or the reason for a cached failure, or neither on a cache miss.
+func (c *deltaCache) acquire(q blobRequest) (*cachedDelta, string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.removeExpired(time.Now())
 	refused := ""
-	for _, d := range bases {
-		m := c.entries[deltaKey{blob, d}]
+	for _, m := range c.entries {
 		switch {
-		case m == nil:
+		case m.blob != q.digest || m.format != q.format || !m.base.isSubsetOf(q.bases):
 		case m.failure == "":
 			m.users++
 			m.lastUsed = time.Now()

@@ -67,7 +67,7 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 	if len(q.bases) == 0 {
 		return
 	}
-	h.Set("A-IM", deltaEncoding)
+	offerDeltaFormats(h)
 	h.Set(deltaMinSizeHeader, strconv.FormatInt(q.minDeltaSize, 10))
 	if q.resumeAt.offset > 0 {
 		h.Set(deltaOffsetHeader, q.resumeAt.String())
@@ -80,7 +80,7 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 // parseDeltaRequest parses the headers of setDeltaHeaders. A request for an unknown delta encoding,
 // as from a newer node, counts as having no bases.
 func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, err error) {
-	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaEncoding {
+	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaFormat1.String() {
 		return nil, 0, nil
 	}
 	for _, s := range r.Header.Values("If-None-Match") {
@@ -100,7 +100,7 @@ func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, e
 }
 
 // parseDeltaResponse parses the delta headers of a response. It fails if the response is a delta in
-// another encoding, or from a base that was not offered.
+// an unknown format, or from a base that was not offered.
 func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (deltaResponse, error) {
 	result := h.Get(deltaResultHeader)
 	if result == "" {
@@ -111,8 +111,9 @@ func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (del
 		return resp, nil
 	}
 	resp.offset = parseDeltaOffset(h.Get(deltaOffsetHeader))
-	resp.base = digest.Digest(strings.Trim(h.Get("Delta-Base"), `"`))
-	if h.Get("IM") != deltaEncoding || !slices.Contains(bases, resp.base) {
+	format, isKnown := parseDeltaFormat(h.Get("IM"))
+	resp.format, resp.base = format, baseList(h.Get("Delta-Base"))
+	if !isKnown || !resp.base.isSubsetOf(bases) || len(resp.base.digests()) > format.maxJoinedBases() {
 		return deltaResponse{}, fmt.Errorf("the answer is a delta %.40q from %.80q", h.Get("IM"), resp.base)
 	}
 	return resp, nil

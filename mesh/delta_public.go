@@ -35,7 +35,7 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	if err != nil || rangeErr != nil || len(bases) == 0 || end > 0 && end != size {
 		return false
 	}
-	q := blobRequest{digest: d, off: off, minDeltaSize: minSize, resumeAt: parseDeltaOffset(r.Header.Get(deltaOffsetHeader))}
+	q := blobRequest{digest: d, off: off, format: negotiateDeltaFormat(r.Header), minDeltaSize: minSize, resumeAt: parseDeltaOffset(r.Header.Get(deltaOffsetHeader))}
 	q.bases = slices.DeleteFunc(bases, func(d digest.Digest) bool { return !readable(d) })
 	m, result := b.openDeltaForClient(r.Context(), q, size)
 	if m == nil {
@@ -45,7 +45,7 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	defer b.deltas.release(m)
 	// The delta depends on this client's bases, so proxies must not cache it.
 	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("Vary", "A-IM, If-None-Match")
+	w.Header().Set("Vary", "A-IM, If-None-Match, "+newerFormatsHeader)
 	b.sendDelta(w, r, deadlineWriter{w, http.NewResponseController(w), clientWriteTimeout}, q, m, result, size)
 	return true
 }

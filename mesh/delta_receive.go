@@ -89,7 +89,8 @@ type rebuildReader struct {
 	dl     *download
 	ctx    context.Context // context of the transfer
 	body   sourceBody      // the delta, as it comes over the link
-	from   deltaBase
+	from   []deltaBase
+	format deltaFormat
 	node   string // the sender
 	result string // the sender's delta result
 	size   int64  // size of the whole blob
@@ -179,11 +180,7 @@ func (v *pieceVerifier) verifyPiece() error {
 // body. It discards a saved partial delta that the response does not continue.
 func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node string, resp deltaResponse, off int64) sourceBody {
 	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, result: resp.result, size: dl.size, off: off}
-	for _, from := range dl.delta.bases {
-		if from.digest == resp.base {
-			r.from = from
-		}
-	}
+	r.from, r.format = resp.base.selectFrom(dl.delta.bases), resp.format
 	r.lastRead.Store(int64(time.Since(dl.b.started)))
 	if partial := &dl.delta.partial; partial.resumeOffset() != resp.offset || partial.base != resp.base {
 		partial.discard()
@@ -290,7 +287,7 @@ func (r *rebuildReader) openDecoder() error {
 	if err != nil {
 		return noDeltaError{deltaUnknownEncoder, err}
 	}
-	if r.base, err = r.dl.b.decompressAndVerifyBase(r.ctx, r.from, maxExpansionRatio*r.size); err != nil {
+	if r.base, err = r.dl.b.decompressBases(r.ctx, r.from, r.format, r.size); err != nil {
 		return err
 	}
 	r.pieceVerifier = pieceVerifier{size: r.size, skip: r.off, checksums: r.records.streamOf(recChecksums)}
@@ -396,9 +393,9 @@ func (r *rebuildReader) recordOutcome() {
 	default:
 		result = deltaBroken
 		dl.b.log.Warn("a layer could not be made from a delta; the rest crosses the link as it is",
-			"digest", dl.digest, "base", r.from.digest, "node", r.node, "offset", r.verified, "error", r.err)
+			"digest", dl.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "error", r.err)
 	}
-	dl.b.log.Debug("a delta ends early", "digest", dl.digest, "base", r.from.digest, "node", r.node, "offset", r.verified, "why", result, "error", r.err)
+	dl.b.log.Debug("a delta ends early", "digest", dl.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "why", result, "error", r.err)
 	dl.delta.disabledReason = result
 	dl.delta.partial.discard()
 	if !r.linkBroke {

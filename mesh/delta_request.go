@@ -29,7 +29,7 @@ type deltaState struct {
 // partialDelta is the received part of a delta. After an interruption, only the rest has to cross
 // the link.
 type partialDelta struct {
-	base  digest.Digest
+	base  baseList
 	node  string
 	id    string
 	bytes *spool // nil if nothing is saved
@@ -61,9 +61,10 @@ func (p *partialDelta) discard() {
 
 // deltaResponse holds the delta headers of a blob response.
 type deltaResponse struct {
-	base   digest.Digest // base of the delta in the body; "" if the body is the blob itself
-	offset deltaOffset   // position in the delta at which the body starts
-	result string        // how the delta was made, or why there is none
+	base   baseList // base of the delta in the body; "" if the body is the blob itself
+	format deltaFormat
+	offset deltaOffset // position in the delta at which the body starts
+	result string      // how the delta was made, or why there is none
 }
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
@@ -99,7 +100,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 	for _, from := range s.bases {
 		bases = append(bases, from.digest)
 	}
-	if i := slices.Index(bases, s.partial.base); i > 0 {
+	if i := slices.Index(bases, s.partial.base.digests()[0]); i > 0 {
 		bases[0], bases[i] = bases[i], bases[0]
 	}
 	return bases, minSize, ""

@@ -11,8 +11,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
@@ -38,7 +36,7 @@ func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *ca
 	if !b.local.Has(q.digest) { // this node is still downloading the blob
 		return nil, deltaBusy
 	}
-	m, result = b.deltas.acquire(q.digest, q.bases)
+	m, result = b.deltas.acquire(q)
 	if m == nil && result == "" {
 		m, result = b.selectBaseAndStartDelta(ctx, q, size)
 	}
@@ -75,22 +73,22 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 	case <-selectCtx.Done():
 		bases = bases[:1]
 	}
-	if m, result := b.deltas.acquire(q.digest, q.bases); result != "" {
+	if m, result := b.deltas.acquire(q); result != "" {
 		return m, result
 	}
-	return b.startDelta(ctx, q.digest, size, b.mostSimilarBase(selectCtx, q.digest, bases))
+	return b.startDelta(ctx, q, size, []deltaBase{b.mostSimilarBase(selectCtx, q.digest, bases)})
 }
 
-// startDelta starts encoding the delta from a base to d in the background, unless it is cached. The
-// caller must release the delta. If it is nil, the result gives the reason.
-func (b *Blobs) startDelta(ctx context.Context, d digest.Digest, size int64, from deltaBase) (*cachedDelta, string) {
+// startDelta starts encoding the delta from bases to q.digest in the background, unless it is cached.
+// The caller must release the delta. If it is nil, the result gives the reason.
+func (b *Blobs) startDelta(ctx context.Context, q blobRequest, size int64, from []deltaBase) (*cachedDelta, string) {
 	cache := &b.deltas
 	if !cache.makeRoom(0) {
 		return nil, deltaBusy
 	}
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
-	p := deltaKey{d, from.digest}
+	p := deltaKey{q.digest, newBaseList(from), q.format}
 	if m := cache.entries[p]; m != nil { // a concurrent request has added it
 		if m.failure != "" {
 			return nil, m.failure
@@ -132,7 +130,7 @@ func (e noDeltaError) Unwrap() error { return e.err }
 
 // produceDelta encodes m and records the outcome. It continues when all readers have gone, because a
 // reader whose link broke will probably return.
-func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, from deltaBase) {
+func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, from []deltaBase) {
 	began := time.Now()
 	err := b.writeDeltaRecords(ctx, m, size, from)
 	failure := ""
@@ -162,7 +160,7 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 
 // writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the
 // base, and writes the delta to m's spool.
-func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from deltaBase) (err error) {
+func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from []deltaBase) (err error) {
 	blob, _, err := b.local.Open(ctx, m.blob)
 	if err != nil {
 		return err
@@ -188,7 +186,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	baseFile, err := b.decompressAndVerifyBase(ctx, from, maxExpansionRatio*size)
+	baseFile, err := b.decompressBases(ctx, from, m.format, size)
 	if err != nil {
 		return err
 	}
@@ -263,8 +261,8 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 	}
 	h := w.Header()
 	h.Set("Content-Type", "application/octet-stream")
-	h.Set("IM", deltaEncoding)
-	h.Set("Delta-Base", strconv.Quote(m.base.String()))
+	h.Set("IM", m.format.String())
+	h.Set("Delta-Base", string(m.base))
 	h.Set(oci.SizeHeader, strconv.FormatInt(size, 10))
 	h.Set(deltaResultHeader, result)
 	h.Set(deltaOffsetHeader, from.String())

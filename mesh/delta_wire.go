@@ -27,10 +27,6 @@ const (
 )
 
 const (
-	// deltaEncoding is this format's name in the headers of RFC 3229. Any change to the records or
-	// their content needs a new name.
-	deltaEncoding = "flotilla-delta-1"
-
 	maxRecordSize = 64 << 10
 	// maxBufferedPerKind limits the bytes of one record kind that the receiver buffers while it
 	// looks for another kind. A sender writes related records close together.

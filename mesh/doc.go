@@ -24,6 +24,7 @@
 //	delta_request.go       decides whether a download requests a delta
 //	delta_bases.go         finds, selects and decompresses bases in the zone
 //	delta_headers.go       HTTP headers and results of a delta transfer
+//	delta_format.go        negotiates the format of a delta, and names its bases
 //	delta_wire.go          the record format of a delta's body
 //	delta_send.go          encodes a delta and sends it
 //	delta_cache.go         deltas that are being encoded or were encoded recently

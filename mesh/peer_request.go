@@ -48,6 +48,7 @@ type blobRequest struct {
 	durableOnly bool  // a growing copy is not acceptable
 
 	bases         []digest.Digest // layers that the requester can apply a delta to
+	format        deltaFormat     // at the sender: the newest delta format that both sides know
 	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
 	deltaResponse *deltaResponse  // receives the response's delta headers; required if bases is set
@@ -195,7 +196,7 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	if q.bases, q.minDeltaSize, err = parseDeltaRequest(r); err != nil {
 		return q, err
 	}
-	q.resumeAt = parseDeltaOffset(r.Header.Get(deltaOffsetHeader))
+	q.format, q.resumeAt = negotiateDeltaFormat(r.Header), parseDeltaOffset(r.Header.Get(deltaOffsetHeader))
 	q.mayFill = r.Method == http.MethodGet && r.Header.Get(mayFillHeader) != ""
 	q.durableOnly = r.Header.Get(durableOnlyHeader) != ""
 	q.isRepair, q.cause = parseRepairHeader(r)

@@ -13,7 +13,7 @@ import (
 // Headers of a delta transfer, which package mesh writes and reads.
 const (
 	offeredBasesHeader = "If-None-Match"  // one quoted digest in each value
-	chosenBaseHeader   = "Delta-Base"     // the base that the upstream chose, quoted
+	chosenBaseHeader   = "Delta-Base"     // the bases that the upstream chose: quoted, and separated by commas
 	deltaResultHeader  = "Flotilla-Delta" // how a delta was made, or why there is none
 )
 
@@ -52,8 +52,10 @@ func (m *Mirror) restrictBases(u *upstreamConfig, request http.Header) (http.Hea
 // adjustDeltaResponse corrects an upstream's response headers for the mesh, which made request
 // and does not know that only offer was sent.
 func adjustDeltaResponse(response, request, offer http.Header) {
-	if !slices.Contains(offer.Values(offeredBasesHeader), response.Get(chosenBaseHeader)) {
-		response.Del(chosenBaseHeader) // so the mesh refuses a delta from a base that was withheld
+	for chosen := range strings.SplitSeq(response.Get(chosenBaseHeader), ",") {
+		if !slices.Contains(offer.Values(offeredBasesHeader), chosen) {
+			response.Del(chosenBaseHeader) // so the mesh refuses a delta from a base that was withheld
+		}
 	}
 	if len(request) > 0 && len(offer) == 0 {
 		response.Set(deltaResultHeader, "no_base")
