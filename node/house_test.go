@@ -29,6 +29,7 @@ var (
 		"api/oci":      {},
 		"api/peer":     {"api/oci"},
 		"api/settings": {"api/oci", "api/textfile"},
+		"api/sitelist": {"api/oci"},
 		"api/textfile": {},
 		"api/web":      {},
 

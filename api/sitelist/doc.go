@@ -1,0 +1,14 @@
+// Package sitelist is the protocol between a centre and the sites that follow it. Its subject is the
+// site list: the tags and digests that a site must hold. The centre computes the list from pins, a
+// site polls for it, and a bundle carries it in a file.
+//
+// The protocol sends state, not events, so a site that missed any number of changes needs only the
+// current list. Readers ignore unknown fields.
+//
+//	list.go      the list, its hash, and how it is decoded and validated
+//	diff.go      the difference between two lists
+//	settings.go  when and how fast a site copies
+//	enrol.go     enrolment, names of sites, and their credentials
+//	report.go    what a site tells its centre
+//	routes.go    paths, parameters and intervals
+package sitelist

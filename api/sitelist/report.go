@@ -1,0 +1,113 @@
+package sitelist
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"strings"
+	"unicode"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Limits of a Report; see Report.Trim.
+const (
+	MaxReportBytes  = 16 << 10
+	MaxMessageBytes = 300
+)
+
+// Reason says why a site, or one image at a site, is not complete. It is empty while copying makes
+// progress. A centre shows reasons that it does not know as they are.
+type Reason string
+
+// The reasons that sites report.
+const (
+	ReasonWindow          Reason = "window"            // the time window is closed
+	ReasonBudget          Reason = "budget"            // today's budget is used up
+	ReasonDiskFull        Reason = "disk_full"         // the images do not fit
+	ReasonMissingAtCentre Reason = "missing_at_centre" // the centre lists content that it cannot serve
+	ReasonHeld            Reason = "held"              // the list waits for `flotilla edge resume`
+	ReasonError           Reason = "error"             // any other failure; Message has the cause
+)
+
+// Report is the state of a site. The site is complete if Complete equals the hash of the centre's
+// current list for it.
+type Report struct {
+	// Instance is random for each start of the reporting process. Instances that alternate reveal
+	// a cloned data directory.
+	Instance string `json:"instance"`
+	Version  string `json:"version,omitempty"` // of flotilla
+	// Complete is the hash of the last list that the site applied in full, and Current that of the
+	// newest list that it has. Either is empty if there is none.
+	Complete string `json:"complete,omitempty"`
+	Current  string `json:"current,omitempty"`
+	// Incomplete lists the tags of Current that the site does not serve yet as listed, including
+	// those that only wait for their group. IncompleteCount also counts those that Trim dropped.
+	Incomplete      []IncompleteImage `json:"incomplete,omitempty"`
+	IncompleteCount int               `json:"incompleteCount,omitempty"`
+	MissingBytes    int64             `json:"missingBytes,omitempty"` // of all incomplete images
+	BytesToday      int64             `json:"bytesToday,omitempty"`   // what counts against the budget
+	Disk            Disk              `json:"disk,omitzero"`
+	Reason          Reason            `json:"reason,omitempty"`
+	Message         string            `json:"message,omitempty"` // details of Reason, for people
+}
+
+// IncompleteImage is a tag that a site does not serve yet as listed.
+type IncompleteImage struct {
+	Repo         string        `json:"repo"`
+	Tag          string        `json:"tag"`
+	Digest       digest.Digest `json:"digest,omitempty"`
+	MissingBytes int64         `json:"missingBytes,omitempty"`
+	Reason       Reason        `json:"reason,omitempty"`
+}
+
+// Disk is the space for blobs at a site, in bytes.
+type Disk struct {
+	Total int64 `json:"total"`
+	Free  int64 `json:"free"`
+}
+
+// Trim returns the report within its limits: Message is one short line of printable text, and
+// Incomplete is cut so that the JSON fits into MaxReportBytes.
+func (r Report) Trim() Report {
+	r.Message = strings.Map(func(c rune) rune {
+		if !unicode.IsPrint(c) {
+			return ' '
+		}
+		return c
+	}, r.Message)
+	r.Message = strings.ToValidUTF8(r.Message[:min(len(r.Message), MaxMessageBytes)], "")
+	r.IncompleteCount = max(r.IncompleteCount, len(r.Incomplete))
+	for len(r.Incomplete) > 0 {
+		if body, err := json.Marshal(r); err == nil && len(body) < MaxReportBytes {
+			break
+		}
+		r.Incomplete = r.Incomplete[:len(r.Incomplete)*3/4]
+	}
+	return r
+}
+
+// Check validates all fields but Message, which Trim makes safe.
+func (r Report) Check() error {
+	switch {
+	case r.Instance == "" || !isID(r.Instance):
+		return errors.New("the report has no valid instance")
+	case !isID(r.Version) || !isID(string(r.Reason)):
+		return errors.New("the report has an invalid version or reason")
+	case r.Complete != "" && !IsHash(r.Complete) || r.Current != "" && !IsHash(r.Current):
+		return errors.New("the report has an invalid hash")
+	case min(int64(r.IncompleteCount), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0:
+		return errors.New("the report has a negative number")
+	}
+	for _, image := range r.Incomplete {
+		if err := cmp.Or(oci.CheckName(image.Repo), oci.CheckTag(image.Tag)); err != nil {
+			return err
+		}
+		if image.Digest != "" && image.Digest.Validate() != nil || !isID(string(image.Reason)) || image.MissingBytes < 0 {
+			return errors.New("the report has an image with an invalid digest, reason or size")
+		}
+	}
+	return nil
+}
