@@ -70,6 +70,21 @@ type headerCoder struct {
 	runExtraProbs  [128]probability
 }
 
+// resetForEmbedded forgets all earlier headers, so that the layout of an embedded stream depends on
+// that stream alone. Such a stream is too short to learn from, so the coder starts by trusting its
+// predictions, and a header that matches them takes no bytes.
+func (h *headerCoder) resetForEmbedded(r Recipe) {
+	const nearlyCertain = 1<<15 - 64
+	h.recipe = r
+	h.lengthProbs, h.countProbs, h.runSymbolProbs, h.runExtraProbs = [2][16][16]probability{}, [3][32]probability{}, [32]probability{}, [128]probability{}
+	h.hitProbs = [4]probability{nearlyCertain, nearlyCertain, nearlyCertain, nearlyCertain}
+	for kind := range h.lengthHitProbs {
+		for length := range h.lengthHitProbs[kind] {
+			h.lengthHitProbs[kind][length] = [4]probability{nearlyCertain} // for no recent misses
+		}
+	}
+}
+
 // startBlock resets the symbol frequencies for a new block.
 func (h *headerCoder) startBlock() {
 	clear(h.freqs[:])

@@ -8,6 +8,22 @@
 //	recompress.go           rebuilds the layer from uncompressed data and layout
 //	uncompress.go           the uncompressed stream of any layer, from any encoder
 //
+//	expand_format.go        the control records of an expanded stream
+//	expand_scan.go          finds embedded DEFLATE streams and their recipes, within limits
+//	expand_headers.go       the zip, gzip and zlib headers that precede such streams
+//	expand_stream.go        inflates one embedded stream as far as it can be reproduced
+//	expand_encoder.go       compresses an embedded stream again
+//	expand_lookahead.go     buffers the input of one nesting level
+//	collapse.go             turns an expanded stream back into its input
+//	pull_reader.go          reads what a function writes
+//
+//	zstd_split.go           splits a zstd layer into data and layout, and rebuilds it
+//	zstd_reader.go          decompresses zstd frames
+//	zstd_window.go          the window of a frame, in memory and on disk
+//	zstd_block.go           parses a block into literals and sequences
+//	zstd_block_writer.go    rebuilds a block from its data and its tables
+//	zstd_entropy.go         the FSE and Huffman codes of RFC 8878
+//
 //	layout.go               the record format of a layout
 //	gzip_header.go          reads the headers of gzip members
 //	block_header.go         headers of dynamic blocks, coded against a prediction
@@ -24,7 +40,7 @@
 //
 // No other package depends on the differences between encoders. This package does I/O
 // only through the readers and writers that it is given, and uses a few MiB of memory
-// for a layer of any size.
+// for a layer of any size. A zstd layer needs its window too.
 //
 // # Recipe and layout
 //
@@ -39,6 +55,17 @@
 // thousandth of the layer's size, with the blocks, the gzip headers and any trailing
 // bytes. Split writes the layout for a piece of data before that piece. So both can be
 // streamed, by always sending the layout so far before the data.
+//
+// zstd is handled alike. All versions of klauspost's encoder find the same sequences, so
+// the receiver runs its own version, and the layout has each block's entropy tables.
+//
+// # Expanded streams
+//
+// A small change to a file in a zip archive changes all of its compressed bytes. With
+// Recipe.Expand, the DEFLATE streams within a layer are inflated too: zip entries, gzip
+// files and zlib streams. Each is opened only as far as a known encoder reproduces it,
+// and otherwise stays as it is. Base and target are expanded by the same rules, so an
+// unchanged archive matches its base whatever its encoder.
 //
 // The caller must verify the result against the layer's digest. Recognise checks only
 // the start of a layer. If the receiver's encoder finds other tokens later, the writer

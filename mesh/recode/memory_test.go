@@ -1,10 +1,16 @@
 package recode_test
 
 import (
+	"archive/zip"
 	"bytes"
+	"cmp"
 	"crypto/sha256"
+	"errors"
 	"io"
+	"os"
 	"runtime"
+	"strconv"
+	"sync"
 	"testing"
 
 	"github.com/klauspost/pgzip"
@@ -54,6 +60,61 @@ func TestHoldsLittle(t *testing.T) {
 	}
 }
 
+// TestMemoryOfNestedArchives expands and collapses a zip of zips of zips that is never anywhere as a
+// whole. FLOTILLA_LAYER_MIB sets the size of the innermost files together.
+func TestMemoryOfNestedArchives(t *testing.T) {
+	mib, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_LAYER_MIB"), "3"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := words(1 << 20)
+	blob, out := io.Pipe()
+	packed, made := sha256.New(), sha256.New()
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		out.CloseWithError(writeNestedZips(io.MultiWriter(out, packed), 2, func(i int) []byte {
+			if i < mib {
+				return file
+			}
+			return nil
+		}))
+	})
+	before := liveBytes()
+	w := plainExpanded.NewWriter(made, bytes.NewReader(nil))
+	meter := &meter{w: w}
+	err = errors.Join(plainExpanded.Split(blob, meter, io.Discard), w.Close())
+	blob.CloseWithError(err)
+	writing.Wait()
+	if err != nil || !bytes.Equal(made.Sum(nil), packed.Sum(nil)) || meter.n < mib<<20 {
+		t.Fatalf("%d bytes were expanded, and the layer did not come back: %v", meter.n, err)
+	}
+	t.Logf("%d MiB expanded with %d KiB live, for the archives' writer, the sender and the receiver", meter.n>>20, (meter.most-before)>>10)
+	if meter.most > before+40<<20 {
+		t.Errorf("%d KiB are live, %d before", meter.most>>10, before>>10)
+	}
+}
+
+// writeNestedZips writes a zip archive within depth others, each of which has one deflated entry.
+func writeNestedZips(out io.Writer, depth int, entry func(int) []byte) error {
+	if depth == 0 {
+		return writeZip(out, goLevel(1), entry)
+	}
+	w := zip.NewWriter(out)
+	w.RegisterCompressor(zip.Deflate, zip.Compressor(goLevel(5)))
+	f, err := w.Create("inner.zip")
+	if err != nil {
+		return err
+	}
+	return errors.Join(writeNestedZips(f, depth-1, entry), w.Close())
+}
+
+func liveBytes() uint64 {
+	runtime.GC()
+	var s runtime.MemStats
+	runtime.ReadMemStats(&s)
+	return s.HeapAlloc
+}
+
 // TestLongBlock: pgzip makes one block of a whole MiB where the text is alike throughout.
 func TestLongBlock(t *testing.T) {
 	table := random(2 << 20)
@@ -76,13 +137,11 @@ type meter struct {
 func (m *meter) Write(p []byte) (int, error) {
 	if m.n += len(p); m.n > m.next {
 		m.next += 16 << 20
-		runtime.GC()
-		var s runtime.MemStats
-		runtime.ReadMemStats(&s)
+		live := liveBytes()
 		if m.first == 0 && m.n > 1<<20 {
-			m.first = s.HeapAlloc
+			m.first = live
 		}
-		m.most = max(m.most, s.HeapAlloc)
+		m.most = max(m.most, live)
 	}
 	return m.w.Write(p)
 }

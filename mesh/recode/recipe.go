@@ -22,18 +22,32 @@ const (
 	Klauspost Family = "klauspost"
 	Zlib      Family = "zlib" // Java, Python, bsdtar, pigz
 	GNUGzip   Family = "gzip" // the gzip program, which differs from zlib only at the end of the input
+	// KlauspostZstd is the zstd encoder of github.com/klauspost/compress, which nearly all builders
+	// use. Its levels are those of zstd.EncoderLevel. The name has the first version that finds
+	// today's sequences: a version that finds others needs a new name.
+	KlauspostZstd Family = "klauspost-zstd1.15"
 )
+
+// expandSuffix marks a recipe with Expand in its string form.
+const expandSuffix = "+expand"
 
 // Recipe identifies the encoder and the settings that produced a layer. It is comparable.
 type Recipe struct {
 	Family Family
 	Level  int
-	Cut    int // size of the chunks that pgzip and pigz compress separately; 0 for a single stream
+	// Cut is the size of the chunks that pgzip and pigz compress separately, or 0 for a single stream.
+	// For zstd it is the size of the window.
+	Cut int
+	// Expand means that the data is the expanded stream: the zip entries and other DEFLATE streams
+	// within the layer are inflated too. See ExpandedText.
+	Expand bool
 }
 
 // String returns the recipe in the form that ParseRecipe reads, such as "go1.26/6".
 func (r Recipe) String() string {
 	switch {
+	case r.Expand:
+		return r.withoutExpand().String() + expandSuffix
 	case r.Family == Plain:
 		return string(r.Family)
 	case r.Cut == 0:
@@ -42,12 +56,19 @@ func (r Recipe) String() string {
 	return fmt.Sprintf("%s/%d/%d", r.Family, r.Level, r.Cut)
 }
 
+// withoutExpand returns the recipe for the layer's own compression alone.
+func (r Recipe) withoutExpand() Recipe {
+	r.Expand = false
+	return r
+}
+
 // ParseRecipe parses the result of Recipe.String, which may come from another node. It returns
 // ErrUnknown if this version does not support the recipe.
 func ParseRecipe(s string) (Recipe, error) {
-	family, rest, _ := strings.Cut(s, "/")
+	encoder, hasExpand := strings.CutSuffix(s, expandSuffix)
+	family, rest, _ := strings.Cut(encoder, "/")
 	level, cut, _ := strings.Cut(rest, "/")
-	r := Recipe{Family: Family(family)}
+	r := Recipe{Family: Family(family), Expand: hasExpand}
 	r.Level, _ = strconv.Atoi(level)
 	r.Cut, _ = strconv.Atoi(cut)
 	if r.String() != s || !r.isSupported() {
@@ -59,7 +80,9 @@ func ParseRecipe(s string) (Recipe, error) {
 func (r Recipe) isSupported() bool {
 	switch r.Family {
 	case Plain:
-		return r == Recipe{Family: Plain}
+		return r.Level == 0 && r.Cut == 0
+	case KlauspostZstd: // the best level is left out: its tables take 34 MiB, and most versions differ
+		return 1 <= r.Level && r.Level <= 3 && maxZstdBlockSize <= r.Cut && r.Cut <= maxRebuiltZstdWindow && r.Cut&(r.Cut-1) == 0
 	case Go126, GNUGzip:
 		return 1 <= r.Level && r.Level <= 9 && r.Cut == 0
 	case Klauspost, Zlib:

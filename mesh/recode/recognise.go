@@ -26,10 +26,41 @@ const (
 // Recognise finds the recipe that reproduces the first MiB of a blob. If there is none, it returns
 // ErrUnknown with the blob's first bytes in the message.
 func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
-	prefix := make([]byte, min(size, maxCompressedSample))
-	if _, err := blob.ReadAt(prefix, 0); err != nil && err != io.EOF {
+	prefix, err := readPrefix(blob, size)
+	if err != nil {
 		return Recipe{}, err
 	}
+	return recogniseTarOrGzip(prefix, size)
+}
+
+// RecogniseExpanded is like Recognise, but returns a recipe with Expand, whose base must be read with
+// ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
+func RecogniseExpanded(blob io.ReaderAt, size int64) (Recipe, error) {
+	prefix, err := readPrefix(blob, size)
+	r := Recipe{Family: Plain}
+	switch {
+	case err != nil:
+	case hasZstdMagic(prefix):
+		r, err = recogniseZstd(prefix)
+	case hasGzipMagic(bufio.NewReader(bytes.NewReader(prefix))):
+		r, err = recogniseTarOrGzip(prefix, size)
+	}
+	if err != nil {
+		return Recipe{}, err
+	}
+	r.Expand = true
+	return r, nil
+}
+
+func readPrefix(blob io.ReaderAt, size int64) ([]byte, error) {
+	prefix := make([]byte, min(size, maxCompressedSample))
+	if _, err := blob.ReadAt(prefix, 0); err != nil && err != io.EOF {
+		return nil, err
+	}
+	return prefix, nil
+}
+
+func recogniseTarOrGzip(prefix []byte, size int64) (Recipe, error) {
 	for _, r := range candidateRecipes(prefix) {
 		if r.reproducesPrefix(prefix, int64(len(prefix)) == size) {
 			return r, nil

@@ -15,6 +15,12 @@ import (
 // data so far needs. Close reads the rest of the layout and finishes the output, but does not close
 // blob.
 func (r Recipe) NewWriter(blob io.Writer, layout io.Reader) io.WriteCloser {
+	switch {
+	case r.Expand:
+		return newCollapser(r.withoutExpand().NewWriter(blob, layout))
+	case r.Family == KlauspostZstd && r.isSupported():
+		return newZstdRecompressor(r, blob, layout)
+	}
 	w := &recompressor{recipe: r, blob: blob, layout: layoutReader{r: bufio.NewReader(layout)}}
 	if !r.isSupported() {
 		w.err = fmt.Errorf("recipe %s: %w", r, ErrUnknown)

@@ -12,14 +12,23 @@ import (
 var errChecksumMismatch = errors.New("the layer is damaged: its content does not match its gzip checksum")
 
 // Split decompresses blob into data, and writes to layout the other information that NewWriter
-// needs. The layout for each piece of data is written before that piece.
+// needs. The layout for each piece of data is written before that piece. It returns ErrUnknown
+// if a zstd blob turns out to have another encoder.
 func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 	if !r.isSupported() {
 		return fmt.Errorf("recipe %s: %w", r, ErrUnknown)
 	}
-	if r.Family == Plain {
+	switch {
+	case r.Expand:
+		// data is written in the caller's goroutine, which may be recovering from page faults.
+		uncompressed := newPullReader(func(w io.Writer) error { return r.withoutExpand().Split(blob, w, layout) })
+		defer uncompressed.Close()
+		return expand(data, uncompressed)
+	case r.Family == Plain:
 		_, err := io.Copy(data, blob)
 		return err
+	case r.Family == KlauspostZstd:
+		return (&zstdSplitter{data: data, layout: layout}).split(r, blob)
 	}
 	s := splitter{
 		in:           bufio.NewReaderSize(blob, maxRecordSize),
@@ -52,15 +61,20 @@ type splitter struct {
 	sum, size          uint32 // CRC-32 and length of the member's data, for its trailer
 }
 
+// startStream prepares for a new DEFLATE stream.
+func (s *splitter) startStream() {
+	s.parser.reset()
+	s.headers.startBlock()
+	s.out, s.unwritten, s.hasMatches, s.blockPartlyWritten, s.sum, s.size = s.out[:0], 0, false, false, 0, 0
+}
+
 func (s *splitter) splitGzipMember() error {
 	header, err := readGzipHeader(s.in)
 	if err != nil {
 		return err
 	}
 	s.layout.writeRecord(opHeader, len(header), header)
-	s.parser.reset()
-	s.headers.startBlock()
-	s.out, s.unwritten, s.hasMatches, s.blockPartlyWritten, s.sum, s.size = s.out[:0], 0, false, false, 0, 0
+	s.startStream()
 	for last, event := false, needMore; event != gotEnd; {
 		if event, err = s.parser.next(); err != nil {
 			return err

@@ -2,6 +2,7 @@ package recode
 
 import (
 	"bufio"
+	"errors"
 	"io"
 
 	"github.com/klauspost/compress/gzip"
@@ -24,6 +25,44 @@ func Text(blob io.Reader) (io.ReadCloser, error) {
 		return z.IOReadCloser(), nil
 	}
 	return io.NopCloser(in), nil
+}
+
+// ExpandedText is like Text, but also inflates the DEFLATE streams within the layer that this package
+// can reproduce. It is the base for a recipe with Expand. It reads zstd with any window up to 2 GiB,
+// and gives the part beyond 8 MiB to spill; with a nil spill the limit is 16 MiB. The reader returns
+// ErrUnknown for a larger window, and for a zstd dictionary.
+func ExpandedText(blob io.Reader, spill SpillFunc) io.ReadCloser {
+	return newPullReader(func(w io.Writer) error {
+		uncompressed, err := TextOfAnyWindow(blob, spill)
+		if err != nil {
+			return err
+		}
+		defer uncompressed.Close()
+		return expand(w, uncompressed)
+	})
+}
+
+// TextOfAnyWindow is like Text, but reads zstd as ExpandedText does, without verifying its checksums.
+func TextOfAnyWindow(blob io.Reader, spill SpillFunc) (io.ReadCloser, error) {
+	in := bufio.NewReaderSize(blob, maxRecordSize)
+	if magic, _ := in.Peek(4); !hasZstdMagic(magic) {
+		return Text(in)
+	}
+	z := zstdReader{in: in, maxWindow: maxZstdWindow, window: zstdWindow{spill: spill}}
+	if spill == nil {
+		z.maxWindow = maxRebuiltZstdWindow
+	}
+	return newPullReader(func(w io.Writer) error {
+		z.visitor = zstdDataWriter{w}
+		return z.readFrames()
+	}), nil
+}
+
+// IsUnreadable reports whether err means that a layer is intact, but compressed in a way that Text or
+// ExpandedText does not read.
+func IsUnreadable(err error) bool {
+	return errors.Is(err, ErrUnknown) || errors.Is(err, zstd.ErrWindowSizeExceeded) ||
+		errors.Is(err, zstd.ErrDecoderSizeExceeded) || errors.Is(err, zstd.ErrUnknownDictionary)
 }
 
 // gzipMembersReader decompresses consecutive gzip members. Like Split, it does not treat bytes after

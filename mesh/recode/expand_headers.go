@@ -1,0 +1,88 @@
+package recode
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+)
+
+// Signatures of zip records, from PKWARE's APPNOTE.
+const (
+	zipEntrySignature = "PK\x03\x04"
+	zipEndSignature   = "PK\x05\x06"
+)
+
+// headerKind says what a signature in the input has turned out to be.
+type headerKind int
+
+const (
+	noHeader headerKind = iota
+	zipEntryHeader
+	zipEndRecord
+	wrapperHeader // gzip or zlib
+)
+
+// streamHeader describes the bytes that may precede an embedded DEFLATE stream.
+type streamHeader struct {
+	kind headerKind
+	size int // bytes from the signature to the stream; at least 1
+	// The encoder's level lies in this range.
+	minLevel, maxLevel int
+}
+
+// findSignature returns the first position in buf at which a header may start, or len(buf).
+func findSignature(buf []byte) int {
+	for i, first := range buf {
+		if first != 'P' && first != 0x1f && first != 0x78 {
+			continue
+		}
+		if i+1 == len(buf) {
+			return i
+		}
+		switch uint16(first)<<8 | uint16(buf[i+1]) {
+		case 'P'<<8 | 'K', 0x1f8b, 0x7801, 0x785e, 0x789c, 0x78da:
+			return i
+		}
+	}
+	return len(buf)
+}
+
+// parseStreamHeader examines the start of in. It relies on local headers only, and ignores their
+// sizes and checksums: a DEFLATE stream marks its own end, and is opened only as far as it is
+// reproduced. So data descriptors, zip64, a launcher script in front, and a missing or false central
+// directory need no handling.
+func parseStreamHeader(in *lookahead) streamHeader {
+	const zipHeaderSize, zipDeflate, zipEncrypted = 30, 8, 1
+	const maxGzipHeaderSize = 4 << 10
+	h := in.peek(zipHeaderSize)
+	switch {
+	case len(h) < 10:
+	case string(h[:4]) == zipEndSignature:
+		return streamHeader{kind: zipEndRecord, size: 4}
+	case string(h[:4]) == zipEntrySignature && len(h) == zipHeaderSize:
+		size := zipHeaderSize + int(binary.LittleEndian.Uint16(h[26:])) + int(binary.LittleEndian.Uint16(h[28:]))
+		if binary.LittleEndian.Uint16(h[8:]) == zipDeflate && h[6]&zipEncrypted == 0 && len(in.peek(size)) == size {
+			return streamHeader{zipEntryHeader, size, 1, 9}
+		}
+	case string(h[:3]) == "\x1f\x8b\x08" && h[3] < flagComment<<1:
+		if raw, err := readGzipHeader(bufio.NewReaderSize(bytes.NewReader(in.peek(maxGzipHeaderSize)), 16)); err == nil {
+			return gzipStreamHeader(raw)
+		}
+	case h[0] == 0x78 && h[1]&0x20 == 0 && binary.BigEndian.Uint16(h)%31 == 0:
+		// zlib (RFC 1950), as in the debug sections of programs, squashfs and Java's module images.
+		levels := [4][2]int{{1, 1}, {2, 5}, {6, 6}, {7, 9}}[h[1]>>6]
+		return streamHeader{wrapperHeader, 2, levels[0], levels[1]}
+	}
+	return streamHeader{size: 1}
+}
+
+// gzipStreamHeader takes the level from the XFL field. Java leaves that field 0 at every level.
+func gzipStreamHeader(raw []byte) streamHeader {
+	switch raw[8] {
+	case 2:
+		return streamHeader{wrapperHeader, len(raw), 9, 9}
+	case 4:
+		return streamHeader{wrapperHeader, len(raw), 1, 1}
+	}
+	return streamHeader{wrapperHeader, len(raw), 5, 9}
+}

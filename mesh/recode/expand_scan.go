@@ -1,0 +1,172 @@
+package recode
+
+import (
+	"bufio"
+	"io"
+)
+
+// Limits of an expander. They keep its output and its work proportional to its input. A stream that
+// would exceed one stays compressed, from that point on.
+const (
+	// The inflated data of all depths is at most maxInflationRatio times the input so far, plus
+	// inflationAllowance bytes.
+	maxInflationRatio  = 16
+	inflationAllowance = 4 << 20
+
+	// Failed attempts to reproduce a stream may process maxWasteRatio bytes for each byte of input,
+	// in bursts of up to wasteAllowance bytes. Each attempt counts attemptCost bytes more.
+	maxWasteRatio  = 16
+	wasteAllowance = 32 << 20
+	attemptCost    = 4 << 10
+
+	// maxFailedEntries is by how many the unreproducible entries of a zip archive may outnumber the
+	// opened ones. Then the rest of the archive is left alone.
+	maxFailedEntries = 8
+)
+
+// expander writes the expanded form of a stream. See expand_format.go.
+type expander struct {
+	out      expandedWriter
+	levels   [maxDepth]nestingLevel
+	encoders encoderPool
+	inflated int64 // bytes of inflated data so far, at all depths
+	wasted   int64 // see maxWasteRatio
+}
+
+// nestingLevel holds the state for the input itself, or for the inflated data of an open stream.
+type nestingLevel struct {
+	in      lookahead
+	stream  streamReader
+	archive archiveState
+}
+
+// archiveState is what the entries so far have shown about the current zip archive. It starts anew
+// for each archive, so that an unchanged archive is expanded alike in base and target.
+type archiveState struct {
+	recipe   int // index into embeddedRecipes that reproduced the last entry
+	failures int // entries that could not be reproduced, minus those that could
+}
+
+// expand copies r to w, and replaces the embedded DEFLATE streams that it can reproduce by their
+// inflated data. newCollapser reverses it.
+func expand(w io.Writer, r io.Reader) error {
+	x := &expander{out: expandedWriter{w: bufio.NewWriterSize(w, readSize)}}
+	if err := x.scan(0, r); err != nil {
+		return err
+	}
+	return x.out.w.Flush()
+}
+
+// scan expands r, which lies within depth open streams.
+func (x *expander) scan(depth int, r io.Reader) error {
+	level := &x.levels[depth]
+	in := &level.in
+	in.reset(r)
+	level.archive = archiveState{}
+	for x.out.err == nil {
+		buf := in.peek(readSize)
+		if len(buf) == 0 {
+			if in.err != io.EOF {
+				return in.err
+			}
+			return nil
+		}
+		if n := findSignature(buf); n > 0 {
+			x.copyInput(in, n)
+			continue
+		}
+		header := parseStreamHeader(in)
+		x.copyInput(in, header.size)
+		if recipe, ok := x.findRecipe(depth, header); ok {
+			if err := x.writeStream(depth, recipe); err != nil {
+				return err
+			}
+		}
+	}
+	return x.out.err
+}
+
+func (x *expander) copyInput(in *lookahead, n int) {
+	x.out.writeData(in.peek(n))
+	in.discard(n)
+}
+
+// findRecipe returns the index of a recipe that reproduces the start of the stream after header. It
+// leaves the level's streamReader running with that recipe.
+func (x *expander) findRecipe(depth int, header streamHeader) (recipe int, ok bool) {
+	archive := &x.levels[depth].archive
+	switch header.kind {
+	case zipEndRecord:
+		*archive = archiveState{}
+	case wrapperHeader:
+		recipe, result := x.tryRecipes(depth, header, 0)
+		return recipe, result == probeMatched
+	case zipEntryHeader:
+		if archive.failures >= maxFailedEntries {
+			break
+		}
+		switch recipe, result := x.tryRecipes(depth, header, archive.recipe); result {
+		case probeMatched:
+			archive.recipe, archive.failures = recipe, archive.failures-1
+			return recipe, true
+		case probeDiffers:
+			archive.failures++
+		}
+	}
+	return 0, false
+}
+
+// tryRecipes probes the stream with the preferred recipe, and then with the others that header allows.
+func (x *expander) tryRecipes(depth int, header streamHeader, preferred int) (int, probeResult) {
+	stream := &x.levels[depth].stream
+	earned := maxWasteRatio * x.levels[0].in.discarded
+	x.wasted = max(x.wasted, earned)
+	for i := range embeddedRecipes {
+		recipe := i
+		if i == 0 {
+			recipe = preferred
+		} else if i <= preferred {
+			recipe = i - 1
+		}
+		if level := embeddedRecipes[recipe].Level; level < header.minLevel || level > header.maxLevel {
+			continue
+		}
+		if x.wasted > earned+wasteAllowance {
+			return 0, probeUseless
+		}
+		result := stream.probe(x, depth, embeddedRecipes[recipe])
+		if result == probeMatched {
+			return recipe, result
+		}
+		x.wasted += attemptCost + stream.processed
+		if result == probeUseless {
+			return 0, result
+		}
+	}
+	return 0, probeDiffers
+}
+
+// writeStream writes the stream that findRecipe has started, and expands its data in turn.
+func (x *expander) writeStream(depth, recipe int) (err error) {
+	stream := &x.levels[depth].stream
+	defer stream.encoder.release()
+	x.out.writeControl(ctlOpen, byte(recipe))
+	if depth+1 < maxDepth {
+		err = x.scan(depth+1, stream)
+	} else {
+		for data := stream.nextData(); len(data) > 0 && x.out.err == nil; data = stream.nextData() {
+			x.out.writeData(data)
+		}
+	}
+	if stream.err == io.EOF {
+		x.out.writeControl(ctlClose)
+	} else {
+		x.out.writeControl(ctlAbandon)
+	}
+	return err
+}
+
+// inflationLeft returns how many more bytes may be inflated.
+func (x *expander) inflationLeft() int64 {
+	return inflationAllowance + maxInflationRatio*x.levels[0].in.discarded - x.inflated
+}

@@ -1,0 +1,198 @@
+package recode
+
+import (
+	"bytes"
+	"errors"
+	"io"
+)
+
+const (
+	// A recipe is accepted for a long stream once it has reproduced probeCompressedSize bytes, or has
+	// taken probeDataSize bytes of data without a difference.
+	probeCompressedSize = 128 << 10
+	probeDataSize       = 1 << 20
+	// minStreamDataSize is the least data for which opening a stream pays for its control records.
+	minStreamDataSize = 32
+	// maxUnverifiedSize limits the compressed bytes that are parsed but not yet reproduced. They stay
+	// in the lookahead, because they are written as they are if the stream is abandoned.
+	maxUnverifiedSize = 768 << 10
+	// A stream's layout may grow by one byte for each layoutDataRatio bytes of data, in bursts of up
+	// to maxLayoutBurst bytes. That bounds the layout that a collapser has to queue.
+	layoutDataRatio = 16
+	maxLayoutBurst  = 16 << 10
+)
+
+var errExpansionLimit = errors.New("the stream exceeds a limit")
+
+type probeResult int
+
+const (
+	probeMatched probeResult = iota
+	probeDiffers             // another recipe may match
+	probeUseless             // no recipe would help: the stream is tiny, corrupt or beyond a limit
+)
+
+// streamReader inflates one embedded DEFLATE stream. It releases a piece of data only after it has
+// compressed that piece exactly as the receiver will, and has compared the output with the input. So
+// it can abandon the stream at any piece, and never needs to hold the whole stream.
+type streamReader struct {
+	x       *expander
+	depth   int
+	in      *lookahead
+	split   splitter
+	encoder streamEncoder
+
+	newLayout bytes.Buffer // layout for the next piece
+	layout    []byte       // layout of the verified pieces that is not written yet
+	data      []byte       // verified pieces that are not released yet
+	unread    []byte       // released data that Read has not returned yet
+	streamProgress
+}
+
+// streamProgress is a streamReader's position. Offsets count from the lookahead's first byte.
+type streamProgress struct {
+	verified    int   // offset up to which the verified pieces reproduce the input
+	compared    int   // offset up to which the encoder's output equals the input
+	parsed      int   // offset of the parser's current input
+	fed         int   // offset of the end of the parser's current input
+	processed   int64 // bytes of data given to the encoder
+	layoutLeft  int   // see maxLayoutBurst
+	isLastInput bool
+	differs     bool  // the encoder failed, or its output differs from the input
+	err         error // io.EOF once the whole stream is reproduced
+}
+
+// probe starts the stream at the beginning of a level's input, and tests whether recipe reproduces
+// it. It consumes no input and writes no output.
+func (s *streamReader) probe(x *expander, depth int, recipe Recipe) probeResult {
+	if s.x == nil {
+		s.x, s.depth, s.in = x, depth, &x.levels[depth].in
+		s.split = splitter{data: writerFunc(s.verifyPiece), out: make([]byte, 0, maxDataRecordSize)}
+	}
+	s.streamProgress = streamProgress{layoutLeft: maxLayoutBurst}
+	s.layout, s.data, s.unread = s.layout[:0], s.data[:0], nil
+	s.newLayout.Reset()
+	s.split.layout.w, s.split.layout.err = &s.newLayout, nil
+	s.split.recordBlocks = recipe.Family != Go126
+	s.split.headers.resetForEmbedded(recipe)
+	s.split.startStream()
+	s.encoder.start(&x.encoders, recipe, writerFunc(s.compareOutput))
+	for s.err == nil && s.verified < probeCompressedSize && len(s.data) < probeDataSize {
+		s.err = s.advance()
+	}
+	if s.err == nil || s.err == io.EOF && len(s.data) >= minStreamDataSize {
+		return probeMatched
+	}
+	s.encoder.release()
+	if s.differs && s.processed >= minStreamDataSize {
+		return probeDiffers
+	}
+	return probeUseless
+}
+
+// advance handles the parser's next event.
+func (s *streamReader) advance() error {
+	parser := &s.split.parser
+	event, err := parser.next()
+	switch {
+	case err != nil:
+		return err
+	case event == gotTokens:
+		return s.split.expandTokens(parser.tokens)
+	case event == gotBlock && s.newLayout.Len() > s.layoutLeft:
+		return errExpansionLimit
+	case event == gotBlock:
+		return s.split.endBlock()
+	case event == gotEnd:
+		return s.finish()
+	case s.isLastInput:
+		return io.ErrUnexpectedEOF
+	}
+	if s.parsed += parser.releaseInput(); s.parsed > maxUnverifiedSize {
+		return errExpansionLimit
+	}
+	input := s.in.peek(s.parsed + readSize)
+	s.fed, s.isLastInput = len(input), len(input) < s.parsed+readSize
+	parser.feed(input[s.parsed:], s.isLastInput)
+	return nil
+}
+
+// verifyPiece compresses the next piece of data, and keeps it if the output so far equals the input.
+func (s *streamReader) verifyPiece(piece []byte) (int, error) {
+	s.layoutLeft = min(maxLayoutBurst, s.layoutLeft+len(piece)/layoutDataRatio) - s.newLayout.Len()
+	if s.layoutLeft < 0 || int64(len(s.data)+len(piece)) > s.x.inflationLeft() {
+		return 0, errExpansionLimit
+	}
+	s.processed += int64(len(piece))
+	s.encoder.layout.Write(s.newLayout.Bytes())
+	if _, err := s.encoder.Write(piece); err != nil || s.differs {
+		s.differs = true
+		return 0, errOutputDiffers
+	}
+	s.data = append(s.data, piece...)
+	s.markVerified()
+	return len(piece), nil
+}
+
+// finish verifies the end of the stream, and returns io.EOF if it is reproduced.
+func (s *streamReader) finish() error {
+	if err := s.split.flushData(opData); err != nil {
+		return err
+	}
+	s.encoder.layout.Write(s.newLayout.Bytes())
+	if err := s.encoder.finish(); err != nil || s.differs || s.compared != s.parsed+s.split.parser.releaseInput() {
+		s.differs = true
+		return errOutputDiffers
+	}
+	s.markVerified()
+	return io.EOF
+}
+
+func (s *streamReader) markVerified() {
+	s.verified = s.compared
+	s.layout = append(s.layout, s.newLayout.Bytes()...)
+	s.newLayout.Reset()
+}
+
+// compareOutput receives the encoder's output.
+func (s *streamReader) compareOutput(p []byte) (int, error) {
+	// These bytes are buffered already, so peek leaves the parser's input in place.
+	if s.differs || !bytes.HasPrefix(s.in.peek(s.fed)[s.compared:], p) {
+		s.differs = true
+		return 0, errOutputDiffers
+	}
+	s.compared += len(p)
+	return len(p), nil
+}
+
+// nextData writes the layout for the next verified data, consumes the input that this data
+// reproduces, and returns the data. The result is empty at the end, and valid until the next call.
+func (s *streamReader) nextData() []byte {
+	for s.err == nil && len(s.data) == 0 {
+		s.err = s.advance()
+	}
+	s.x.out.writeLayout(s.depth, s.layout)
+	s.in.discard(s.verified)
+	s.verified, s.compared, s.parsed, s.fed = 0, s.compared-s.verified, s.parsed-s.verified, s.fed-s.verified
+	data := s.data
+	s.layout, s.data = s.layout[:0], s.data[:0]
+	s.x.inflated += int64(len(data))
+	return data
+}
+
+// Read returns the verified data. It returns io.EOF also for an abandoned stream.
+func (s *streamReader) Read(p []byte) (int, error) {
+	if len(s.unread) == 0 {
+		if s.unread = s.nextData(); len(s.unread) == 0 {
+			return 0, io.EOF
+		}
+	}
+	n := copy(p, s.unread)
+	s.unread = s.unread[n:]
+	return n, nil
+}
+
+// writerFunc adapts a function to io.Writer.
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
