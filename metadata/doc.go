@@ -17,6 +17,7 @@
 //	readindex.go           linearizable reads: one leader round for all waiting reads
 //	history.go             the history, tag details, and the account of a write
 //	writes.go              writes of manifests, tags, links and members
+//	writes_tags.go         sets several tags in one transaction
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
 //	writes_cluster.go      several settings of the mesh, changed in one transaction with other settings
 //	writes_zones.go        waits until a change is stored in a second zone

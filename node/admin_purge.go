@@ -21,6 +21,13 @@ func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
 		return done, err
 	}
+	done.Bytes, done.Unfinished = n.purgeBlobsOnAllMembers(ctx)
+	return done, nil
+}
+
+// purgeBlobsOnAllMembers deletes the unreferenced blobs of the mesh. It returns the bytes freed, and the
+// names of the members that failed.
+func (n *Node) purgeBlobsOnAllMembers(ctx context.Context) (bytes int64, unfinished []string) {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -30,16 +37,16 @@ func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 			freed, err := n.purgeBlobsOnMember(ctx, m.ID)
 			mu.Lock()
 			defer mu.Unlock()
-			done.Bytes += freed
+			bytes += freed
 			if err != nil {
 				n.log.Info("a member did not delete all unused blobs", "member", m.ID, "error", err)
-				done.Unfinished = append(done.Unfinished, m.Name)
+				unfinished = append(unfinished, m.Name)
 			}
 		})
 	}
 	wg.Wait()
-	slices.Sort(done.Unfinished)
-	return done, nil
+	slices.Sort(unfinished)
+	return bytes, unfinished
 }
 
 // purgeBlobsOnMember deletes the unreferenced blobs of the member id, which may be this node, and

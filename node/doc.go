@@ -11,6 +11,7 @@
 //	wiring_mirror.go          connects package mirror
 //	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
+//	wiring_edge.go            connects package edge
 //	wiring_rejoin.go          connects package rejoin
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach

@@ -74,7 +74,7 @@ var (
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
 			"node/internal/broken", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
-			"node/internal/reach", "node/internal/tolerance",
+			"node/internal/reach", "node/internal/tolerance", "node/internal/edge",
 			"node/internal/rejoin", "node/internal/failover",
 			"api/settings", "node/internal/autoapply",
 		},
@@ -86,6 +86,7 @@ var (
 		"node/internal/broken":    {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
 		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
+		"node/internal/edge":      {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":  {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
@@ -96,7 +97,7 @@ var (
 		"node/loglimit":           {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/durable", "node/internal/upstreams",
+			"node/durable", "node/internal/upstreams", "api/sitelist",
 		},
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -21,6 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -61,6 +63,10 @@ type Node struct {
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
 	failover *failover.Service
+
+	// Site lists, from a centre or from bundles.
+	siteLedger *edge.LedgerStore
+	siteLists  *edge.Applier
 
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
@@ -202,11 +208,13 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.openedCatalog.Store(n.catalog)
+	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.mirror = n.openMirror()
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err
 	}
 	n.mirror.Use(n.blobs)
+	n.siteLists = n.openSiteLists()
 	n.prefetch.Connect(n.prefetchConfig())
 	n.census.Connect(n.censusConfig())
 	n.archiver = n.openArchiver()

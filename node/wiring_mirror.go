@@ -33,6 +33,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Immutable: func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
 		Pinned:    n.prefetch.AnyZonePins,
 		PinnedTag: n.prefetch.PinnedTag,
+		SiteList:  n.siteLedger,
 		Pause:     pause,
 		Rate:      n.cfg.sizes.repairRate,
 		Log:       n.log,

@@ -38,6 +38,10 @@ type Config struct {
 	// that an upstream mesh can detect a loop.
 	Mesh string
 
+	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
+	// too. The default is 4 MiB.
+	ReceiveWindow int
+
 	// Username and Password are the account. If they and Helper are empty, requests are anonymous.
 	// As with Docker's credential helpers, the username "<token>" marks the password as a refresh
 	// token.
@@ -119,6 +123,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	if err := net.setClientCertificate(cfg.ClientCert, cfg.ClientKey); err != nil {
 		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
 	}
+	net.setReceiveWindow(cfg.ReceiveWindow)
 	if cfg.Host == "" {
 		cfg.Host = base.Host // error messages and credential helpers need a host name
 	}

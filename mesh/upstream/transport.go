@@ -109,6 +109,13 @@ func newTransport(config *tls.Config, dial dialFunc) *http.Transport {
 	}
 }
 
+// setReceiveWindow applies Config.ReceiveWindow before the first request.
+func (n *guardedTransport) setReceiveWindow(bytes int) {
+	for _, t := range []*http.Transport{n.direct, n.guarded, n.proxied} {
+		t.HTTP2.MaxReceiveBufferPerStream = bytes
+	}
+}
+
 func (n *guardedTransport) closeIdleConnections() {
 	n.direct.CloseIdleConnections()
 	n.guarded.CloseIdleConnections()

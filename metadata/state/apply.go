@@ -287,6 +287,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 			t.storedManifests = append(t.storedManifests, manifestEvent{op.Manifest.Repo, op.Manifest.Digest})
 		}
 		return outcome, err
+	case *wire.Command_Tags:
+		return t.applyTags(op.Tags)
 	case *wire.Command_Untag:
 		return t.applyUntag(op.Untag)
 	case *wire.Command_Unmanifest:

@@ -7,6 +7,7 @@
 //	rules.go                rules for blob links and members
 //	rules_link_kind.go      provisional and permanent links
 //	rules_manifest.go       rules for manifests, their references and tags
+//	rules_tags.go           sets several tags at once
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
 //	rules_expire.go         expiry of links, retention of untagged manifests

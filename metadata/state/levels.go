@@ -60,6 +60,8 @@ func Needs(cmd *wire.Command) uint32 {
 			return LevelZones
 		}
 		return LevelSettings
+	case *wire.Command_Tags:
+		return LevelZones
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:

@@ -235,6 +235,12 @@ func (s *Store) Free() (free, total uint64, err error) {
 	return free, total, nil
 }
 
+// Room returns the bytes that can be written now without eviction. It is negative if a limit is exceeded.
+func (s *Store) Room() (int64, error) {
+	r, err := s.measureRoom()
+	return r.writable(), err
+}
+
 // Fits reports whether a write of n bytes would be accepted now, without eviction.
 func (s *Store) Fits(n int64) bool { return s.checkWritable(n) == nil }
 

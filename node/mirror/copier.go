@@ -14,7 +14,7 @@ import (
 var errOtherPlatforms = errors.New("it has no image for these platforms")
 
 // copier compares images of one mirrored repository with what the mesh links, and links the
-// rest. Pins, syncs and moved tags all use it. They differ in where manifests come from, and in
+// rest. Pins, syncs, moved tags and site lists all use it. They differ in where manifests come from, and in
 // which node downloads a blob.
 type copier struct {
 	mirror *Mirror
@@ -52,7 +52,8 @@ type ImageDiff struct {
 	// blobs are then unknown, so an empty Unlinked proves nothing.
 	LacksImages bool
 
-	manifests []digest.Digest // all that were loaded, the root first
+	manifests []digest.Digest  // all that were loaded, the root first
+	absent    []oci.Descriptor // selected children of an index that could not be loaded
 }
 
 // IsComplete reports whether the image can be pulled without its upstream.
@@ -60,7 +61,7 @@ func (d ImageDiff) IsComplete() bool { return len(d.Unlinked) == 0 && !d.LacksIm
 
 // diff walks the image root. After an error the result covers the manifests visited so far.
 func (c *copier) diff(ctx context.Context, root digest.Digest) (diff ImageDiff, err error) {
-	seenBlobs, hasImage, hasMissing := map[digest.Digest]bool{}, false, false
+	seenBlobs, hasImage := map[digest.Digest]bool{}, false
 	for v, err := range oci.Walk(ctx, root, c.loadManifest, c.filter) {
 		if err != nil {
 			return diff, err
@@ -68,8 +69,10 @@ func (c *copier) diff(ctx context.Context, root digest.Digest) (diff ImageDiff, 
 		if v.State == oci.VisitOtherPlatform && v.Digest == root {
 			return diff, errOtherPlatforms
 		}
+		if v.State == oci.VisitMissing {
+			diff.absent = append(diff.absent, v.Descriptor)
+		}
 		if v.State != oci.VisitLoaded {
-			hasMissing = hasMissing || v.State == oci.VisitMissing
 			continue
 		}
 		if c.storeManifest != nil {
@@ -87,7 +90,7 @@ func (c *copier) diff(ctx context.Context, root digest.Digest) (diff ImageDiff, 
 			seenBlobs[b.Digest] = true
 		}
 	}
-	diff.LacksImages = hasMissing && !hasImage
+	diff.LacksImages = len(diff.absent) > 0 && !hasImage
 	return diff, nil
 }
 

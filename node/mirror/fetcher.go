@@ -36,6 +36,8 @@ type fetchRequest struct {
 	// upstream. Nodes below feature level 7 do not know it.
 	FromMesh bool `json:"fromMesh,omitempty"`
 
+	list *ListCopier // set for a download that a site list needs; such a request stays on this node
+
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
 
@@ -111,6 +113,8 @@ type fetchJob struct {
 	requests    atomic.Int32                // number of requests to the upstream
 	bodyStarted atomic.Bool                 // the upstream has answered a request with the blob
 	lastErr     atomic.Pointer[storedError] // the error of the last request; nil if that succeeded
+
+	listWaiters listWaiters
 
 	lastOffset atomic.Int64 // the offset of the last request
 	restarts   atomic.Int32 // responses in a row that ignored Range and restarted before that offset
@@ -333,7 +337,7 @@ func (m *Mirror) GivesDeltas(ctx context.Context, d digest.Digest) bool {
 	if j == nil {
 		return false
 	}
-	o, err := m.availableClient(j.Repo)
+	o, err := m.clientForJob(j)
 	return err == nil && o.storage.IsMesh(ctx)
 }
 
@@ -353,7 +357,7 @@ func (m *Mirror) availableClient(repo string) (*upstreamClient, error) {
 // openUpstreamBlob requests j's blob from its upstream at the given offset. The body may be a delta
 // if deltaHeader offers bases.
 func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, deltaHeader http.Header) (io.ReadCloser, int64, http.Header, error) {
-	o, err := m.availableClient(j.Repo)
+	o, err := m.clientForJob(j)
 	if err != nil {
 		return nil, 0, nil, err
 	}

@@ -86,6 +86,8 @@ type Config struct {
 	// PinnedTag returns what the pins require of a tag. It is optional; without it, a pinned tag that moves
 	// keeps the platforms that it has.
 	PinnedTag func(repo, tag string) (PinnedTag, error)
+	// SiteList is optional. It knows the tags that site lists have set; see centre.go.
+	SiteList SiteList
 	// Public reports whether anonymous clients may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool
@@ -120,6 +122,7 @@ type Mirror struct {
 	Config
 	blobs             Blobs
 	links             linkCatalog
+	unguarded         Catalog // links blobs without the checks of provenance.go
 	settings          settings.Store
 	upstreams         *upstreams.Store
 	syncCache         settings.Cache[[]*syncPlan]
@@ -179,7 +182,7 @@ func New(cfg Config) *Mirror {
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
-	m.Catalog, m.links = guardedCatalog{cfg.Catalog, m}, newLinkCatalog(cfg.Catalog)
+	m.Catalog, m.unguarded, m.links = guardedCatalog{cfg.Catalog, m}, cfg.Catalog, newLinkCatalog(cfg.Catalog)
 	m.provenance.dir = cfg.ProvenanceDir
 	m.lifetime, m.cancel = context.WithCancel(context.Background())
 	return m
@@ -242,15 +245,16 @@ type cachedTag struct {
 // coordinator is available, it returns the mesh's copy with a warning.
 func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
-	if !u.IsOnline() {
-		m.tagCache.remove(key) // a client may have pushed the tag since
+	isListed := m.isListed(u, key)
+	if !u.IsOnline() || isListed {
+		m.tagCache.remove(key) // a client or a site list may have set the tag since
 	}
 	last, _ := m.tagCache.get(key)
 	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
-	if !u.IsOnline() || err == nil && m.Immutable(q.Repo, q.Reference) {
+	if !u.IsOnline() || err == nil && (isListed || m.Immutable(q.Repo, q.Reference)) {
 		return lookupResult{Digest: stored.Digest}, err
 	}
 	q.IsCutOff = stored.Degraded || isUnavailable(err)
@@ -275,6 +279,9 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	}
 	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
 		return f, nil // the request's own header may have caused the warning; see scopedKey
+	}
+	if isListed {
+		return f, nil // the cached answer would outlive the tag's removal
 	}
 	cached := f
 	cached.Fetched, cached.Manifest = false, nil

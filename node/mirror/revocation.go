@@ -63,6 +63,10 @@ type accessState struct {
 
 func hasAccount(u *upstreamConfig) bool { return u.Username != "" || u.Helper != "" }
 
+// isRevocable reports whether refusals by u withdraw its copies. A site keeps serving those of its
+// centre: withdrawing them would stop no thief, and would stop every site after a restore of the centre.
+func isRevocable(u *upstreamConfig) bool { return hasAccount(u) && !isCentre(u) }
+
 // accessCheckInterval returns the time between the access checks of a repository. It is short while
 // copies are refused, so that restored access is noticed soon.
 func (m *Mirror) accessCheckInterval(isRevoked bool) time.Duration {
@@ -76,7 +80,7 @@ func (m *Mirror) accessCheckInterval(isRevoked bool) time.Duration {
 // due, it runs in the background and affects only later requests, so no client waits for the
 // upstream.
 func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q lookupRequest) error {
-	if !u.IsOnline() || !hasAccount(u) {
+	if !u.IsOnline() || !isRevocable(u) {
 		return nil
 	}
 	state, _ := m.accessStates.get(q.Repo)
@@ -163,7 +167,7 @@ func (o *upstreamClient) inheritRefusal(q lookupRequest) {
 
 // trackRefusal records err, the result of a request for repo that was really sent.
 func (o *upstreamClient) trackRefusal(repo string, err error) {
-	if !hasAccount(o.u) || errors.Is(err, context.Canceled) {
+	if !isRevocable(o.u) || errors.Is(err, context.Canceled) {
 		return
 	}
 	o.refusalsMu.Lock()
@@ -211,7 +215,7 @@ type AccountState struct {
 // AccountStates returns the state of each online upstream that has an account.
 func (m *Mirror) AccountStates() (states []AccountState) {
 	for _, u := range m.upstreams.Current().All() {
-		if !u.IsOnline() || !hasAccount(u) {
+		if !u.IsOnline() || !isRevocable(u) {
 			continue
 		}
 		s := AccountState{Host: u.Host, GraceLeft: m.Withdrawn}

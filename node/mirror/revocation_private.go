@@ -38,7 +38,7 @@ func (o *upstreamClient) isPrivate(repo string) bool {
 // learnVisibility finds out whether repo, which has the manifest d, is private, unless that is known.
 // It waits for the result for at most wait, and the probe continues in the background.
 func (o *upstreamClient) learnVisibility(ctx context.Context, repo, name string, d digest.Digest, wait time.Duration) {
-	if _, isProbed := o.visibilities.get(repo); isProbed || !hasAccount(o.u) {
+	if _, isProbed := o.visibilities.get(repo); isProbed || !isRevocable(o.u) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)

@@ -55,6 +55,8 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 		return err
 	case current != from:
 		return errOvertaken
+	case current != "" && o.m.isListed(o.u, tag):
+		return oci.ErrDenied.Because("%s:%s moves only with the list of this site", tag.repo, tag.name)
 	}
 	return o.m.storeManifest(ctx, metadata.Put{Repo: tag.repo, Tags: []string{tag.name}, Manifest: to, Body: body, Keep: keep})
 }

@@ -28,6 +28,9 @@ type throttledBody struct {
 
 // throttle wraps the body of j's download in a throttledBody.
 func (m *Mirror) throttle(ctx context.Context, j *fetchJob, body io.ReadCloser) io.ReadCloser {
+	if j.list != nil {
+		body = &listBody{body, j}
+	}
 	return &throttledBody{body, ctx, j, &m.copyLimitsFor(j.Repo).lastClientRead, m.backgroundLimiter}
 }
 

@@ -25,7 +25,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	if old != nil && old.u.Revision == u.Revision {
 		return old, nil
 	}
-	o, err := m.newClient(u)
+	o, err := m.newClient(u, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -39,10 +39,11 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	return o, nil
 }
 
-func (m *Mirror) newClient(u *upstreamConfig) (o *upstreamClient, err error) {
+// newClient returns a client for u. For receiveWindow, see upstream.Config.
+func (m *Mirror) newClient(u *upstreamConfig, receiveWindow int) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
-	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version}
+	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, ReceiveWindow: receiveWindow}
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

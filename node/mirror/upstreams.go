@@ -21,6 +21,7 @@ func (m *Mirror) openSettings() {
 		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
 		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
 		MeshLevel: m.MeshLevel, AnonymousPatterns: m.AnonymousPatterns,
+		IsFromCentre: func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
 	})
 }
 

@@ -33,6 +33,9 @@ type Config struct {
 	MeshLevel func() uint32
 	// AnonymousPatterns returns the patterns of the repositories that anonymous clients may pull.
 	AnonymousPatterns func() []string
+	// IsFromCentre is optional. It reports whether a site list has filled a repository, as from a bundle
+	// before the enrolment. Such a repository is not the mesh's own.
+	IsFromCentre func(repo string) bool
 	// Advise returns warnings about an upstream that was just added or changed. It runs after the
 	// commit, so it sees an access policy from the same document.
 	Advise func(admin.Upstream) []string

@@ -97,7 +97,7 @@ func (s *Store) findExceptions(ctx context.Context, current Set, next record) (f
 		}
 		for _, repo := range list.Items {
 			switch u, matches := current.Lookup(repo), !next.Removed && wildcard.Allows(repo); {
-			case matches && u == nil:
+			case matches && u == nil && (s.cfg.IsFromCentre == nil || !s.cfg.IsFromCentre(repo)):
 				found.Own = append(found.Own, repo)
 			case !matches && u != nil && u.Folder == Wildcard:
 				found.Left = append(found.Left, repo)

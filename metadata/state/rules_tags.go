@@ -1,0 +1,57 @@
+package state
+
+import "github.com/flotilla-registry/flotilla/metadata/wire"
+
+// MaxTagsAtOnce is the most tags that one entry sets. It affects the result of applying an entry, so
+// changing it requires a new feature level.
+const MaxTagsAtOnce = 256
+
+// applyTags points tags at stored manifests: all of them, or none if one is rejected.
+func (t *tx) applyTags(op *wire.Tags) (decision, error) {
+	if len(op.Targets) == 0 || len(op.Targets) > MaxTagsAtOnce {
+		return decision{verdict: badRequest}, nil
+	}
+	seen := map[[2]string]bool{}
+	for _, target := range op.Targets {
+		name := [2]string{target.Repo, target.Tag}
+		if seen[name] {
+			return decision{verdict: badRequest}, nil
+		}
+		seen[name] = true
+		if outcome, err := t.checkTagTarget(target); err != nil || outcome.verdict != accepted {
+			return outcome, err
+		}
+	}
+	for _, target := range op.Targets {
+		d, _ := parseDigest(target.Digest)
+		if err := t.setTag(target.Repo, target.Tag, d); err != nil {
+			return decision{}, err
+		}
+		if err := t.deleteKeys(untaggedKey(target.Repo, d)); err != nil {
+			return decision{}, err
+		}
+		t.storedManifests = append(t.storedManifests, manifestEvent{target.Repo, target.Digest})
+	}
+	return decision{}, nil
+}
+
+// checkTagTarget decides whether one tag may be set. It writes nothing.
+func (t *tx) checkTagTarget(target *wire.TagTarget) (decision, error) {
+	d, isDigest := parseDigest(target.Digest)
+	switch {
+	case !isValidName(target.Repo, maxRepoLen):
+		return decision{verdict: badName}, nil
+	case !isValidName(target.Tag, maxTagLen):
+		return decision{verdict: badTag}, nil
+	case !isDigest:
+		return decision{verdict: badDigest}, nil
+	}
+	if exists, err := get(t.batch, repoKey(target.Repo, kindManifest, string(d)), nil); err != nil || !exists {
+		return decision{verdict: manifestUnknown}, err
+	}
+	old, has, err := t.getTag(target.Repo, target.Tag)
+	if target.Immutable && has && old != d {
+		return decision{verdict: tagImmutable, tag: target.Tag}, err
+	}
+	return decision{}, err
+}

@@ -1,0 +1,40 @@
+package metadata
+
+import (
+	"context"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// MaxTagsAtOnce is the most tags that SetTags takes.
+const MaxTagsAtOnce = state.MaxTagsAtOnce
+
+// TagTarget is a tag, and the stored manifest of its repository that it is to name.
+type TagTarget struct {
+	Repo, Tag   string
+	Digest      digest.Digest
+	IsImmutable bool // the tag must not name another manifest now
+}
+
+// SetTags sets distinct tags, of any repositories, in one transaction. It changes nothing and returns
+// ErrManifestUnknown if a manifest is not stored, ErrDenied if an immutable tag would move, and
+// ErrUnsupported while a member below level 7 remains.
+func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
+	if len(targets) == 0 || len(targets) > MaxTagsAtOnce {
+		return oci.ErrTooManyTags.Because("1 to %d tags can be set at once, not %d", MaxTagsAtOnce, len(targets))
+	}
+	op := &wire.Tags{}
+	for _, t := range targets {
+		op.Targets = append(op.Targets, &wire.TagTarget{Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable})
+	}
+	cmd := &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}}
+	if err := c.checkFeatureLevel(cmd); err != nil { // a leader of an older version would not know the operation
+		return wrapWrite("set tags", err)
+	}
+	_, err := c.write(ctx, cmd)
+	return wrapWrite("set tags", err)
+}

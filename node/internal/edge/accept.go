@@ -1,0 +1,179 @@
+package edge
+
+import (
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// maxScopes limits the series of lists in one mesh.
+const maxScopes = 64
+
+// hold is what a list may not do until an administrator releases it.
+type hold string
+
+const (
+	// holdCentre lets a list of another centre only add tags. A restored centre names old images.
+	holdCentre hold = "centre"
+	// holdRemoval lets a list that drops most tags remove none. A wrong pin would empty every site.
+	holdRemoval hold = "removal"
+)
+
+// describe returns the cause of a hold, for people, or "" without one.
+func (h hold) describe() string {
+	switch h {
+	case holdCentre:
+		return "the centre was restored, recovered or replaced, so tags are added, but not moved or removed"
+	case holdRemoval:
+		return "the list drops more than half of the tags, so none is removed"
+	}
+	return ""
+}
+
+// tagReader returns the digest that a tag names in the mesh, or "".
+type tagReader func(sitelist.Name) (digest.Digest, error)
+
+// acceptList makes list the newest of its scope, and decides what it may do. If a newer list is known,
+// it changes nothing and returns true.
+func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagReader, now time.Time) (isOlder bool, err error) {
+	s := l.Scopes[opts.Scope]
+	if s == nil {
+		if len(l.Scopes) >= maxScopes {
+			return false, oci.ErrDenied.Because("this mesh has taken lists for %d different sites or patterns, which is the maximum", maxScopes)
+		}
+		s = &scope{Centre: list.Centre}
+		l.Scopes[opts.Scope] = s
+	}
+	if !opts.AllowOlder && (list.Centre == s.List.Centre && list.Index < s.List.Index || list.Centre == s.Centre && list.Index < s.Index) {
+		return true, nil
+	}
+	if err := l.recordSwitchedTags(readTag, now); err != nil {
+		return false, err
+	}
+	s.List, s.Hold = list, l.decideHold(s, list, opts)
+	if s.Hold != holdCentre {
+		s.Centre, s.Index = list.Centre, list.Index
+	}
+	if s.Hold == "" {
+		s.Baseline = countTags(list)
+	}
+	allowed, _ := l.splitEntries(opts)
+	for _, image := range allowed {
+		l.setWanted(opts.Scope, image, now)
+	}
+	return false, nil
+}
+
+// recordSwitchedTags enters the switches that a crash has kept out of the ledger.
+func (l *ledger) recordSwitchedTags(readTag tagReader, now time.Time) error {
+	for key, t := range l.Tags {
+		if t.Wanted == "" {
+			continue
+		}
+		d, err := readTag(parseName(key))
+		if err != nil {
+			return err
+		}
+		if d == t.Wanted {
+			l.setCurrent(parseName(key), version{Digest: d}, now)
+		}
+	}
+	return nil
+}
+
+// decideHold returns the hold of a list that follows those of s.
+func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hold {
+	// An old bundle may carry the release of a centre that has since been replaced.
+	isResumed := list.IsCentreResumed() && !opts.Offline
+	switch {
+	case opts.AllowOlder:
+		return ""
+	case list.Centre != s.Centre && !isResumed && l.wouldChangeTags(opts.Scope, list):
+		return holdCentre
+	case dropsMostTags(s.Baseline, countTags(list)) && !list.IsContentResumed():
+		return holdRemoval
+	}
+	return ""
+}
+
+// wouldChangeTags reports whether list moves or removes a tag that lists of the scope have set or named.
+func (l *ledger) wouldChangeTags(scopeName string, list sitelist.List) bool {
+	for key, t := range l.Tags {
+		name := parseName(key)
+		if _, isListed := list.Find(name); !isListed && t.Scope == scopeName && !isAttachment(name) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(list.Images, l.wouldMove)
+}
+
+// countTags returns the number of tags in each repository, without attachment tags.
+func countTags(list sitelist.List) map[string]int {
+	counts := map[string]int{}
+	for _, image := range list.Images {
+		if !isAttachment(image.Name()) {
+			counts[image.Repo]++
+		}
+	}
+	return counts
+}
+
+// dropsMostTags reports whether more than half of the tags go without a successor in their repository.
+// A pin of the newest version replaces all its tags with each release.
+func dropsMostTags(before, after map[string]int) bool {
+	total, dropped := 0, 0
+	for repo, n := range before {
+		total += n
+		dropped += max(0, n-after[repo])
+	}
+	return 2*dropped > total
+}
+
+// splitEntries returns the entries of the scope's list that may be applied, and those that a hold
+// keeps back with their groups. It leaves out the tags that a newer list of another scope has.
+func (l *ledger) splitEntries(opts ApplyOptions) (allowed, held []sitelist.Image) {
+	s := l.Scopes[opts.Scope]
+	entries := slices.DeleteFunc(slices.Clone(s.List.Images), func(image sitelist.Image) bool {
+		return !opts.AllowOlder && l.isNewerElsewhere(opts.Scope, image)
+	})
+	if s.Hold != holdCentre {
+		return entries, nil
+	}
+	heldGroups := map[string]bool{}
+	for _, image := range entries {
+		if l.wouldMove(image) {
+			heldGroups[groupKey(image)] = true
+		}
+	}
+	for _, image := range entries {
+		if heldGroups[groupKey(image)] {
+			held = append(held, image)
+		} else {
+			allowed = append(allowed, image)
+		}
+	}
+	return allowed, held
+}
+
+// isNewerElsewhere reports whether another scope has set the entry's tag from a later list of the same centre.
+func (l *ledger) isNewerElsewhere(scopeName string, image sitelist.Image) bool {
+	t := l.Tags[image.Name().String()]
+	if t == nil || t.Scope == scopeName {
+		return false
+	}
+	own, other := l.Scopes[scopeName].List, l.Scopes[t.Scope].List
+	entry, isListed := other.Find(image.Name())
+	return isListed && entry.Digest != image.Digest && other.Centre == own.Centre && other.Index > own.Index
+}
+
+// groupKey is equal for the entries that switch together.
+func groupKey(image sitelist.Image) string {
+	if image.Group != "" {
+		return "group " + image.Group
+	}
+	return image.Name().String()
+}

@@ -1,0 +1,191 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// Catalog is the metadata that an Applier reads and writes. metadata.Catalog implements it.
+type Catalog interface {
+	Sync(ctx context.Context) error
+	TagHere(repo, tag string) (metadata.TagDetails, error)
+	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
+	TagsOn(ctx context.Context, repo string, d digest.Digest) ([]string, error)
+	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
+	Attachments(repo string, d digest.Digest) ([]digest.Digest, error)
+	Linking(d digest.Digest, after string, n int) ([]string, error)
+
+	SetTags(ctx context.Context, targets []metadata.TagTarget) error
+	DeleteTag(ctx context.Context, repo, tag string) (everywhere bool, err error)
+	DeleteTagged(ctx context.Context, repo string, d digest.Digest, tags []string) (everywhere bool, err error)
+	UnlinkBlob(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error)
+}
+
+// Copier brings the parts of images into the mesh. mirror.ListCopier takes them from the centre, and
+// mirror.MeshCopier from what the mesh has.
+type Copier interface {
+	Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (mirror.ListedDiff, error)
+	Referrers(ctx context.Context, repo string, subject digest.Digest) ([]oci.Descriptor, error)
+	CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error
+}
+
+// ApplierConfig holds what an Applier needs from its node. All fields are required.
+type ApplierConfig struct {
+	Catalog Catalog
+	Ledger  *LedgerStore
+	Mesh    Copier // uses only what the mesh has
+	// ReadManifest reads a manifest that is stored as a blob.
+	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
+	// Immutable reports whether the access policy keeps a tag from being moved or removed.
+	Immutable func(repo, tag string) bool
+	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
+	Purge func(context.Context) int64
+	Now   func() time.Time
+	Log   *slog.Logger
+}
+
+// Applier makes the mesh's tags follow site lists, whether they come from a poll or from a bundle. It
+// works on every mesh, and is safe for concurrent use.
+type Applier struct {
+	cfg ApplierConfig
+	// deleting is held exclusively while images are deleted, and shared from the last check of an image
+	// until its tag is set.
+	deleting sync.RWMutex
+}
+
+// NewApplier returns an Applier.
+func NewApplier(cfg ApplierConfig) *Applier { return &Applier{cfg: cfg} }
+
+// ApplyOptions says how a list is applied.
+type ApplyOptions struct {
+	// Offline completes images from the manifests that their repositories have, and from any blob in
+	// the mesh, which it links. Without it, the list is stored for the site's poller to copy, and only
+	// the tags switch whose images are complete already.
+	Offline bool
+	// AllowOlder accepts a list that is older than the newest, and releases any hold.
+	AllowOlder bool
+	// DryRun changes nothing. It reports what happens if every image can be completed.
+	DryRun bool
+	// Scope names the series of lists that this one continues: "" for the site's own, or for example the
+	// patterns of a bundle. A list removes only tags that its series has set.
+	Scope string
+}
+
+// ApplyResult says what applying a list has done.
+type ApplyResult struct {
+	Switched     []sitelist.Name // tags that were created or moved
+	Removed      []sitelist.Name
+	Incomplete   []IncompleteTag
+	MissingBlobs []oci.Descriptor // of the incomplete tags, each once
+	// Held says why the list may not move or remove tags, or is "".
+	Held string
+	// IsOlder is set if the mesh knew a newer list, which was applied instead.
+	IsOlder bool
+}
+
+// IncompleteTag is a tag that does not name its listed image, with the image complete.
+type IncompleteTag struct {
+	sitelist.IncompleteImage
+	Message string // the cause, for people
+}
+
+// errSuperseded ends a pass whose list is no longer the newest.
+var errSuperseded = oci.ErrConflict.Because("a newer site list has arrived meanwhile")
+
+// errNotCopied is the failure of images that Apply leaves to the poller.
+var errNotCopied = errors.New("it has not been copied from the centre yet")
+
+// Apply stores a whole list unless a newer one is known, switches the tags whose images and groups are
+// complete, and prunes. Images that cannot be completed are in the result, and are no error.
+func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptions) (ApplyResult, error) {
+	if err := list.Check(); err != nil {
+		return ApplyResult{}, oci.ErrUnsupported.Because("%v", err)
+	}
+	if list.Base != "" {
+		return ApplyResult{}, oci.ErrUnsupported.Because("the site list is only a difference from another")
+	}
+	if opts.DryRun {
+		return a.preview(ctx, list, opts)
+	}
+	isOlder, err := a.acceptList(ctx, list, opts, a.cfg.Now())
+	if err != nil {
+		return ApplyResult{}, err
+	}
+	from := source{copier: a.cfg.Mesh, now: a.cfg.Now}
+	if !opts.Offline {
+		from.pausedBy = errNotCopied
+	}
+	p, err := a.newPass(opts, from)
+	if err != nil {
+		return ApplyResult{}, err
+	}
+	err = p.run(ctx)
+	result := p.snapshot()
+	result.IsOlder = isOlder
+	return result, err
+}
+
+// acceptList stores list as the newest of its scope, unless it is older.
+func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
+	err = a.cfg.Ledger.update(ctx, func(l *ledger) (err error) {
+		isOlder, err = l.acceptList(list, opts, a.readTag, now)
+		return err
+	})
+	return isOlder, err
+}
+
+// preview is Apply for a dry run.
+func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOptions) (result ApplyResult, err error) {
+	l, err := a.cfg.Ledger.loadCopy(ctx)
+	if err != nil {
+		return result, err
+	}
+	if result.IsOlder, err = l.acceptList(list, opts, a.readTag, a.cfg.Now()); err != nil {
+		return result, err
+	}
+	result.Held = l.Scopes[opts.Scope].Hold.describe()
+	allowed, held := l.splitEntries(opts)
+	for _, image := range held {
+		result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, errHeld))
+	}
+	for _, image := range allowed {
+		if d, err := a.readTag(image.Name()); err != nil {
+			return result, err
+		} else if d != image.Digest {
+			result.Switched = append(result.Switched, image.Name())
+		}
+	}
+	for _, name := range l.listUnlisted(opts.Scope) {
+		if isOurs, err := a.isRemovable(l, name); err != nil {
+			return result, err
+		} else if isOurs && !isAttachment(name) {
+			result.Removed = append(result.Removed, name)
+		}
+	}
+	return result, nil
+}
+
+// readTag implements tagReader with this node's replica.
+func (a *Applier) readTag(name sitelist.Name) (digest.Digest, error) {
+	details, err := a.cfg.Catalog.TagHere(name.Repo, name.Tag)
+	return details.Digest, err
+}
+
+// Listed returns the newest list of a scope, or false if the mesh has none.
+func (a *Applier) Listed(scope string) (sitelist.List, bool) {
+	if view := a.cfg.Ledger.loadOrLast(); view != nil && view.Scopes[scope] != nil {
+		return view.Scopes[scope].List, true
+	}
+	return sitelist.List{}, false
+}

@@ -1,0 +1,166 @@
+package edge
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// ledger is the stored record of what site lists have brought into this mesh. An image is entered
+// before its first byte is copied, so that pruning finds it after any interruption.
+type ledger struct {
+	Scopes  map[string]*scope    `json:"scopes"`
+	Tags    map[string]*ownedTag `json:"tags"`              // by REPO:TAG
+	Dropped []droppedImage       `json:"dropped,omitempty"` // oldest first
+}
+
+// scope is a series of lists that replace each other; see ApplyOptions.Scope.
+type scope struct {
+	List sitelist.List `json:"list"` // the newest
+	// Centre and Index are those of the newest list that was allowed to move tags.
+	Centre string `json:"centre"`
+	Index  uint64 `json:"index"`
+	// Baseline counts the tags of each repository in the newest list that was allowed to remove tags.
+	Baseline map[string]int `json:"baseline,omitempty"`
+	Hold     hold           `json:"hold,omitempty"`
+	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
+}
+
+// ownedTag is a tag that a list names, or that an earlier list has set.
+type ownedTag struct {
+	Scope    string        `json:"scope,omitempty"`
+	Wanted   digest.Digest `json:"wanted,omitempty"` // the listed image, until it is Current
+	Current  version       `json:"current,omitzero"`
+	Previous version       `json:"previous,omitzero"` // kept for a rollback, and as a delta base
+}
+
+// version is an image that a tag has named.
+type version struct {
+	Digest digest.Digest `json:"digest"`
+	// Copied is describeParts of the entry for which the image was complete, or "" if that is not known.
+	Copied string `json:"copied,omitempty"`
+}
+
+// droppedImage is neither the current nor the previous image of its tag. Running pods may still pull it
+// by digest.
+type droppedImage struct {
+	imageRef
+	Since time.Time `json:"since"`
+}
+
+// imageRef is a manifest in a repository.
+type imageRef struct {
+	Repo   string        `json:"repo"`
+	Digest digest.Digest `json:"digest"`
+}
+
+// describeParts returns a text that changes if other parts of an entry's image must be copied.
+func describeParts(image sitelist.Image) string {
+	return image.Referrers + "/" + strings.Join(image.Platforms, ",")
+}
+
+func parseName(key string) sitelist.Name {
+	repo, tag, _ := strings.Cut(key, ":")
+	return sitelist.Name{Repo: repo, Tag: tag}
+}
+
+func isAttachment(name sitelist.Name) bool { return oci.AttachedTo(name.Tag) != "" }
+
+// wasCopied reports whether all manifests of an entry were found earlier, so that the centre need not
+// be asked for referrers or for absent children.
+func (l *ledger) wasCopied(image sitelist.Image) bool {
+	t, want := l.Tags[image.Name().String()], version{image.Digest, describeParts(image)}
+	return t != nil && (t.Current == want || t.Previous == want)
+}
+
+// wouldMove reports whether an entry replaces an image that a list has set.
+func (l *ledger) wouldMove(image sitelist.Image) bool {
+	t := l.Tags[image.Name().String()]
+	return t != nil && t.Current.Digest != "" && t.Current.Digest != image.Digest
+}
+
+// setWanted enters an entry of a list, and drops the image that the tag was waiting for before.
+func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time) {
+	key := image.Name().String()
+	if l.Tags[key] == nil {
+		l.Tags[key] = &ownedTag{}
+	}
+	t := l.Tags[key]
+	if t.Wanted != image.Digest {
+		l.dropImage(image.Repo, t.Wanted, now)
+	}
+	if t.Scope, t.Wanted = scopeName, image.Digest; t.Current.Digest == image.Digest {
+		t.Wanted = ""
+	}
+}
+
+// setCurrent records that a tag names v now.
+func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
+	t := l.Tags[name.String()]
+	if t == nil {
+		return
+	}
+	switch {
+	case t.Current.Digest == v.Digest || t.Current.Digest == "":
+	case isAttachment(name):
+		l.dropImage(name.Repo, t.Current.Digest, now)
+	default:
+		if t.Previous.Digest != v.Digest {
+			l.dropImage(name.Repo, t.Previous.Digest, now)
+		}
+		t.Previous = t.Current
+	}
+	if t.Current = v; t.Wanted == v.Digest {
+		t.Wanted = ""
+	}
+}
+
+// forgetTag drops a tag with all its images.
+func (l *ledger) forgetTag(name sitelist.Name, now time.Time) {
+	if t := l.Tags[name.String()]; t != nil {
+		for _, d := range []digest.Digest{t.Wanted, t.Previous.Digest, t.Current.Digest} {
+			l.dropImage(name.Repo, d, now)
+		}
+		delete(l.Tags, name.String())
+	}
+}
+
+func (l *ledger) dropImage(repo string, d digest.Digest, now time.Time) {
+	if d != "" {
+		l.Dropped = append(l.Dropped, droppedImage{imageRef{repo, d}, now.UTC().Truncate(time.Second)})
+	}
+}
+
+// listRequired returns the images that tags name or wait for, and with withPrevious their previous ones.
+// It leaves out the current images of attachment tags, which go with their subjects.
+func (l *ledger) listRequired(withPrevious bool) map[imageRef]bool {
+	required := map[imageRef]bool{}
+	for key, t := range l.Tags {
+		name := parseName(key)
+		required[imageRef{name.Repo, t.Wanted}] = true
+		if !isAttachment(name) {
+			required[imageRef{name.Repo, t.Current.Digest}] = true
+		}
+		if withPrevious {
+			required[imageRef{name.Repo, t.Previous.Digest}] = true
+		}
+	}
+	return required
+}
+
+// compactDropped keeps the latest entry of each dropped image, and none for an image that is required again.
+func (l *ledger) compactDropped() {
+	seen := l.listRequired(true)
+	slices.Reverse(l.Dropped)
+	l.Dropped = slices.DeleteFunc(l.Dropped, func(image droppedImage) bool {
+		isSeen := seen[image.imageRef]
+		seen[image.imageRef] = true
+		return isSeen
+	})
+	slices.Reverse(l.Dropped)
+}

@@ -1,0 +1,178 @@
+package edge
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// The ledger is compressed, and stored in several settings that change in one transaction. So it is
+// replicated and backed up with the tags that it describes, and can be written when no blob fits.
+const (
+	ledgerPartBytes = 180 << 10 // in base64, just under the size of a setting
+	maxLedgerParts  = 16        // just under the size of one transaction
+	maxLedgerBytes  = 64 << 20  // before compression
+)
+
+func ledgerTable() settings.Table[[]byte] {
+	return settings.Table[[]byte]{Prefix: "edge-ledger/", Noun: "parts of the site list", Max: maxLedgerParts}
+}
+
+// LedgerStore reads and writes the ledger. It implements mirror.SiteList.
+type LedgerStore struct {
+	store settings.Store
+	cache settings.Cache[*ledgerView]
+
+	mu   sync.Mutex
+	last *ledgerView // spares decoding when other settings change
+}
+
+// ledgerView is a decoded ledger. It is shared, and must not be modified.
+type ledgerView struct {
+	*ledger
+	revision uint64
+	repos    map[string]bool
+}
+
+// NewLedgerStore returns the store of a mesh's ledger.
+func NewLedgerStore(store settings.Store) *LedgerStore { return &LedgerStore{store: store} }
+
+// HasTag reports whether a list names the tag, or has set it and not removed it yet.
+func (s *LedgerStore) HasTag(repo, tag string) bool {
+	view := s.loadOrLast()
+	return view != nil && view.Tags[repo+":"+tag] != nil
+}
+
+// HasRepository reports whether HasTag holds for any tag of repo.
+func (s *LedgerStore) HasRepository(repo string) bool {
+	view := s.loadOrLast()
+	return view != nil && view.repos[repo]
+}
+
+func (s *LedgerStore) loadOrLast() *ledgerView {
+	if view, err := s.load(); err == nil {
+		return view
+	}
+	return s.cache.Last()
+}
+
+// load returns the ledger in this node's replica.
+func (s *LedgerStore) load() (*ledgerView, error) {
+	return s.cache.Get(s.store.Version, func() (*ledgerView, error) {
+		rows, err := ledgerTable().Rows(s.store)
+		if err != nil {
+			return nil, err
+		}
+		view := &ledgerView{repos: map[string]bool{}}
+		if len(rows) > 0 {
+			view.revision = rows[0].Revision // every write changes all parts
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.last != nil && s.last.revision == view.revision {
+			return s.last, nil
+		}
+		if view.ledger, _, err = decodeLedger(rows); err != nil {
+			return nil, err
+		}
+		for key := range view.Tags {
+			view.repos[parseName(key).Repo] = true
+		}
+		s.last = view
+		return view, nil
+	})
+}
+
+// loadCopy returns the current ledger, which the caller may modify.
+func (s *LedgerStore) loadCopy(ctx context.Context) (*ledger, error) {
+	if err := s.store.Sync(ctx); err != nil {
+		return nil, err
+	}
+	rows, err := ledgerTable().Rows(s.store)
+	if err != nil {
+		return nil, err
+	}
+	l, _, err := decodeLedger(rows)
+	return l, err
+}
+
+// update applies change to the current ledger, and stores the result if it differs. change may be
+// called repeatedly.
+func (s *LedgerStore) update(ctx context.Context, change func(*ledger) error) error {
+	_, err := settings.Update(ctx, s.store, "", func(p *settings.Plan) error {
+		rows, err := ledgerTable().Rows(p)
+		if err != nil {
+			return err
+		}
+		l, before, err := decodeLedger(rows)
+		if err != nil {
+			return err
+		}
+		if err := change(l); err != nil {
+			return err
+		}
+		l.compactDropped()
+		after, err := json.Marshal(l)
+		if err != nil || bytes.Equal(before, after) {
+			return err
+		}
+		return stageLedger(p, after, len(rows))
+	})
+	return err
+}
+
+// stageLedger replaces the oldParts stored parts by those of text.
+func stageLedger(p *settings.Plan, text []byte, oldParts int) error {
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	_, _ = w.Write(text) // a bytes.Buffer does not fail
+	_ = w.Close()
+	parts := slices.Collect(slices.Chunk(packed.Bytes(), ledgerPartBytes))
+	if len(parts) > maxLedgerParts || len(text) > maxLedgerBytes {
+		return oci.ErrDenied.Because("the site lists of this mesh are too large to store: pin fewer tags")
+	}
+	for i := range max(len(parts), oldParts) {
+		var err error
+		if id := fmt.Sprintf("%02d", i); i < len(parts) {
+			err = ledgerTable().Put(p, id, parts[i])
+		} else {
+			err = ledgerTable().Delete(p, id)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// decodeLedger returns the ledger in rows, which is empty without rows, and its JSON.
+func decodeLedger(rows []settings.Row[[]byte]) (l *ledger, text []byte, err error) {
+	l = &ledger{Scopes: map[string]*scope{}, Tags: map[string]*ownedTag{}}
+	if len(rows) == 0 {
+		text, err = json.Marshal(l)
+		return l, text, err
+	}
+	var packed bytes.Buffer
+	for _, row := range rows {
+		packed.Write(row.Value)
+	}
+	r, err := gzip.NewReader(&packed)
+	if err == nil {
+		text, err = io.ReadAll(io.LimitReader(r, maxLedgerBytes))
+	}
+	if err == nil {
+		err = json.Unmarshal(text, l)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("read the stored site list: %w", err)
+	}
+	return l, text, nil
+}

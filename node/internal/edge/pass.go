@@ -1,0 +1,334 @@
+package edge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	// maxConcurrentImages is how many images a pass works on at a time. The copier limits the downloads.
+	maxConcurrentImages = 32
+	// recordTimeout limits the write of the ledger after a pass was cancelled.
+	recordTimeout = 3 * time.Second
+)
+
+// source is where a pass takes images from.
+type source struct {
+	copier Copier
+	// pausedBy, unless nil, is why nothing may be copied. Tags still switch to complete images.
+	pausedBy error
+	now      func() time.Time
+}
+
+// pass is one attempt to make the mesh's tags equal to the newest list of a scope. It keeps no state
+// that a later pass needs, so it may be cancelled at any time.
+type pass struct {
+	source
+	applier *Applier
+	opts    ApplyOptions
+	ledger  *ledger // as of the start; read-only
+	list    sitelist.List
+	entries []*entry // in the order of the list
+	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
+	attachmentTags map[imageRef][]sitelist.Image
+
+	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
+	switched        []sitelist.Name
+	removed         []sitelist.Name
+	listedManifests map[imageRef]bool // all manifests that were found for the entries
+}
+
+// entry is the progress of one tag in a pass.
+type entry struct {
+	sitelist.Image
+	group *group
+
+	missing     map[digest.Digest]oci.Descriptor // blobs that are still to be copied
+	attachments []sitelist.Image                 // attachment tags that are set with this tag
+	err         error
+	isCopied    bool
+	isDone      bool // the tag names the image, which is complete
+}
+
+// group holds the entries that switch together.
+type group struct {
+	entries []*entry
+	pending int // entries that are not copied yet
+}
+
+// newPass prepares a pass for the stored list of opts.Scope, which must exist.
+func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
+	view, err := a.cfg.Ledger.load()
+	if err != nil {
+		return nil, err
+	}
+	if view.Scopes[opts.Scope] == nil {
+		return nil, oci.ErrUnavailable.Because("this node does not have the site list yet")
+	}
+	p := &pass{
+		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
+		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{},
+	}
+	allowed, held := view.splitEntries(opts)
+	groups := map[string]*group{}
+	for _, image := range allowed {
+		g := cmp.Or(groups[groupKey(image)], &group{})
+		e := &entry{Image: image, group: g, missing: map[digest.Digest]oci.Descriptor{}}
+		g.entries, g.pending, groups[groupKey(image)] = append(g.entries, e), g.pending+1, g
+		p.entries = append(p.entries, e)
+		if subject := (imageRef{image.Repo, oci.AttachedTo(image.Tag)}); subject.Digest != "" {
+			p.attachmentTags[subject] = append(p.attachmentTags[subject], image)
+		}
+	}
+	for _, image := range held {
+		p.entries = append(p.entries, &entry{Image: image, err: errHeld})
+	}
+	slices.SortFunc(p.entries, func(a, b *entry) int { return a.Name().Compare(b.Name()) })
+	return p, nil
+}
+
+// run copies and switches, records the outcome, and prunes. A failing image holds back only its group.
+func (p *pass) run(ctx context.Context) error {
+	p.copyAll(ctx)
+	if ctx.Err() != nil {
+		recordCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
+		defer cancel()
+		return errors.Join(context.Cause(ctx), p.record(recordCtx, nil, false))
+	}
+	forgotten, removeErr := p.removeUnlistedTags(ctx)
+	if err := errors.Join(removeErr, p.record(ctx, forgotten, removeErr == nil)); err != nil {
+		return err
+	}
+	return p.applier.deleteExpired(ctx, p.now())
+}
+
+// copyAll handles the changed entries first, group by group, so that checking the others delays none.
+// Attachment tags come last, since most are copied with their subjects.
+func (p *pass) copyAll(ctx context.Context) {
+	var changed, unchanged, attachments []*entry
+	for _, e := range p.entries {
+		switch t := p.ledger.Tags[e.Name().String()]; {
+		case e.group == nil:
+		case isAttachment(e.Name()):
+			attachments = append(attachments, e)
+		case t != nil && t.Wanted == "" && p.ledger.wasCopied(e.Image):
+			unchanged = append(unchanged, e)
+		default:
+			changed = append(changed, e)
+		}
+	}
+	slices.SortStableFunc(changed, func(a, b *entry) int { return cmp.Compare(a.Group, b.Group) })
+	for _, entries := range [][]*entry{slices.Concat(changed, unchanged), attachments} {
+		var workers errgroup.Group
+		workers.SetLimit(maxConcurrentImages)
+		for _, e := range entries {
+			if ctx.Err() != nil {
+				break
+			}
+			workers.Go(func() error {
+				if isLast := p.finishCopy(e, p.copyEntry(ctx, e)); isLast {
+					p.finishGroup(e.group, p.switchGroup(ctx, e.group))
+				}
+				return nil
+			})
+		}
+		_ = workers.Wait() // the entries hold the errors
+	}
+}
+
+// finishCopy records the result of copyEntry, and reports whether the entry's group is now complete.
+func (p *pass) finishCopy(e *entry, err error) (isGroupComplete bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e.err, e.isCopied = err, err == nil; e.isCopied {
+		e.group.pending--
+	}
+	return e.group.pending == 0
+}
+
+func (p *pass) finishGroup(g *group, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, e := range g.entries {
+		e.err, e.isDone = err, err == nil
+	}
+}
+
+// switchGroup sets the tags of a complete group in one Raft operation. Attachment tags that do not fit
+// into it are set before, so that no image is served without its signature.
+func (p *pass) switchGroup(ctx context.Context, g *group) error {
+	images := make([]sitelist.Image, 0, len(g.entries))
+	for _, e := range g.entries {
+		images = append(images, e.Image)
+	}
+	for _, e := range g.entries {
+		images = append(images, e.attachments...)
+	}
+	targets, err := p.listMoves(images)
+	if err != nil || len(targets) == 0 {
+		return err
+	}
+	a := p.applier
+	a.deleting.RLock()
+	defer a.deleting.RUnlock()
+	if err := p.checkNewest(ctx); err != nil {
+		return err
+	}
+	for _, image := range images {
+		if diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, parsePlatforms(image)); err != nil || len(diff.Unlinked) > 0 {
+			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
+		}
+	}
+	for _, batch := range slices.Backward(slices.Collect(slices.Chunk(targets, metadata.MaxTagsAtOnce))) {
+		if err := a.cfg.Catalog.SetTags(ctx, batch); err != nil {
+			return err
+		}
+		p.mu.Lock()
+		for _, t := range batch {
+			p.switched = append(p.switched, sitelist.Name{Repo: t.Repo, Tag: t.Tag})
+			a.cfg.Log.Info("a tag follows the site list", "repository", t.Repo, "tag", t.Tag, "digest", t.Digest)
+		}
+		p.mu.Unlock()
+	}
+	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
+}
+
+// listMoves returns, once each and in order, the images whose tags name something else now.
+func (p *pass) listMoves(images []sitelist.Image) (targets []metadata.TagTarget, err error) {
+	seen := map[sitelist.Name]bool{}
+	for _, image := range images {
+		d, err := p.applier.readTag(image.Name())
+		if err != nil {
+			return nil, err
+		}
+		if d != image.Digest && !seen[image.Name()] {
+			isImmutable := p.applier.cfg.Immutable(image.Repo, image.Tag)
+			targets = append(targets, metadata.TagTarget{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, IsImmutable: isImmutable})
+		}
+		seen[image.Name()] = true
+	}
+	return targets, nil
+}
+
+// checkNewest returns errSuperseded if a poll or an import has stored another list since the pass began.
+func (p *pass) checkNewest(ctx context.Context) error {
+	if err := p.applier.cfg.Catalog.Sync(ctx); err != nil {
+		return err
+	}
+	view, err := p.applier.cfg.Ledger.load()
+	if err == nil && !p.isFor(view.ledger) {
+		err = errSuperseded
+	}
+	return err
+}
+
+// isFor reports whether the pass applies what l has as the newest list.
+func (p *pass) isFor(l *ledger) bool {
+	s := l.Scopes[p.opts.Scope]
+	return s != nil && s.List.Hash == p.list.Hash && s.Hold == p.hold()
+}
+
+func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
+
+// record enters the tags that were switched and forgotten into the ledger. isFinished says that the
+// pass has run to its end.
+func (p *pass) record(ctx context.Context, forgotten []sitelist.Name, isFinished bool) error {
+	isComplete := isFinished && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
+	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
+		for _, e := range p.entries {
+			if !e.isDone {
+				continue
+			}
+			if d, err := p.applier.readTag(e.Name()); err != nil {
+				return err
+			} else if d == e.Digest {
+				l.setCurrent(e.Name(), version{e.Digest, describeParts(e.Image)}, p.now())
+			}
+		}
+		if !p.isFor(l) {
+			return nil
+		}
+		for _, name := range forgotten {
+			l.forgetTag(name, p.now())
+		}
+		if s := l.Scopes[p.opts.Scope]; isComplete {
+			s.Complete = p.list.Hash
+		} else if isFinished && s.Complete == p.list.Hash {
+			s.Complete = "" // an image was lost since
+		}
+		return nil
+	})
+}
+
+// snapshot returns the outcome so far. An entry that was complete when the pass began counts as
+// complete until it has been checked.
+func (p *pass) snapshot() ApplyResult {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	result := ApplyResult{
+		Switched: slices.Compact(slices.SortedFunc(slices.Values(p.switched), sitelist.Name.Compare)),
+		Removed:  slices.Clone(p.removed), Held: p.hold().describe(),
+	}
+	missing := map[digest.Digest]oci.Descriptor{}
+	for _, e := range p.entries {
+		t := p.ledger.Tags[e.Name().String()]
+		isUnchanged := t != nil && t.Current == version{e.Digest, describeParts(e.Image)}
+		if e.isDone || isUnchanged && (e.err == nil || e.group == nil) && len(e.missing) == 0 {
+			continue
+		}
+		maps.Copy(missing, e.missing)
+		result.Incomplete = append(result.Incomplete, e.describe())
+	}
+	result.MissingBlobs = slices.SortedFunc(maps.Values(missing), func(a, b oci.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })
+	return result
+}
+
+// describe returns why the entry is not done. The caller holds the pass's lock.
+func (e *entry) describe() IncompleteTag {
+	if e.err != nil || !e.isCopied {
+		return describeIncomplete(e.Image, e.missingBytes(), e.err)
+	}
+	tag := describeIncomplete(e.Image, 0, nil)
+	if i := slices.IndexFunc(e.group.entries, func(other *entry) bool { return !other.isCopied }); i >= 0 {
+		tag.Message = "it switches together with " + e.group.entries[i].Name().String()
+	}
+	return tag
+}
+
+func (e *entry) missingBytes() (bytes int64) {
+	for _, b := range e.missing {
+		bytes += b.Size
+	}
+	return bytes
+}
+
+// smallestUnfitGroup returns the missing bytes of the smallest group that failed for lack of space.
+func (p *pass) smallestUnfitGroup() (bytes int64, isFound bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, e := range p.entries {
+		if !errors.Is(e.err, oci.ErrDiskFull) {
+			continue
+		}
+		var sum int64
+		for _, member := range e.group.entries {
+			sum += member.missingBytes()
+		}
+		if !isFound || sum < bytes {
+			bytes, isFound = sum, true
+		}
+	}
+	return bytes, isFound
+}

@@ -1,0 +1,159 @@
+package edge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// maxBlobsPerImage limits the concurrent calls of Copier.CopyBlob for one entry.
+const maxBlobsPerImage = 4
+
+// entryCopy copies one entry with its attachments. Blobs are copied while further manifests are
+// fetched, so that a link with a long round trip is not idle.
+type entryCopy struct {
+	*pass
+	entry   *entry
+	slots   chan struct{} // a semaphore for blobs
+	running sync.WaitGroup
+	blobErr error // the first failure of a blob; guarded by the pass's lock
+}
+
+// copyEntry returns nil once the mesh has the entry's image, its referrers and the images of its
+// attachment tags.
+func (p *pass) copyEntry(ctx context.Context, e *entry) error {
+	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage)}
+	manifests, err := c.startImage(ctx, e.Image)
+	if err == nil && !isAttachment(e.Name()) {
+		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
+			return c.startAttachments(ctx, subject)
+		})
+	}
+	c.running.Wait()
+	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) {
+		return errNotImported
+	}
+	return err
+}
+
+// startImage gets the manifests of an image, returns their digests, and starts the copies of its blobs.
+func (c *entryCopy) startImage(ctx context.Context, image sitelist.Image) ([]digest.Digest, error) {
+	platforms := parsePlatforms(image)
+	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
+	// A child that was absent at the centre before is not requested again.
+	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.ledger.wasCopied(image) && checkChildren(image, diff) == nil)
+	switch {
+	case c.opts.Offline, hasAllManifests && (len(diff.Unlinked) == 0 || c.pausedBy != nil):
+	case c.pausedBy != nil:
+		return nil, c.pausedBy
+	default:
+		diff, err = c.copier.Diff(ctx, image.Repo, image.Digest, platforms)
+	}
+	if err == nil {
+		err = checkChildren(image, diff)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	for _, d := range diff.Manifests {
+		c.listedManifests[imageRef{image.Repo, d}] = true
+	}
+	for _, b := range diff.Unlinked {
+		c.entry.missing[b.Digest] = b
+	}
+	c.mu.Unlock()
+	if len(diff.Unlinked) > 0 {
+		c.running.Go(func() { c.copyBlobs(ctx, diff.Unlinked) })
+	}
+	return diff.Manifests, nil
+}
+
+// checkChildren returns an error if an index lacks an image that the site needs. Without platforms, an
+// entry asks only for the images that the source has.
+func checkChildren(image sitelist.Image, diff mirror.ListedDiff) error {
+	for _, child := range diff.Absent {
+		isAttestation := child.Platform != nil && child.Platform.OS == "unknown"
+		if !diff.HasImage || len(image.Platforms) > 0 && !isAttestation {
+			return oci.ErrManifestUnknown.Because("the image for %s, which the index names, is missing", cmp.Or(oci.PlatformName(child.Platform), child.Digest.String()))
+		}
+	}
+	return nil
+}
+
+// copyBlobs copies each of the blobs. One that fails does not stop the others, unless the disk is full.
+func (c *entryCopy) copyBlobs(ctx context.Context, blobs []oci.Descriptor) {
+	for _, b := range blobs {
+		c.slots <- struct{}{}
+		c.running.Go(func() {
+			defer func() { <-c.slots }()
+			err := c.checkMayCopy(ctx)
+			if err == nil {
+				err = c.copier.CopyBlob(ctx, c.entry.Repo, b)
+			}
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if c.blobErr = cmp.Or(c.blobErr, err); err == nil {
+				delete(c.entry.missing, b.Digest)
+			}
+		})
+	}
+}
+
+// checkMayCopy returns an error if no further blob of the entry should be requested.
+func (c *entryCopy) checkMayCopy(ctx context.Context) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if errors.Is(c.blobErr, oci.ErrDiskFull) {
+		return c.blobErr
+	}
+	return cmp.Or(c.pausedBy, context.Cause(ctx))
+}
+
+// startAttachments calls startImage for what is attached to subject, and returns those manifests.
+func (c *entryCopy) startAttachments(ctx context.Context, subject digest.Digest) (attached []digest.Digest, err error) {
+	repo := c.entry.Repo
+	for _, image := range c.attachmentTags[imageRef{repo, subject}] {
+		manifests, err := c.startImage(ctx, image)
+		if err != nil {
+			return nil, err
+		}
+		attached, c.entry.attachments = append(attached, manifests...), append(c.entry.attachments, image)
+	}
+	if c.entry.Referrers == "" || c.ledger.wasCopied(c.entry.Image) {
+		return attached, nil
+	}
+	if c.pausedBy != nil {
+		return nil, c.pausedBy
+	}
+	referrers, err := c.copier.Referrers(ctx, repo, subject)
+	if err != nil {
+		return nil, err
+	}
+	for _, referrer := range referrers {
+		manifests, err := c.startImage(ctx, sitelist.Image{Repo: repo, Digest: referrer.Digest})
+		if err != nil && !mirror.IsSkippableAttachment(err) {
+			return nil, err
+		}
+		attached = slices.Concat(attached, manifests)
+	}
+	return attached, nil
+}
+
+// parsePlatforms returns the platforms of an entry, which List.Check has validated.
+func parsePlatforms(image sitelist.Image) (platforms []v1.Platform) {
+	for _, text := range image.Platforms {
+		p, _ := oci.ParsePlatform(text)
+		platforms = append(platforms, p)
+	}
+	return platforms
+}

@@ -1,0 +1,89 @@
+package edge
+
+import (
+	"context"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// listUnlisted returns, sorted, the tags of a scope that no list names any more. During a hold it returns none.
+func (l *ledger) listUnlisted(scopeName string) (names []sitelist.Name) {
+	if l.Scopes[scopeName].Hold != "" {
+		return nil
+	}
+	for key, t := range l.Tags {
+		name, isListed := parseName(key), false
+		for _, s := range l.Scopes {
+			_, found := s.List.Find(name)
+			isListed = isListed || found
+		}
+		if t.Scope == scopeName && !isListed {
+			names = append(names, name)
+		}
+	}
+	slices.SortFunc(names, sitelist.Name.Compare)
+	return names
+}
+
+// isRemovable reports whether a tag still names an image that a list gave it, and may be deleted. A tag
+// that a client has pushed since is not the list's.
+func (a *Applier) isRemovable(l *ledger, name sitelist.Name) (bool, error) {
+	d, err := a.readTag(name)
+	t := l.Tags[name.String()]
+	return d != "" && (d == t.Current.Digest || d == t.Wanted) && !a.cfg.Immutable(name.Repo, name.Tag), err
+}
+
+// removeUnlistedTags deletes the tags that the list has dropped, and returns those that the ledger
+// should forget. A tag stays while another of its repository is incomplete, which may be its successor.
+// A bundle that leaves any tag incomplete removes nothing, because an earlier one may have been lost.
+func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Name, err error) {
+	incompleteRepos := map[string]bool{}
+	for _, e := range p.entries {
+		if !e.isDone {
+			incompleteRepos[e.Repo] = true
+		}
+	}
+	if p.opts.Offline && len(incompleteRepos) > 0 {
+		return nil, nil
+	}
+	for _, name := range p.ledger.listUnlisted(p.opts.Scope) {
+		if incompleteRepos[name.Repo] || p.isAttachedToKeptImage(name) {
+			continue
+		}
+		if err := p.removeTag(ctx, name); err != nil {
+			return forgotten, err
+		}
+		forgotten = append(forgotten, name)
+	}
+	return forgotten, nil
+}
+
+// isAttachedToKeptImage reports whether a tag such as sha256-HEX.sig belongs to an image that the mesh
+// still has, although the list does not. A rollback needs its signature.
+func (p *pass) isAttachedToKeptImage(name sitelist.Name) bool {
+	subject := oci.AttachedTo(name.Tag)
+	if subject == "" || p.listedManifests[imageRef{name.Repo, subject}] {
+		return false
+	}
+	_, err := p.applier.cfg.Catalog.ManifestHere(name.Repo, subject)
+	return !isAbsent(err)
+}
+
+func (p *pass) removeTag(ctx context.Context, name sitelist.Name) error {
+	if err := p.checkNewest(ctx); err != nil {
+		return err
+	}
+	if isOurs, err := p.applier.isRemovable(p.ledger, name); err != nil || !isOurs {
+		return err
+	}
+	if _, err := p.applier.cfg.Catalog.DeleteTag(ctx, name.Repo, name.Tag); err != nil && !isAbsent(err) {
+		return err
+	}
+	p.applier.cfg.Log.Info("a tag is no longer on the site list, and was removed", "repository", name.Repo, "tag", name.Tag)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.removed = append(p.removed, name)
+	return nil
+}

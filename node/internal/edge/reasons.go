@@ -1,0 +1,48 @@
+package edge
+
+import (
+	"errors"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// pauseError means that an image is incomplete because of a rule, and not because something failed.
+type pauseError struct {
+	reason  sitelist.Reason
+	message string
+}
+
+func (e pauseError) Error() string { return e.message }
+
+var (
+	errHeld        = pauseError{sitelist.ReasonHeld, "the list is held"}
+	errNotImported = errors.New("the mesh lacks a part of the image")
+)
+
+// isAbsent reports whether err says that a source does not have a manifest or a blob.
+func isAbsent(err error) bool {
+	return errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+}
+
+// classifyFailure returns the reason and the message that a report gives for err. Both are empty for nil.
+func classifyFailure(err error) (sitelist.Reason, string) {
+	if pause, ok := errors.AsType[pauseError](err); ok {
+		return pause.reason, pause.message
+	}
+	switch {
+	case err == nil:
+		return "", ""
+	case errors.Is(err, oci.ErrDiskFull):
+		return sitelist.ReasonDiskFull, mirror.SummarizeError(err)
+	case isAbsent(err):
+		return sitelist.ReasonMissingAtCentre, mirror.SummarizeError(err)
+	}
+	return sitelist.ReasonError, mirror.SummarizeError(err)
+}
+
+func describeIncomplete(image sitelist.Image, missingBytes int64, err error) IncompleteTag {
+	reason, message := classifyFailure(err)
+	return IncompleteTag{sitelist.IncompleteImage{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, MissingBytes: missingBytes, Reason: reason}, message}
+}

@@ -1,0 +1,187 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/time/rate"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+)
+
+// ListedDiff is what the mesh lacks of an image on a site list.
+type ListedDiff struct {
+	Manifests []digest.Digest  // those that the mesh has now, the root first
+	Absent    []oci.Descriptor // selected children of an index that the source lacks
+	Unlinked  []oci.Descriptor // blobs that the repository does not link permanently
+	HasImage  bool             // false if all images of an index are absent
+}
+
+// diffListed runs c.diff for a site list, and notes which manifests the source lacks.
+func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
+	c.filter.Platforms, c.isPermanent = platforms, true
+	diff, err := c.diff(ctx, root)
+	if errors.Is(err, errOtherPlatforms) {
+		err = oci.ErrManifestUnknown.Because("%v", err)
+	}
+	return ListedDiff{Manifests: diff.manifests, Absent: diff.absent, Unlinked: diff.Unlinked, HasImage: !diff.LacksImages}, err
+}
+
+// MeshCopier completes images from the manifests and blobs that the mesh has, in any repository,
+// mirrored or not. It contacts no upstream, and checks no provenance: only what an administrator
+// has imported may reach CopyBlob.
+type MeshCopier struct{ m *Mirror }
+
+// MeshCopier returns the copier for site lists that arrive in bundles.
+func (m *Mirror) MeshCopier() MeshCopier { return MeshCopier{m} }
+
+// Diff compares an image with what repo links. It writes nothing.
+func (c MeshCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
+	return c.m.newLocalCopier(repo).diffListed(ctx, root, platforms)
+}
+
+// Referrers returns the manifests of repo that refer to subject.
+func (c MeshCopier) Referrers(ctx context.Context, repo string, subject digest.Digest) ([]oci.Descriptor, error) {
+	return readAllPages(func(p metadata.Page) (metadata.List[v1.Descriptor], error) {
+		return c.m.Catalog.Referrers(ctx, repo, subject, "", p)
+	}, func(d v1.Descriptor) string { return d.Digest.String() })
+}
+
+// CopyBlob gives the owners of b their copies, and links it. It returns ErrBlobUnknown if no member has b.
+func (c MeshCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error {
+	placed := c.m.Catalog.LogTime()
+	f, size, err := c.m.blobs.Open(ctx, b.Digest)
+	if err != nil {
+		return err
+	}
+	_ = f.Close()
+	if size != b.Size {
+		return oci.ErrSizeInvalid.Because("the blob %s has %d bytes, but its manifest says %d", b.Digest, size, b.Size)
+	}
+	if err := c.m.blobs.Adopt(ctx, b.Digest); err != nil {
+		return err
+	}
+	return c.m.unguarded.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
+}
+
+// ListLimits limits the downloads of a ListCopier. Downloads that a client waits for are exempt.
+type ListLimits struct {
+	Rate int64 // bytes per second; 0 for no limit
+	// Allow is called before each request and each read of a blob. An error ends the download, whose
+	// bytes stay for the next attempt.
+	Allow func() error
+	// PrefersDeltas asks for deltas however fast the link is, because its bytes are scarce.
+	PrefersDeltas bool
+}
+
+// ListCopier copies images from a site's centre. This node downloads all blobs itself, so that one
+// rate and one budget cover them. The copier has connections of its own: they carry no back-off from
+// an earlier outage, and cost nothing on an idle link once they are closed.
+type ListCopier struct {
+	session *copySession
+	limits  ListLimits
+	limiter *rate.Limiter // nil for no limit
+	// lifetime ends with Close, or when the centre stops answering.
+	lifetime context.Context
+	cancel   context.CancelCauseFunc
+}
+
+// NewListCopier returns a copier, which the caller must close.
+func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
+	u := m.upstreams.Current().ByFolder(upstreams.Wildcard)
+	if u == nil || !isCentre(u) || !u.IsOnline() {
+		return nil, oci.ErrUnavailable.Because("the upstream * is offline or is not the centre: see flotilla upstream list")
+	}
+	client, err := m.newClient(u, receiveWindowFor(limits.Rate))
+	if err != nil {
+		return nil, err
+	}
+	client.storage.Close()
+	client.storage = client.registry // one connection and one token for manifests and blobs
+	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: newListLimiter(limits.Rate)}
+	c.lifetime, c.cancel = context.WithCancelCause(m.lifetime)
+	c.session.limits = &copyLimits{
+		requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1), blobs: make(chan struct{}, downloadsFor(limits.Rate)),
+	}
+	c.session.checkCurrent = c.checkAllowed
+	c.session.abort = func(err error) {
+		if upstream.IsSilent(err) {
+			c.cancel(err)
+		}
+	}
+	return c, nil
+}
+
+var errListCopierClosed = oci.ErrUnavailable.Because("the site has stopped copying")
+
+// Close ends the copier's downloads with their next read, and closes its idle connections.
+func (c *ListCopier) Close() {
+	c.cancel(errListCopierClosed)
+	c.session.client.close()
+}
+
+// checkAllowed returns an error once the copier must send no more requests.
+func (c *ListCopier) checkAllowed() error {
+	if err := context.Cause(c.lifetime); err != nil {
+		return err
+	}
+	if err := c.session.checkStillOnline(); err != nil {
+		return err
+	}
+	return c.limits.Allow()
+}
+
+// bindContext returns a context that also ends with the copier, so that no wait outlasts it.
+func (c *ListCopier) bindContext(ctx context.Context) (_ context.Context, release func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(c.lifetime, func() { cancel(context.Cause(c.lifetime)) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// checkMirrored returns an error unless repo is mirrored from the centre.
+func (c *ListCopier) checkMirrored(repo string) error {
+	if u := c.session.m.upstreams.Current().Lookup(repo); u == nil || !isCentre(u) {
+		return oci.ErrDenied.Because("%s is a repository of this site or of another upstream, so the centre's is not copied", repo)
+	}
+	return nil
+}
+
+// Diff downloads and stores the manifests of an image that the mesh lacks, and compares the image with
+// what repo links.
+func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
+	if err := c.checkMirrored(repo); err != nil {
+		return ListedDiff{}, err
+	}
+	ctx, release := c.bindContext(ctx)
+	defer release()
+	diff, err := newTagCopier(c.session, repo, copyRule{isSync: true, isRun: true}).diffListed(ctx, root, platforms)
+	if err != nil {
+		return diff, err
+	}
+	// A write that went to another node's leader may not be in this replica yet.
+	isMissingHere := func(d digest.Digest) bool { return !c.session.m.hasManifest(repo, d) }
+	if slices.ContainsFunc(diff.Manifests, isMissingHere) {
+		err = c.session.m.Catalog.Sync(ctx)
+	}
+	return diff, err
+}
+
+// Referrers asks the centre for the manifests that refer to subject.
+func (c *ListCopier) Referrers(ctx context.Context, repo string, subject digest.Digest) (referrers []oci.Descriptor, err error) {
+	ctx, release := c.bindContext(ctx)
+	defer release()
+	err = c.session.callUpstream(ctx, func() (err error) {
+		referrers, err = c.session.client.registry.Referrers(ctx, repo, subject)
+		return err
+	})
+	return referrers, err
+}

@@ -1,0 +1,155 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/time/rate"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// maxListDownloads is how many blobs a ListCopier downloads at a time, and how many other requests
+	// it sends. Several fill a link with a long round trip.
+	maxListDownloads = 4
+	// ratePerDownload is the part of a limited rate that allows one more download. With less, their
+	// waits for the limiter would count as stalls.
+	ratePerDownload = 256 << 10
+	// abandonDelay is how long a download goes on that nobody waits for. A new list usually needs it again.
+	abandonDelay = 10 * time.Second
+)
+
+// downloadsFor returns the number of concurrent downloads for a rate.
+func downloadsFor(bytesPerSecond int64) int64 {
+	if bytesPerSecond == 0 {
+		return maxListDownloads
+	}
+	return min(max(1, bytesPerSecond/ratePerDownload), maxListDownloads)
+}
+
+// receiveWindowFor returns the HTTP/2 window of one download: a second's worth, which fills a
+// satellite link. Unread bytes cross the link at full speed, and are lost when the download is stopped.
+func receiveWindowFor(bytesPerSecond int64) int {
+	if bytesPerSecond == 0 {
+		return 0
+	}
+	return int(min(max(16<<10, bytesPerSecond/downloadsFor(bytesPerSecond)), 2<<20))
+}
+
+// newListLimiter returns a limiter whose longest wait is an eighth of a second, or nil for no limit.
+func newListLimiter(bytesPerSecond int64) *rate.Limiter {
+	if bytesPerSecond == 0 {
+		return nil
+	}
+	return rate.NewLimiter(rate.Limit(bytesPerSecond), int(min(max(1, bytesPerSecond/8), 1<<20)))
+}
+
+// CopyBlob downloads b unless the mesh has it, gives its owners their copies, and links it. The
+// download outlasts ctx by abandonDelay.
+func (c *ListCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error {
+	m, u := c.session.m, c.session.u
+	release, err := acquireSlot(ctx, c.session.limits.blobs)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if m.isLinked(repo, b, true) { // for another image, during the wait
+		return nil
+	}
+	if err := c.checkAllowed(); err != nil {
+		return err
+	}
+	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c}
+	err = m.linkBlob(ctx, repo, b, true, func() error {
+		if err := m.authorizeBlob(ctx, u, req, true); err != nil {
+			return err
+		}
+		j := m.startLocalFetch(ctx, req)
+		defer j.listWaiters.add()()
+		if err := j.wait(ctx); err != nil {
+			return err
+		}
+		return m.blobs.Adopt(ctx, b.Digest)
+	})
+	if errors.Is(err, oci.ErrBlobUnknown) {
+		return oci.ErrBlobUnknown.Because("%s does not have the blob %s", u.Host, b.Digest)
+	}
+	return err
+}
+
+// listWaiters counts the calls of CopyBlob that wait for a download.
+type listWaiters struct {
+	count    atomic.Int32
+	lastLeft atomic.Pointer[time.Time]
+}
+
+func (w *listWaiters) add() (remove func()) {
+	w.count.Add(1)
+	return func() {
+		now := time.Now()
+		w.lastLeft.Store(&now)
+		w.count.Add(-1)
+	}
+}
+
+func (w *listWaiters) haveLeft() bool {
+	left := w.lastLeft.Load()
+	return w.count.Load() == 0 && left != nil && time.Since(*left) > abandonDelay
+}
+
+// isOnlyForList reports whether j runs for a site list, and no client has joined it.
+func (j *fetchJob) isOnlyForList() bool { return j.list != nil && !j.hasClient.Load() }
+
+// checkListAllows returns an error if a download for a site list must end.
+func (j *fetchJob) checkListAllows() error {
+	if j.listWaiters.haveLeft() {
+		return oci.ErrUnavailable.Because("the site list no longer needs the blob")
+	}
+	return j.list.checkAllowed()
+}
+
+// clientForJob returns the client with which j downloads, or an error if it may not now.
+func (m *Mirror) clientForJob(j *fetchJob) (*upstreamClient, error) {
+	if !j.isOnlyForList() {
+		return m.availableClient(j.Repo)
+	}
+	if err := j.checkListAllows(); err != nil {
+		return nil, finalError{err}
+	}
+	return j.list.session.client, nil
+}
+
+// PrefersDeltas reports whether the download of d should ask for a delta however fast the link is.
+func (m *Mirror) PrefersDeltas(d digest.Digest) bool {
+	j := m.localFetches.leastTried(d, nil)
+	return j != nil && j.isOnlyForList() && j.list.limits.PrefersDeltas
+}
+
+// listBody is the body of a download for a site list. It fails instead of blocking when the list's
+// limits are reached, because the mesh would take a blocked read for a stalled link, and reconnect.
+type listBody struct {
+	io.ReadCloser
+	job *fetchJob
+}
+
+// Read implements io.Reader.
+func (b *listBody) Read(p []byte) (int, error) {
+	if !b.job.isOnlyForList() {
+		return b.ReadCloser.Read(p)
+	}
+	if err := b.job.checkListAllows(); err != nil {
+		return 0, err
+	}
+	c := b.job.list
+	if c.limiter == nil {
+		return b.ReadCloser.Read(p)
+	}
+	n, err := b.ReadCloser.Read(p[:min(len(p), c.limiter.Burst())])
+	_ = c.limiter.WaitN(c.lifetime, n) // fails only after Close, which the next Read reports
+	return n, err
+}
