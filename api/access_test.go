@@ -157,6 +157,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		{"whether pins hold", "GET", "/flotilla/v1/pins/status", ok, denied, denied, denied, login},
 		{"the registries to mirror", "GET", "/flotilla/v1/registries", ok, ok, ok, ok, ok},
 		{"broken images, which this node cannot list", "GET", "/flotilla/v1/broken", 400, denied, denied, denied, login},
+		{"the status of a site, which this node is not", "GET", "/flotilla/v1/edge/status", 400, denied, denied, denied, login},
 		{"a rollback", "POST", "/flotilla/v1/broken/rollback", 400, denied, denied, denied, login},
 		{"an upstream to set offline", "PUT", "/flotilla/v1/upstreams/offline?host=a.example", 400, denied, denied, denied, login},
 		{"an upstream to set online", "DELETE", "/flotilla/v1/upstreams/offline?host=a.example", 400, denied, denied, denied, login},

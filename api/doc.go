@@ -40,6 +40,7 @@
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
+//	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams

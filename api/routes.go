@@ -100,6 +100,7 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/upstreams/offline", methodHandlers{"PUT": s.requireAdmin(s.setUpstreamOffline), "DELETE": s.requireAdmin(s.setUpstreamOffline)}},
 		{"admin", "/flotilla/v1/upstreams/takeover", methodHandlers{"PUT": s.requireAdmin(s.takeOverUpstream), "DELETE": s.requireAdmin(s.undoTakeOver)}},
 		{"admin", "/flotilla/v1/syncs", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listSyncs), "POST": s.requireAdmin(s.addSync), "DELETE": s.requireAdmin(s.removeSync)}},
+		{"status", "/flotilla/v1/edge/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getEdgeStatus)}},
 		{"admin", "/flotilla/v1/syncs/run", methodHandlers{"POST": s.requireAdmin(s.runSync)}},
 		{"status", "/flotilla/v1/syncs/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getSyncStatus)}},
 		{"admin", "/flotilla/v1/tokens", methodHandlers{"DELETE": s.requireAdmin(s.revokeTokens)}},

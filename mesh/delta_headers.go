@@ -3,7 +3,6 @@ package mesh
 import (
 	"fmt"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 

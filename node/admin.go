@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -155,6 +156,7 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
 	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
+	mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
 	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

@@ -108,6 +108,14 @@ type Config struct {
 	// operator's choice, and each ID acts at most once. In a mesh of several zones it is ID@ZONE, which
 	// names the one zone that may recover.
 	Recover string
+	// EdgeOf is the URL of a centre. It makes the mesh a site, and this node one that may poll.
+	EdgeOf string
+	// EdgeTokenFile holds the token with which the site enrols. It may be absent afterwards.
+	EdgeTokenFile string
+	// EdgeName is the name under which a reusable token enrols the site; the default is the host name.
+	EdgeName string
+	// EdgeCA is a PEM file of further authorities for the centre's certificate. It is optional.
+	EdgeCA string
 
 	sizes         parsedSizes         // the sizes and rates, parsed
 	network       hostNetwork         // the zero value selects the real network
@@ -252,7 +260,7 @@ func (c Config) withDefaults() (Config, error) {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	c.Advertise = c.normalizeAdvertise()
-	err := errors.Join(c.validate(), c.parseSizes(), c.parseTrustedProxies())
+	err := errors.Join(c.validate(), c.parseSizes(), c.parseTrustedProxies(), c.validateEdge())
 	return c, err
 }
 
@@ -281,6 +289,7 @@ func (c *Config) normalizeStrings() {
 	for _, text := range []*string{
 		&c.Name, &c.Data, &c.Listen, &c.MetricsListen, &c.TLSCert, &c.TLSKey, &c.TLSClientCA, &c.PublicURL, &c.Htpasswd, &c.AuditLog, &c.Apply,
 		&c.PeerListen, &c.GossipListen, &c.Advertise, &c.Zone, &c.FailureDomain, &c.SecretFile, &c.TagReads, &c.Deltas, &c.RegistryName, &c.Recover,
+		&c.EdgeOf, &c.EdgeTokenFile, &c.EdgeName, &c.EdgeCA,
 	} {
 		*text = strings.TrimSpace(*text)
 	}

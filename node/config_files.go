@@ -37,6 +37,7 @@ func (c Config) Paths() []PathSetting {
 	return slices.DeleteFunc([]PathSetting{
 		{"data", c.Data, true}, {"audit-log", c.AuditLog, true}, {"secret-file", c.SecretFile, false}, {"htpasswd", c.Htpasswd, false},
 		{"tls-cert", c.TLSCert, false}, {"tls-key", c.TLSKey, false}, {"tls-client-ca", c.TLSClientCA, false}, {"apply", c.Apply, false},
+		{"edge-token-file", c.EdgeTokenFile, false}, {"edge-ca", c.EdgeCA, false},
 	}, func(p PathSetting) bool { return p.Path == "" || p.Path == "-" })
 }
 
@@ -69,6 +70,7 @@ func (c Config) CheckFiles() error {
 	if c.AuditLog != "" && c.AuditLog != "-" {
 		check("audit-log", c.checkWritableFile(c.AuditLog))
 	}
+	errs = append(errs, c.checkEdgeFiles())
 	state, err := inspectDataDir(c.Data, c.Managed)
 	check("data", err)
 	if c.Apply != "" {

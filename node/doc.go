@@ -25,6 +25,7 @@
 //	config.go                 settings, defaults and validation
 //	config_document.go        checks of the file of --apply that need no mesh
 //	config_files.go           checks of the files and addresses that the settings name
+//	config_edge.go            checks and files of the settings that make the mesh a site
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file
 //	datadir.go                lock, node ID, private key and mesh ID
@@ -73,6 +74,7 @@
 //	metrics_latency.go        latency histograms
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_links.go          broken links, and the work as a relay
+//	metrics_edge.go           how a site follows its centre
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      problems in the settings of upstreams
 //	metrics_port.go           optional separate port for /metrics

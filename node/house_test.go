@@ -23,7 +23,7 @@ const module = "github.com/flotilla-registry/flotilla"
 var (
 	mayImport = map[string][]string{
 		"api":          {"api/admin", "api/auth", "api/oci", "api/settings", "api/web", "metadata"},
-		"api/admin":    {"api/oci"},
+		"api/admin":    {"api/oci", "api/sitelist"},
 		"api/auth":     {"api/admin", "api/oci", "api/settings", "api/textfile"},
 		"api/client":   {"api/admin", "api/auth"},
 		"api/oci":      {},

@@ -37,6 +37,9 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 		emit(prometheus.GaugeValue, "apply_failing", "1 while this node cannot read or fully apply the file of --apply.", boolToFloat(status.Failure != ""))
 		emit(prometheus.GaugeValue, "apply_differs", "1 while the mesh's configuration differs from this node's file of --apply, because of a command or a later file on another node.", boolToFloat(status.Difference != ""))
 	}
+	if status, isPoller := w.n.site.LocalStatus(); isPoller {
+		collectSiteMetrics(ch, status)
+	}
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
 	}

@@ -67,6 +67,7 @@ type Node struct {
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
 	siteLists  *edge.Applier
+	site       *edge.Site
 
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
@@ -215,6 +216,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.mirror.Use(n.blobs)
 	n.siteLists = n.openSiteLists()
+	if n.site, err = n.openSite(); err != nil {
+		return err
+	}
 	n.prefetch.Connect(n.prefetchConfig())
 	n.census.Connect(n.censusConfig())
 	n.archiver = n.openArchiver()
@@ -259,6 +263,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.watchAddress(lifetime) })
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })
+	n.running.Go(func() { n.site.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
 	n.startBackgroundTasks(lifetime)
 	return nil

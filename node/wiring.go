@@ -309,6 +309,7 @@ func (n *Node) servePublic() (err error) {
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImages(),
 			Switch:    n.mirror,
+			Site:      n.site,
 			Sections:  n.featureSections(),
 		},
 		Auth:       n.auth,

@@ -1,10 +1,18 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"os"
+	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // openSiteLists returns the applier of site lists, which every mesh has for bundles.
@@ -22,4 +30,61 @@ func (n *Node) openSiteLists() *edge.Applier {
 		Now: time.Now,
 		Log: n.log,
 	})
+}
+
+// openSite returns the mesh's role as a site. Without --edge-of, it only relays the status of other nodes.
+func (n *Node) openSite() (*edge.Site, error) {
+	ca, err := n.cfg.readEdgeCA()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	hostName, _ := os.Hostname() // without one, the centre asks for --edge-name
+	cfg := edge.SiteConfig{
+		URL:       strings.TrimRight(n.cfg.EdgeOf, "/"),
+		Name:      cmp.Or(n.cfg.EdgeName, strings.ToLower(hostName)),
+		CA:        ca,
+		ReadToken: n.cfg.readEdgeToken,
+		NodeID:    n.id(),
+		NodeName:  n.cfg.Name,
+		Version:   strings.Join(strings.Fields(n.cfg.Version), "_"),
+		MeshID:    func() string { return n.catalog.Cluster().ID },
+		Alive:     n.members.Alive,
+		Peers:     n.memberClient,
+		CheckWritable: func(ctx context.Context) error {
+			if err := n.Ready(); err != nil {
+				return err
+			}
+			return n.catalog.Writable(ctx)
+		},
+		Settings: api.Settings(n.catalog),
+		Seal:     n.trust.Seal,
+		Unseal:   n.trust.Unseal,
+		Applier:  n.siteLists,
+		Mirror:   n.mirror,
+		NewCopier: func(limits mirror.ListLimits) (edge.CentreCopier, error) {
+			copier, err := n.mirror.NewListCopier(limits)
+			if err != nil {
+				return nil, err
+			}
+			return copier, nil
+		},
+		Disk: func() edge.Disk { return describeSiteDisk(n.disk) },
+		Log:  n.log,
+	}
+	if n.cfg.Quick {
+		cfg.Second = 100 * time.Millisecond
+	}
+	return edge.NewSite(cfg), nil
+}
+
+// describeSiteDisk returns the space of a store. What cannot be measured is zero.
+func describeSiteDisk(store *disk.Store) edge.Disk {
+	free, total, _ := store.Free()
+	room, _ := store.Room()
+	pressure := store.Pressure()
+	d := edge.Disk{Disk: sitelist.Disk{Total: int64(total), Free: int64(free)}, Room: room, Lacking: max(pressure.BelowFloor, -room)}
+	if pressure.Refused > 0 {
+		d.Lacking = max(d.Lacking, pressure.Refused-room)
+	}
+	return d
 }

@@ -12,6 +12,7 @@
 //	images.go     repositories, tags and their history
 //	where.go      which nodes hold an image
 //	broken.go     images that cannot be pulled
+//	edge_status.go  how a site follows its centre
 //	pins.go       images that a zone always holds
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

@@ -36,6 +36,7 @@
 //	images.go             images, tags, history and tag
 //	rm.go                 rm: what is deleted with an image, and in which order
 //	broken.go             broken: images that cannot be pulled, and moving their tags back
+//	edge_status.go        edge status
 //	where.go              where
 //	where_wait.go         where --zone, --wait and --fetch
 //	pins.go               pin

@@ -133,6 +133,10 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	f.Lookup("voter").NoOptDefVal = "true"
 	f.Var(negatedBool{&cfg.NoOutside}, "outside", "whether the node may connect to upstreams, the external registries that the mesh mirrors")
 	f.Lookup("outside").NoOptDefVal = "true"
+	f.StringVar(&cfg.EdgeOf, "edge-of", "", "URL of a centre, such as https://registry.example; the mesh becomes a site that holds the images which the centre pins for it")
+	f.StringVar(&cfg.EdgeTokenFile, "edge-token-file", "", "file with the token from flotilla edge add; needed until the site is enrolled")
+	f.StringVar(&cfg.EdgeName, "edge-name", "", "name under which a reusable token enrols the site (default: the host name)")
+	f.StringVar(&cfg.EdgeCA, "edge-ca", "", "PEM file of a private CA for the centre's certificate")
 	f.IntVar(&cfg.Replicas, "replicas", cfg.Replicas, "copies of each blob in a new mesh; change it later with flotilla settings set copies")
 	f.StringVar(&cfg.SecretFile, "secret-file", "", "file with the mesh's secret: at least 32 random bytes in base64; a second line may hold another accepted secret (default <data>/mesh.secret, written when the mesh is created)")
 	f.StringVar(&cfg.CacheSize, "cache-size", cfg.CacheSize, "maximum size of cached blobs, in bytes (500GiB) or as a share of the disk or of --capacity")

@@ -88,6 +88,19 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		}
 	case *wire.Command_Manifest:
 		return m.manifest(op.Manifest, c.Actor), 0
+	case *wire.Command_Tags:
+		for _, t := range op.Tags.Targets {
+			if m.manifests[[2]string{t.Repo, t.Digest}] == nil {
+				return oci.ErrManifestUnknown, 0
+			}
+			if d, ok := m.tags[[2]string{t.Repo, t.Tag}]; ok && t.Immutable && d != t.Digest {
+				return oci.ErrDenied, 0
+			}
+		}
+		for _, t := range op.Tags.Targets {
+			m.set(t.Repo, t.Tag, t.Digest, c.Actor)
+			delete(m.untagged, [2]string{t.Repo, t.Digest})
+		}
 	case *wire.Command_Untag:
 		at := [2]string{op.Untag.Repo, op.Untag.Tag}
 		d, ok := m.tags[at]
@@ -431,6 +444,14 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = m
 	case 7:
 		op = untagged(repo, pick("tag", modelTags...))
+		if rapid.Bool().Draw(t, "sets tags") {
+			tags := &wire.Tags{}
+			for _, tag := range modelTags[:2] {
+				target := retagged(repo, pick("manifest", modelManifests...), tag).Targets[0]
+				target.Immutable, tags.Targets = rapid.IntRange(0, 3).Draw(t, "immutable") == 0, append(tags.Targets, target)
+			}
+			op = tags
+		}
 	case 8:
 		op = dropped(repo, pick("manifest", modelManifests...))
 	case 9:

@@ -164,6 +164,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Unlink{Unlink: op}
 	case *wire.Manifest:
 		c.Op = &wire.Command_Manifest{Manifest: op}
+	case *wire.Tags:
+		c.Op = &wire.Command_Tags{Tags: op}
 	case *wire.Untag:
 		c.Op = &wire.Command_Untag{Untag: op}
 	case *wire.Unmanifest:
@@ -186,6 +188,15 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Amend{Amend: op}
 	}
 	return c
+}
+
+// retagged points the tags of repo at one manifest.
+func retagged(repo, manifest string, tags ...string) *wire.Tags {
+	op := &wire.Tags{}
+	for _, tag := range tags {
+		op.Targets = append(op.Targets, &wire.TagTarget{Repo: repo, Tag: tag, Digest: sha(manifest)})
+	}
+	return op
 }
 
 func pushed(repo, blob string) *wire.Link {

@@ -48,6 +48,7 @@ type Command struct {
 	//	*Command_Recover
 	//	*Command_Settings
 	//	*Command_Amend
+	//	*Command_Tags
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -235,6 +236,15 @@ func (x *Command) GetAmend() *Amend {
 	return nil
 }
 
+func (x *Command) GetTags() *Tags {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Tags); ok {
+			return x.Tags
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -291,6 +301,10 @@ type Command_Amend struct {
 	Amend *Amend `protobuf:"bytes,17,opt,name=amend,proto3,oneof"`
 }
 
+type Command_Tags struct {
+	Tags *Tags `protobuf:"bytes,70,opt,name=tags,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -316,6 +330,8 @@ func (*Command_Recover) isCommand_Op() {}
 func (*Command_Settings) isCommand_Op() {}
 
 func (*Command_Amend) isCommand_Op() {}
+
+func (*Command_Tags) isCommand_Op() {}
 
 // Link makes a blob part of a repository: pushed, or mounted from another.
 type Link struct {
@@ -627,6 +643,119 @@ func (x *Manifest) GetKeep() []string {
 	return nil
 }
 
+// Tags points tags at manifests that are stored: all of the tags, or none (level 7).
+type Tags struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Targets       []*TagTarget           `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"` // each of another tag
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tags) Reset() {
+	*x = Tags{}
+	mi := &file_command_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tags) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tags) ProtoMessage() {}
+
+func (x *Tags) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tags.ProtoReflect.Descriptor instead.
+func (*Tags) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Tags) GetTargets() []*TagTarget {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+type TagTarget struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
+	Tag           string                 `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
+	Digest        string                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	Immutable     bool                   `protobuf:"varint,4,opt,name=immutable,proto3" json:"immutable,omitempty"` // the tag must name no other manifest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TagTarget) Reset() {
+	*x = TagTarget{}
+	mi := &file_command_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TagTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TagTarget) ProtoMessage() {}
+
+func (x *TagTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TagTarget.ProtoReflect.Descriptor instead.
+func (*TagTarget) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *TagTarget) GetRepo() string {
+	if x != nil {
+		return x.Repo
+	}
+	return ""
+}
+
+func (x *TagTarget) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *TagTarget) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *TagTarget) GetImmutable() bool {
+	if x != nil {
+		return x.Immutable
+	}
+	return false
+}
+
 type Untag struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
@@ -637,7 +766,7 @@ type Untag struct {
 
 func (x *Untag) Reset() {
 	*x = Untag{}
-	mi := &file_command_proto_msgTypes[4]
+	mi := &file_command_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -649,7 +778,7 @@ func (x *Untag) String() string {
 func (*Untag) ProtoMessage() {}
 
 func (x *Untag) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[4]
+	mi := &file_command_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -662,7 +791,7 @@ func (x *Untag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Untag.ProtoReflect.Descriptor instead.
 func (*Untag) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{4}
+	return file_command_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Untag) GetRepo() string {
@@ -690,7 +819,7 @@ type Unmanifest struct {
 
 func (x *Unmanifest) Reset() {
 	*x = Unmanifest{}
-	mi := &file_command_proto_msgTypes[5]
+	mi := &file_command_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -702,7 +831,7 @@ func (x *Unmanifest) String() string {
 func (*Unmanifest) ProtoMessage() {}
 
 func (x *Unmanifest) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[5]
+	mi := &file_command_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -715,7 +844,7 @@ func (x *Unmanifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unmanifest.ProtoReflect.Descriptor instead.
 func (*Unmanifest) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{5}
+	return file_command_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Unmanifest) GetRepo() string {
@@ -757,7 +886,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_command_proto_msgTypes[6]
+	mi := &file_command_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -769,7 +898,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[6]
+	mi := &file_command_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -782,7 +911,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{6}
+	return file_command_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Member) GetId() string {
@@ -860,7 +989,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_command_proto_msgTypes[7]
+	mi := &file_command_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +1001,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[7]
+	mi := &file_command_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +1014,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{7}
+	return file_command_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Cluster) GetId() string {
@@ -932,7 +1061,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_command_proto_msgTypes[8]
+	mi := &file_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1073,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[8]
+	mi := &file_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1086,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{8}
+	return file_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Expire) GetLinksBefore() int64 {
@@ -1006,7 +1135,7 @@ type Name struct {
 
 func (x *Name) Reset() {
 	*x = Name{}
-	mi := &file_command_proto_msgTypes[9]
+	mi := &file_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1147,7 @@ func (x *Name) String() string {
 func (*Name) ProtoMessage() {}
 
 func (x *Name) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[9]
+	mi := &file_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1160,7 @@ func (x *Name) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Name.ProtoReflect.Descriptor instead.
 func (*Name) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{9}
+	return file_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Name) GetRepo() string {
@@ -1062,7 +1191,7 @@ type Lost struct {
 
 func (x *Lost) Reset() {
 	*x = Lost{}
-	mi := &file_command_proto_msgTypes[10]
+	mi := &file_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1203,7 @@ func (x *Lost) String() string {
 func (*Lost) ProtoMessage() {}
 
 func (x *Lost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[10]
+	mi := &file_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1216,7 @@ func (x *Lost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lost.ProtoReflect.Descriptor instead.
 func (*Lost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{10}
+	return file_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Lost) GetDigest() string {
@@ -1127,7 +1256,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1139,7 +1268,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1152,7 +1281,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{11}
+	return file_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Standing) GetId() string {
@@ -1203,7 +1332,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1344,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1357,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{12}
+	return file_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Policy) GetUntaggedAfter() int64 {
@@ -1271,7 +1400,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1412,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1425,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{13}
+	return file_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Recover) GetEpoch() uint64 {
@@ -1324,7 +1453,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1465,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1478,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{14}
+	return file_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Settings) GetChanges() []*Setting {
@@ -1378,7 +1507,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1519,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1532,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{15}
+	return file_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Setting) GetKey() string {
@@ -1440,7 +1569,7 @@ type Amend struct {
 
 func (x *Amend) Reset() {
 	*x = Amend{}
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1581,7 @@ func (x *Amend) String() string {
 func (*Amend) ProtoMessage() {}
 
 func (x *Amend) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1594,7 @@ func (x *Amend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amend.ProtoReflect.Descriptor instead.
 func (*Amend) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{16}
+	return file_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Amend) GetManifests() []*Amendment {
@@ -1493,7 +1622,7 @@ type Amendment struct {
 
 func (x *Amendment) Reset() {
 	*x = Amendment{}
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1634,7 @@ func (x *Amendment) String() string {
 func (*Amendment) ProtoMessage() {}
 
 func (x *Amendment) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1647,7 @@ func (x *Amendment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amendment.ProtoReflect.Descriptor instead.
 func (*Amendment) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{17}
+	return file_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Amendment) GetRepo() string {
@@ -1546,7 +1675,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\xb0\x06\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\xdf\x06\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1568,7 +1697,8 @@ const file_command_proto_rawDesc = "" +
 	"\x06policy\x18\x0e \x01(\v2\x19.flotilla.metadata.PolicyH\x00R\x06policy\x126\n" +
 	"\arecover\x18\x0f \x01(\v2\x1a.flotilla.metadata.RecoverH\x00R\arecover\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.flotilla.metadata.SettingsH\x00R\bsettings\x120\n" +
-	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amendB\x04\n" +
+	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amend\x12-\n" +
+	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tagsB\x04\n" +
 	"\x02op\"\xad\x01\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
@@ -1604,7 +1734,14 @@ const file_command_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
-	"\x05_body\"-\n" +
+	"\x05_body\">\n" +
+	"\x04Tags\x126\n" +
+	"\atargets\x18\x01 \x03(\v2\x1c.flotilla.metadata.TagTargetR\atargets\"g\n" +
+	"\tTagTarget\x12\x12\n" +
+	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
+	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x1c\n" +
+	"\timmutable\x18\x04 \x01(\bR\timmutable\"-\n" +
 	"\x05Untag\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\"Z\n" +
@@ -1694,54 +1831,58 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),    // 0: flotilla.metadata.Command
 	(*Link)(nil),       // 1: flotilla.metadata.Link
 	(*Unlink)(nil),     // 2: flotilla.metadata.Unlink
 	(*Manifest)(nil),   // 3: flotilla.metadata.Manifest
-	(*Untag)(nil),      // 4: flotilla.metadata.Untag
-	(*Unmanifest)(nil), // 5: flotilla.metadata.Unmanifest
-	(*Member)(nil),     // 6: flotilla.metadata.Member
-	(*Cluster)(nil),    // 7: flotilla.metadata.Cluster
-	(*Expire)(nil),     // 8: flotilla.metadata.Expire
-	(*Name)(nil),       // 9: flotilla.metadata.Name
-	(*Lost)(nil),       // 10: flotilla.metadata.Lost
-	(*Standing)(nil),   // 11: flotilla.metadata.Standing
-	(*Policy)(nil),     // 12: flotilla.metadata.Policy
-	(*Recover)(nil),    // 13: flotilla.metadata.Recover
-	(*Settings)(nil),   // 14: flotilla.metadata.Settings
-	(*Setting)(nil),    // 15: flotilla.metadata.Setting
-	(*Amend)(nil),      // 16: flotilla.metadata.Amend
-	(*Amendment)(nil),  // 17: flotilla.metadata.Amendment
-	nil,                // 18: flotilla.metadata.Manifest.AnnotationsEntry
+	(*Tags)(nil),       // 4: flotilla.metadata.Tags
+	(*TagTarget)(nil),  // 5: flotilla.metadata.TagTarget
+	(*Untag)(nil),      // 6: flotilla.metadata.Untag
+	(*Unmanifest)(nil), // 7: flotilla.metadata.Unmanifest
+	(*Member)(nil),     // 8: flotilla.metadata.Member
+	(*Cluster)(nil),    // 9: flotilla.metadata.Cluster
+	(*Expire)(nil),     // 10: flotilla.metadata.Expire
+	(*Name)(nil),       // 11: flotilla.metadata.Name
+	(*Lost)(nil),       // 12: flotilla.metadata.Lost
+	(*Standing)(nil),   // 13: flotilla.metadata.Standing
+	(*Policy)(nil),     // 14: flotilla.metadata.Policy
+	(*Recover)(nil),    // 15: flotilla.metadata.Recover
+	(*Settings)(nil),   // 16: flotilla.metadata.Settings
+	(*Setting)(nil),    // 17: flotilla.metadata.Setting
+	(*Amend)(nil),      // 18: flotilla.metadata.Amend
+	(*Amendment)(nil),  // 19: flotilla.metadata.Amendment
+	nil,                // 20: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	1,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
 	2,  // 1: flotilla.metadata.Command.unlink:type_name -> flotilla.metadata.Unlink
 	3,  // 2: flotilla.metadata.Command.manifest:type_name -> flotilla.metadata.Manifest
-	4,  // 3: flotilla.metadata.Command.untag:type_name -> flotilla.metadata.Untag
-	5,  // 4: flotilla.metadata.Command.unmanifest:type_name -> flotilla.metadata.Unmanifest
-	8,  // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
-	6,  // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
-	10, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
-	11, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
-	12, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
-	13, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
-	14, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
-	16, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
-	18, // 13: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	7,  // 14: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	9,  // 15: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	9,  // 16: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	15, // 17: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	12, // 18: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	17, // 19: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	6,  // 3: flotilla.metadata.Command.untag:type_name -> flotilla.metadata.Untag
+	7,  // 4: flotilla.metadata.Command.unmanifest:type_name -> flotilla.metadata.Unmanifest
+	10, // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
+	8,  // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
+	12, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
+	13, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
+	14, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
+	15, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
+	16, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
+	18, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
+	4,  // 13: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
+	20, // 14: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	5,  // 15: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	9,  // 16: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	11, // 17: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	11, // 18: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	17, // 19: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	14, // 20: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	19, // 21: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -1763,19 +1904,20 @@ func file_command_proto_init() {
 		(*Command_Recover)(nil),
 		(*Command_Settings)(nil),
 		(*Command_Amend)(nil),
+		(*Command_Tags)(nil),
 	}
 	file_command_proto_msgTypes[3].OneofWrappers = []any{}
-	file_command_proto_msgTypes[5].OneofWrappers = []any{}
-	file_command_proto_msgTypes[11].OneofWrappers = []any{}
-	file_command_proto_msgTypes[12].OneofWrappers = []any{}
-	file_command_proto_msgTypes[15].OneofWrappers = []any{}
+	file_command_proto_msgTypes[7].OneofWrappers = []any{}
+	file_command_proto_msgTypes[13].OneofWrappers = []any{}
+	file_command_proto_msgTypes[14].OneofWrappers = []any{}
+	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

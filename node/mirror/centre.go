@@ -1,6 +1,12 @@
 package mirror
 
 import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
@@ -40,4 +46,39 @@ func (m *Mirror) ReceivedFromCentre() (bytes int64) {
 		bytes += n
 	}
 	return bytes
+}
+
+// HasCentre reports whether the wildcard upstream is a centre.
+func (m *Mirror) HasCentre() bool {
+	u := m.upstreams.Current().ByFolder(upstreams.Wildcard)
+	return u != nil && isCentre(u)
+}
+
+// Centre is the address of a site's centre, and the site's credentials there.
+type Centre struct{ URL, CA, Site, Secret string }
+
+// FollowCentre makes c the wildcard upstream, and keeps that upstream's other settings. If it is
+// already, FollowCentre reads only local state.
+func (m *Mirror) FollowCentre(ctx context.Context, c Centre) error {
+	set, err := m.upstreams.Load()
+	if err != nil {
+		return err
+	}
+	spec, old := admin.Upstream{Host: upstreams.Wildcard}, set.ByFolder(upstreams.Wildcard)
+	if old != nil && !old.Removed {
+		if !isCentre(old) && strings.TrimRight(old.URL, "/") != c.URL {
+			return oci.ErrConflict.Because("the upstream * is %s, but a site needs it for its centre: run flotilla upstream remove '*'", old.Host)
+		}
+		spec = old.Spec()
+		spec.Offline = spec.Offline && !old.Pending
+	}
+	spec.URL, spec.CA, spec.Helper = c.URL, cmp.Or(c.CA, spec.CA), ""
+	spec.Username, spec.Password = sitelist.Credentials(c.Site, c.Secret)
+	if old != nil && isCentre(old) && !old.Pending && old.URL == spec.URL && strings.TrimSpace(old.CA) == strings.TrimSpace(spec.CA) {
+		if password, err := m.upstreams.Password(old); err == nil && password == spec.Password {
+			return nil
+		}
+	}
+	_, err = m.Add(ctx, "", spec)
+	return err
 }

@@ -1,7 +1,8 @@
 // Package edge is the site's side of a centre and its sites. It makes the mesh's tags follow a site
 // list, which package sitelist defines.
 //
-// Begin with applier.go. The Applier works on every mesh, for polls and bundles alike.
+// Begin with applier.go. The Applier works on every mesh, for polls and bundles alike. A Site, in
+// site.go, adds the link to a centre.
 //
 //	applier.go       Applier, its options and its result
 //	accept.go        the order of lists, and the holds after a restore and before a mass removal
@@ -12,4 +13,15 @@
 //	prune_tags.go    removes the tags that the list has dropped
 //	prune_images.go  deletes old images, after a week or for room
 //	reasons.go       why a tag is incomplete
+//
+//	site.go           Site, its configuration, and the state of its poller
+//	election.go       which node polls
+//	enrol.go          the site's secret and name
+//	centre_client.go  requests to the centre, and why they fail
+//	poll.go           long polls, their wait and their retries
+//	copy_loop.go      when a pass starts, stops and is repeated
+//	schedule.go       windows and budgets, by the centre's clock
+//	usage.go          counts the bytes of each day
+//	report.go         what the site tells its centre, and when
+//	status.go         flotilla edge status, and warnings
 package edge

@@ -30,6 +30,8 @@ type source struct {
 	// pausedBy, unless nil, is why nothing may be copied. Tags still switch to complete images.
 	pausedBy error
 	now      func() time.Time
+	// isClockUnknown keeps images from expiring by a clock that may be years off.
+	isClockUnknown bool
 }
 
 // pass is one attempt to make the mesh's tags equal to the newest list of a scope. It keeps no state
@@ -108,7 +110,7 @@ func (p *pass) run(ctx context.Context) error {
 		return errors.Join(context.Cause(ctx), p.record(recordCtx, nil, false))
 	}
 	forgotten, removeErr := p.removeUnlistedTags(ctx)
-	if err := errors.Join(removeErr, p.record(ctx, forgotten, removeErr == nil)); err != nil {
+	if err := errors.Join(removeErr, p.record(ctx, forgotten, removeErr == nil)); err != nil || p.isClockUnknown {
 		return err
 	}
 	return p.applier.deleteExpired(ctx, p.now())

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func edgeStatusCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "status",
+		Short: "At a site: show how it follows its centre",
+		Long: `Show how a site follows its centre: the state of its list, the images that it lacks and
+why, and its limits. Run it at the site; it works while the centre cannot be reached.
+
+The exit code is 0 if the site is complete, copying, or waiting for its window or
+budget, and 1 in any other state.`,
+		Args: noArguments,
+		RunE: func(c *cobra.Command, _ []string) error {
+			status, err := r.client().EdgeStatus(c.Context())
+			if err == nil {
+				err = printResult(c, asJSON, status, printEdgeStatus)
+			}
+			if err != nil || status.State == admin.EdgeComplete || status.State == admin.EdgeCopying || status.State == admin.EdgeWaiting {
+				return err
+			}
+			return fmt.Errorf("the site is %s", status.State)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	row := func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(w, "%s\t%s\n", name, value)
+		}
+	}
+	row("site", s.Name)
+	row("centre", s.Centre)
+	row("state", strings.TrimSuffix(s.State+": "+s.Problem, ": "))
+	if s.Poller != "" {
+		row("contact", describeEdgeContact(s))
+		row("tags", fmt.Sprintf("%d of %d complete", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
+		row("today", describeEdgeUsage(s))
+		row("disk", fmt.Sprintf("%s free of %s", formatSize(s.Report.Disk.Free), formatSize(s.Report.Disk.Total)))
+	}
+	row("old images", fmt.Sprintf("%d previous, %d older", s.PreviousImages, s.DroppedImages))
+	if s.Settings.Window != "" {
+		row("window", s.Settings.Window+" "+cmp.Or(s.Settings.TimeZone, "UTC"))
+	}
+	if s.ClockAhead > 0 {
+		row("clock", s.ClockAhead.String()+" ahead of the centre's")
+	} else if s.ClockAhead < 0 {
+		row("clock", s.ClockAhead.Abs().String()+" behind the centre's")
+	}
+	if len(s.Report.Incomplete) > 0 {
+		fmt.Fprintln(w, "\nINCOMPLETE\tDIGEST\tMISSING\tREASON")
+	}
+	for _, image := range s.Report.Incomplete {
+		missing := "-"
+		if image.MissingBytes > 0 {
+			missing = formatSize(image.MissingBytes)
+		}
+		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, shortDigest(image.Digest), missing, cmp.Or(string(image.Reason), "-"))
+	}
+	if more := s.Report.IncompleteCount - len(s.Report.Incomplete); more > 0 {
+		fmt.Fprintf(w, "and %d more\n", more)
+	}
+	return w.Flush()
+}
+
+func describeEdgeContact(s admin.EdgeStatus) string {
+	if s.LastContact.IsZero() {
+		return "none since " + s.Poller + " began to poll"
+	}
+	how := "with a wait of " + s.Wait.String()
+	if s.Settings.Every > 0 {
+		how = "every " + s.Settings.Every.String()
+	}
+	return fmt.Sprintf("%s UTC; %s polls %s", s.LastContact.UTC().Format(time.DateTime), s.Poller, how)
+}
+
+func describeEdgeUsage(s admin.EdgeStatus) string {
+	text := formatSize(s.Report.BytesToday)
+	if s.Settings.Budget > 0 {
+		text += " of a budget of " + formatSize(s.Settings.Budget)
+	}
+	if s.Settings.Rate > 0 {
+		text += ", at most " + formatSize(s.Settings.Rate) + " a second"
+	}
+	return text
+}

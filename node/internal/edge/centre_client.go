@@ -1,0 +1,232 @@
+package edge
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	connectTimeout = 20 * time.Second
+	// responseTimeout is how long the centre has for its headers, beyond the wait of a poll.
+	responseTimeout = 20 * time.Second
+	// bodyTimeout lets the largest list cross a link of 16 kbit/s.
+	bodyTimeout      = 10 * time.Minute
+	maxResponseBytes = 256 << 10 // of any response but a list
+)
+
+// centreClient speaks the protocol of package sitelist. It has its own transport, without the TCP
+// keep-alives and HTTP/2 pings that would triple the cost of an idle site. The timeout of each poll
+// finds a dead connection instead.
+type centreClient struct {
+	url       string
+	transport *http.Transport
+	clock     *centreClock
+	bytes     atomic.Int64 // sent and received on all connections
+}
+
+func newCentreClient(baseURL string, ca []byte, clock *centreClock) *centreClient {
+	c := &centreClient{url: strings.TrimRight(baseURL, "/"), clock: clock}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}
+	if len(ca) > 0 {
+		if config.RootCAs, _ = x509.SystemCertPool(); config.RootCAs == nil {
+			config.RootCAs = x509.NewCertPool()
+		}
+		config.RootCAs.AppendCertsFromPEM(ca)
+	}
+	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
+	c.transport = &http.Transport{
+		Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout,
+		IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10,
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := dialer.DialContext(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return countingConn{conn, &c.bytes}, nil
+		},
+	}
+	return c
+}
+
+func (c *centreClient) closeConnections() { c.transport.CloseIdleConnections() }
+
+// countingConn adds the bytes of both directions to a counter.
+type countingConn struct {
+	net.Conn
+	bytes *atomic.Int64
+}
+
+func (c countingConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.bytes.Add(int64(n))
+	return n, err
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.bytes.Add(int64(n))
+	return n, err
+}
+
+// credentials identify an enrolled site. The zero value sends none.
+type credentials struct{ name, secret string }
+
+// statusError is a response with an unexpected status.
+type statusError struct {
+	status     int
+	message    string // the centre's own; "" if something else has answered, such as a proxy
+	retryAfter time.Duration
+}
+
+func (e *statusError) Error() string {
+	if e.message == "" {
+		return fmt.Sprintf("the centre, or a proxy before it, answers with status %d", e.status)
+	}
+	return "the centre answers: " + e.message
+}
+
+// isRefusal reports whether the centre itself has rejected the credentials or the token.
+func isRefusal(err error) bool {
+	e, ok := errors.AsType[*statusError](err)
+	return ok && e.message != "" && (e.status == http.StatusUnauthorized || e.status == http.StatusForbidden)
+}
+
+// errCut marks a request that was sent, and ended without an answer from the centre.
+var errCut = errors.New("the request was cut off")
+
+// call sends one request, and passes a response of status 200 to read. It returns nil for 204. Redirects
+// are errors, because the credentials must not follow them.
+func (c *centreClient) call(ctx context.Context, method, path string, as credentials, body any, wait time.Duration, read func(io.Reader) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var wasSent atomic.Bool
+	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { wasSent.Store(true) }}
+	req, err := c.newRequest(httptrace.WithClientTrace(ctx, trace), method, path, as, body)
+	if err != nil {
+		return err
+	}
+	timer := time.AfterFunc(wait+responseTimeout, func() { cancel(errors.New("no response in time")) })
+	defer timer.Stop()
+	resp, err := c.transport.RoundTrip(req)
+	if err != nil {
+		c.closeConnections()
+		if wasSent.Load() {
+			return fmt.Errorf("%w: %w", errCut, err)
+		}
+		return c.explainConnectError(err)
+	}
+	defer resp.Body.Close()
+	timer.Reset(bodyTimeout)
+	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusNoContent {
+		return readStatusError(resp)
+	}
+	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
+		c.clock.set(date)
+	}
+	if resp.StatusCode == http.StatusNoContent || read == nil {
+		return nil
+	}
+	return read(resp.Body)
+}
+
+func (c *centreClient) newRequest(ctx context.Context, method, path string, as credentials, body any) (*http.Request, error) {
+	var content io.Reader
+	if body != nil {
+		text, err := json.Marshal(body)
+		if err != nil {
+			return nil, err
+		}
+		content = bytes.NewReader(text)
+	}
+	req, err := http.NewRequestWithContext(ctx, method, c.url+path, content)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("User-Agent", "flotilla")
+	req.Header.Set("Cache-Control", "no-store")
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	if as.name != "" {
+		req.SetBasicAuth(sitelist.Credentials(as.name, as.secret))
+	}
+	return req, nil
+}
+
+func readStatusError(resp *http.Response) error {
+	failure := &statusError{status: resp.StatusCode}
+	var body struct{ Errors []struct{ Message string } }
+	if json.NewDecoder(io.LimitReader(resp.Body, maxResponseBytes)).Decode(&body) == nil && len(body.Errors) > 0 {
+		failure.message = sitelist.Report{Message: body.Errors[0].Message}.Trim().Message
+	}
+	if seconds, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 16); err == nil {
+		failure.retryAfter = time.Duration(seconds) * time.Second
+	}
+	const proxyTimeout = 524 // Cloudflare's
+	switch failure.status {
+	case http.StatusRequestTimeout, http.StatusBadGateway, http.StatusGatewayTimeout, proxyTimeout:
+		return fmt.Errorf("%w: %w", errCut, failure)
+	}
+	return failure
+}
+
+// explainConnectError names the remedy for a certificate that fails. A clock that is years off fails
+// there, before the centre can tell the time.
+func (c *centreClient) explainConnectError(err error) error {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		day := func(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+		return fmt.Errorf("this machine's clock shows %s, but the centre's certificate is valid from %s to %s: set the clock, or renew the certificate",
+			day(c.clock.local()), day(invalid.Cert.NotBefore), day(invalid.Cert.NotAfter))
+	}
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return errors.New("the centre's certificate is from an unknown authority: name that with --edge-ca")
+	}
+	return fmt.Errorf("the centre cannot be reached: %w", err)
+}
+
+func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest) (response sitelist.EnrolResponse, err error) {
+	err = c.call(ctx, http.MethodPost, sitelist.EnrolPath, credentials{}, request, 0, func(r io.Reader) error {
+		return json.NewDecoder(io.LimitReader(r, maxResponseBytes)).Decode(&response)
+	})
+	if err == nil && sitelist.CheckName(response.Name) != nil {
+		err = errors.New("the answer to the enrolment has no valid name: check that --edge-of names a flotilla mesh")
+	}
+	return response, err
+}
+
+// poll returns the site's list or its difference from have, or nil if that has not changed within wait.
+func (c *centreClient) poll(ctx context.Context, as credentials, have string, wait time.Duration) (list *sitelist.List, err error) {
+	query := url.Values{sitelist.WaitParameter: {wait.String()}}
+	if have != "" {
+		query.Set(sitelist.HaveParameter, have)
+	}
+	err = c.call(ctx, http.MethodGet, sitelist.ListPath+"?"+query.Encode(), as, nil, wait, func(r io.Reader) error {
+		decoded, err := sitelist.Decode(r)
+		if err != nil {
+			return unusableListError{err}
+		}
+		list = &decoded
+		return nil
+	})
+	return list, err
+}
+
+func (c *centreClient) report(ctx context.Context, as credentials, report sitelist.Report) error {
+	return c.call(ctx, http.MethodPut, sitelist.ReportPath, as, report, 0, nil)
+}

@@ -1,0 +1,277 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+const (
+	// recheckInterval is the time between passes that need no retry. They find lost blobs and expired
+	// images, and cost the link nothing. It is also the longest delay for an image that the centre lacks.
+	recheckInterval = time.Hour
+	// upkeepInterval is how often the used bytes are stored, and the disk is relieved for other writes.
+	upkeepInterval = time.Minute
+)
+
+var (
+	errNoContact = errors.New("the centre has not answered since this node started")
+	errRevoked   = errors.New("the centre refuses this site")
+)
+
+// copyState is the progress of the copies.
+type copyState struct {
+	schedule schedule
+	running  *pass // nil between passes
+	// outcome is that of the last finished pass, which applied the list outcomeHash.
+	outcome     ApplyResult
+	outcomeErr  error
+	outcomeHash string
+	// retryBegan is set while running repeats a pass that has failed.
+	retryBegan time.Time
+}
+
+// conditions is everything whose change interrupts a pass.
+type conditions struct {
+	hash     string
+	hold     hold
+	pausedBy error
+	rate     int64
+	isScarce bool // the link has a rate or a budget
+}
+
+// copyLoop is the state of runCopies.
+type copyLoop struct {
+	*follower
+	conditions conditions   // of the running or the last pass
+	copier     CentreCopier // outlasts a pass that a new list interrupts, and so do its downloads
+	cancel     func()       // nil unless a pass is running
+	done       chan error   // receives the result of the running pass
+
+	retries        backoff
+	due            time.Time // of the next pass
+	seenRevision   uint64    // of the ledger after the last pass; an import changes it
+	seenReconnects int
+	neededRoom     int64 // the room at which a group that did not fit is tried again; 0 if all did
+}
+
+// runCopies runs a pass whenever the list or the conditions change, and repeats those that fail.
+func (f *follower) runCopies(ctx context.Context) {
+	ctx = metadata.WithActor(ctx, actor)
+	c := &copyLoop{follower: f, done: make(chan error, 1)}
+	defer c.closeCopier()
+	defer c.interruptPass()
+	tick, upkeep := time.NewTicker(f.cfg.Second), time.NewTicker(f.scale(upkeepInterval))
+	defer tick.Stop()
+	defer upkeep.Stop()
+	for {
+		if next := c.readConditions(); next.hash != "" && (next != c.conditions || c.cancel == nil && c.isPassDue()) {
+			c.startPass(ctx, next)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case err := <-c.done:
+			c.finishPass(ctx, err)
+		case <-upkeep.C:
+			c.saveUsage(ctx)
+			c.relieveDisk(ctx)
+		case <-tick.C:
+		case <-f.wakeCopy:
+		}
+	}
+}
+
+// readConditions also brings the schedule up to date.
+func (c *copyLoop) readConditions() conditions {
+	stored := c.storedScope()
+	limits := stored.List.Settings
+	c.mu.Lock()
+	if c.schedule.location == nil || c.schedule.Settings != limits || c.schedule.siteName != c.as.name {
+		c.schedule = newSchedule(limits, c.as.name)
+	}
+	c.mu.Unlock()
+	return conditions{stored.List.Hash, stored.Hold, c.checkMayCopy(), limits.Rate, limits.Rate > 0 || limits.Budget > 0}
+}
+
+// checkMayCopy returns why the site must not download now, or nil. It waits for the first contact,
+// because the stored list may be outdated and this machine's clock wrong.
+func (f *follower) checkMayCopy() error {
+	f.mu.Lock()
+	hasContact, isRevoked, schedule := !f.lastContact.IsZero(), f.isRevoked, f.schedule
+	f.mu.Unlock()
+	switch {
+	case isRevoked:
+		return errRevoked
+	case !hasContact:
+		return errNoContact
+	}
+	return schedule.checkOpen(f.clock.now(), f.usedToday())
+}
+
+// usedToday returns the bytes that count against today's budget, or 0 until the date is certain.
+func (f *follower) usedToday() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock() // keeps concurrent readings of the counter in order
+	f.usage.observe(f.cfg.NodeID, f.receivedHere())
+	if f.lastContact.IsZero() || f.schedule.location == nil {
+		return 0
+	}
+	return f.usage.total(f.schedule.day(f.clock.now()))
+}
+
+func (c *copyLoop) isPassDue() bool {
+	c.mu.Lock()
+	isBack := c.reconnects != c.seenReconnects && hasReason(c.outcome, sitelist.ReasonError)
+	c.mu.Unlock()
+	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
+	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || c.neededRoom > 0 && c.cfg.Disk().Room >= c.neededRoom
+}
+
+func hasReason(result ApplyResult, reason sitelist.Reason) bool {
+	return slices.ContainsFunc(result.Incomplete, func(tag IncompleteTag) bool { return tag.Reason == reason })
+}
+
+// startPass replaces the running pass, if any.
+func (c *copyLoop) startPass(ctx context.Context, next conditions) {
+	c.interruptPass()
+	isRetry := next == c.conditions
+	if !isRetry {
+		c.retries = backoff{}
+	}
+	if next.pausedBy != nil || next.rate != c.conditions.rate || next.isScarce != c.conditions.isScarce {
+		c.closeCopier()
+		c.saveUsage(ctx)
+	}
+	c.conditions = next
+	from := source{pausedBy: next.pausedBy, now: c.clock.now, isClockUnknown: errors.Is(next.pausedBy, errNoContact)}
+	if c.copier == nil && from.pausedBy == nil {
+		c.copier, from.pausedBy = c.cfg.NewCopier(mirror.ListLimits{Rate: next.rate, Allow: c.checkMayCopy, PrefersDeltas: next.isScarce})
+	}
+	from.copier = c.copier
+	p, err := c.cfg.Applier.newPass(ApplyOptions{}, from)
+	c.mu.Lock()
+	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
+	if isRetry {
+		c.retryBegan = time.Now()
+	}
+	c.mu.Unlock()
+	ctx, c.cancel = context.WithCancel(ctx)
+	go func() { // interruptPass or runCopies receives the result
+		if err == nil {
+			err = p.run(ctx)
+		}
+		c.done <- err
+	}()
+}
+
+// interruptPass cancels the running pass, and waits for it.
+func (c *copyLoop) interruptPass() {
+	if c.cancel == nil {
+		return
+	}
+	c.mu.Lock()
+	if p := c.running; p != nil { // the errors of the cancellation are no reasons to report
+		c.outcome, c.outcomeErr, c.outcomeHash, c.running = p.snapshot(), nil, p.list.Hash, nil
+	}
+	c.mu.Unlock()
+	c.cancel()
+	<-c.done
+	c.cancel = nil
+}
+
+func (c *copyLoop) closeCopier() {
+	if c.copier != nil {
+		c.copier.Close()
+		c.copier = nil
+	}
+}
+
+// finishPass publishes the outcome of the pass that has ended with err, and schedules the next.
+func (c *copyLoop) finishPass(ctx context.Context, err error) {
+	c.cancel()
+	c.cancel = nil
+	if errors.Is(err, errSuperseded) || ctx.Err() != nil {
+		c.due = time.Time{}
+		return
+	}
+	if c.storedScope().List.Hash == c.conditions.hash {
+		c.closeCopier()
+	}
+	c.mu.Lock()
+	p := c.running
+	c.mu.Unlock()
+	var outcome ApplyResult
+	hash, isRoomMade := c.conditions.hash, false
+	if c.neededRoom = 0; p != nil {
+		outcome, hash, isRoomMade = p.snapshot(), p.list.Hash, c.makeRoomFor(ctx, p)
+	}
+	c.logFailure(outcome, err)
+	c.mu.Lock()
+	c.running, c.outcome, c.outcomeErr, c.outcomeHash = nil, outcome, err, hash
+	c.mu.Unlock()
+	delay := recheckInterval
+	switch {
+	case isRoomMade:
+		delay = 0
+	case err != nil, hasReason(outcome, sitelist.ReasonError) && c.conditions.pausedBy == nil:
+		delay = c.retries.next(maxRetryDelay)
+	case hasReason(outcome, sitelist.ReasonMissingAtCentre):
+		delay = c.retries.next(recheckInterval)
+	}
+	c.due, c.seenRevision = time.Now().Add(c.scale(delay)), c.cfg.Applier.cfg.Ledger.loadOrLast().revision
+	c.saveUsage(ctx)
+	signal(c.wakeReport)
+}
+
+// logFailure logs why a pass is incomplete, unless the previous one was for the same reason.
+func (c *copyLoop) logFailure(outcome ApplyResult, err error) {
+	reason, message := summarizeOutcome(outcome, err)
+	c.mu.Lock()
+	lastReason, _ := summarizeOutcome(c.outcome, c.outcomeErr)
+	c.mu.Unlock()
+	if reason != "" && reason != lastReason {
+		c.cfg.Log.Info("the site does not have all listed images", "reason", reason, "details", message)
+	}
+}
+
+// makeRoomFor deletes old images for the smallest group of p that did not fit, and reports whether that
+// freed anything. If not, the group waits for room: each attempt would cost the link some bytes.
+func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
+	bytes, isFound := p.smallestUnfitGroup()
+	if !isFound {
+		return false
+	}
+	room := c.cfg.Disk().Room
+	isFreed, err := c.cfg.Applier.MakeRoom(ctx, max(1, bytes-room))
+	if err != nil {
+		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
+	}
+	if bytes > room { // otherwise it is another node's disk that is full
+		c.neededRoom = bytes
+	}
+	return isFreed
+}
+
+// relieveDisk deletes dropped images if other writes lack room.
+func (c *copyLoop) relieveDisk(ctx context.Context) {
+	lacking, view := c.cfg.Disk().Lacking, c.cfg.Applier.cfg.Ledger.loadOrLast()
+	if lacking <= 0 || c.cancel != nil || view == nil || len(view.Dropped) == 0 {
+		return
+	}
+	if _, err := c.cfg.Applier.makeRoom(ctx, lacking, false); err != nil && ctx.Err() == nil {
+		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
+	}
+}
+
+func (c *copyLoop) saveUsage(ctx context.Context) {
+	c.usedToday()
+	if err := c.usage.save(ctx, c.storedScope().List.Settings.Budget); err != nil && ctx.Err() == nil {
+		c.cfg.Log.Info("could not store today's byte count", "error", err)
+	}
+}

@@ -1,0 +1,204 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	firstRetryDelay = 2 * time.Second
+	maxRetryDelay   = 5 * time.Minute
+
+	minWait = 5 * time.Second
+	// cutsPerHalving is how many waiting polls in a row must be cut before the wait is halved. An outage
+	// cuts only one.
+	cutsPerHalving = 2
+	// waitsPerDoubling is how many polls must last their whole wait before a longer one is tried again.
+	waitsPerDoubling = 200
+)
+
+// linkState is what the polls have found out.
+type linkState struct {
+	as          credentials // zero until the site is enrolled
+	lastContact time.Time   // of the last answer in this term, by the centre's clock
+	pollErr     error       // of the last enrolment or poll
+	isRevoked   bool
+	reconnects  int // counts the answers that followed a break, after which the centre may have lost its reports
+	wait        time.Duration
+}
+
+// unusableListError means that the centre has answered, but the site cannot use the list.
+type unusableListError struct{ error }
+
+func (e unusableListError) Unwrap() error { return e.error }
+
+// backoff yields growing delays with jitter, so that sites which failed together do not return together.
+type backoff struct{ last time.Duration }
+
+func (b *backoff) next(limit time.Duration) time.Duration {
+	b.last = min(max(firstRetryDelay, b.last*3/2), limit)
+	return b.last/2 + rand.N(b.last/2)
+}
+
+// waitTuner finds a wait that the proxies on the way let pass.
+type waitTuner struct {
+	wait       time.Duration
+	cuts, full int // consecutive polls that were cut, and that lasted their whole wait
+}
+
+func (t *waitTuner) recordCut() {
+	if t.cuts, t.full = t.cuts+1, 0; t.cuts == cutsPerHalving {
+		t.wait, t.cuts = max(minWait, t.wait/2), 0
+	}
+}
+
+func (t *waitTuner) recordFullWait() {
+	if t.cuts, t.full = 0, t.full+1; t.full == waitsPerDoubling {
+		t.wait, t.full = min(sitelist.DefaultWait, 2*t.wait), 0
+	}
+}
+
+// poller is the state of runPolls.
+type poller struct {
+	*follower
+	tuner   waitTuner
+	retries backoff
+	// isBroken is set at the start and after a failure. The next poll then does not wait, so that the
+	// site knows at once whether the centre is there.
+	isBroken bool
+}
+
+// runPolls enrols the site, and stores each new list.
+func (f *follower) runPolls(ctx context.Context) {
+	p := &poller{follower: f, tuner: waitTuner{wait: sitelist.DefaultWait}, isBroken: true}
+	for delay := time.Duration(0); sleep(ctx, delay, nil); {
+		delay = f.scale(p.pollOnce(ctx))
+	}
+}
+
+// pollOnce makes one poll, and returns the delay before the next.
+func (p *poller) pollOnce(ctx context.Context) time.Duration {
+	as, err := p.ensureEnrolled(ctx)
+	if err != nil {
+		return p.recordFailure(ctx, err)
+	}
+	wait := p.scale(p.tuner.wait)
+	if p.isBroken || p.storedScope().List.Settings.Every > 0 {
+		wait = 0
+	}
+	began := time.Now()
+	isChanged, err := p.fetchList(ctx, as, wait)
+	isEarly := time.Since(began) < wait/2
+	switch {
+	case errors.Is(err, errCut) && wait > 0: // no failure yet, since the centre may be there
+		p.tuner.recordCut()
+		p.isBroken = true
+		return p.retries.next(maxRetryDelay)
+	case err != nil:
+		return p.recordFailure(ctx, err)
+	}
+	p.recordContact(nil)
+	p.isBroken = isEarly && !isChanged // the node is shutting down
+	if every := p.storedScope().List.Settings.Every; every > 0 {
+		p.retries = backoff{}
+		return every - rand.N(every/10)
+	}
+	if p.isBroken {
+		return p.retries.next(maxRetryDelay)
+	}
+	if wait > 0 || isChanged {
+		p.retries = backoff{}
+	}
+	if wait > 0 && !isChanged {
+		p.tuner.recordFullWait()
+	}
+	return 0
+}
+
+// ensureEnrolled returns the credentials for the next poll, and keeps the upstream * in line with them.
+func (p *poller) ensureEnrolled(ctx context.Context) (credentials, error) {
+	p.mu.Lock()
+	as, isRevoked := p.as, p.isRevoked
+	p.mu.Unlock()
+	if as.name == "" || isRevoked {
+		// After a refusal the old credentials are tried anyway: a restore may have made them valid again.
+		if renewed, err := p.obtainCredentials(ctx, isRevoked); err == nil {
+			as = renewed
+		} else if !isRevoked {
+			return as, err
+		}
+	}
+	p.mu.Lock()
+	p.as = as
+	p.mu.Unlock()
+	return as, p.mirrorCentre(ctx, as)
+}
+
+// fetchList polls once, and stores the list if it has changed.
+func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Duration) (isChanged bool, err error) {
+	have := p.storedScope().List
+	received, err := p.centre.poll(ctx, as, have.Hash, wait)
+	if err != nil || received == nil {
+		return false, err
+	}
+	list, err := sitelist.Patch(have, *received)
+	if err != nil {
+		if received, err = p.centre.poll(ctx, as, "", 0); err != nil || received == nil {
+			return false, err
+		}
+		if list, err = sitelist.Patch(sitelist.List{}, *received); err != nil {
+			return false, unusableListError{err}
+		}
+	}
+	isOlder, err := p.cfg.Applier.acceptList(ctx, list, ApplyOptions{}, p.clock.now())
+	switch {
+	case err != nil:
+		return false, unusableListError{fmt.Errorf("the site list cannot be stored: %w", err)}
+	case isOlder:
+		return false, unusableListError{fmt.Errorf("the centre sends list number %d, but the site has had number %d", list.Index, have.Index)}
+	}
+	return list.Hash != have.Hash, nil
+}
+
+// recordContact notes that the centre has answered a poll. err is why its list is unusable, or nil.
+func (p *poller) recordContact(err error) {
+	p.mu.Lock()
+	if p.isBroken && err == nil {
+		p.reconnects++
+	}
+	if p.pollErr != nil && err == nil {
+		p.cfg.Log.Info("the site follows its centre again")
+	}
+	p.lastContact, p.pollErr, p.isRevoked, p.wait = p.clock.now(), err, false, p.tuner.wait
+	p.mu.Unlock()
+	signal(p.wakeCopy)
+}
+
+// recordFailure notes a failed enrolment or poll, and returns the delay before the next.
+func (p *poller) recordFailure(ctx context.Context, err error) time.Duration {
+	if ctx.Err() != nil {
+		return 0
+	}
+	p.mu.Lock()
+	isRevoked := p.as.name != "" && isRefusal(err)
+	if p.pollErr == nil || isRevoked && !p.isRevoked {
+		p.cfg.Log.Warn("the site cannot follow its centre, and keeps serving the images that it has", "error", err)
+	}
+	p.pollErr, p.isRevoked = err, p.isRevoked || isRevoked
+	p.mu.Unlock()
+	if _, hasAnswered := errors.AsType[unusableListError](err); hasAnswered {
+		p.recordContact(err)
+	}
+	p.isBroken = true
+	signal(p.wakeCopy)
+	delay := p.retries.next(maxRetryDelay)
+	if failure, ok := errors.AsType[*statusError](err); ok {
+		delay = min(delay+failure.retryAfter, maxRetryDelay)
+	}
+	return delay
+}

@@ -1,0 +1,121 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	// retrySettleTime is how long a repeated pass must last before it replaces the outcome of the failed
+	// one. Otherwise each attempt would report that the failure has ended, and then that it has not.
+	retrySettleTime = 15 * time.Second
+	// progressDelay is how long a change that is not the completion waits, so that a short copy needs one report.
+	progressDelay = 2 * time.Second
+)
+
+// summarizeOutcome returns the one reason that describes a pass. It is empty while any image is being copied.
+func summarizeOutcome(outcome ApplyResult, err error) (sitelist.Reason, string) {
+	if outcome.Held != "" {
+		return sitelist.ReasonHeld, outcome.Held + ": check the pins, then run flotilla edge resume at the centre"
+	}
+	if slices.ContainsFunc(outcome.Incomplete, func(tag IncompleteTag) bool { return tag.Message == "" }) {
+		return "", ""
+	}
+	for _, reason := range []sitelist.Reason{sitelist.ReasonDiskFull, sitelist.ReasonMissingAtCentre, sitelist.ReasonError, sitelist.ReasonBudget, sitelist.ReasonWindow} {
+		i := slices.IndexFunc(outcome.Incomplete, func(tag IncompleteTag) bool { return tag.Reason == reason })
+		switch {
+		case i < 0:
+		case reason == sitelist.ReasonBudget || reason == sitelist.ReasonWindow:
+			return reason, outcome.Incomplete[i].Message
+		default:
+			return reason, outcome.Incomplete[i].Repo + ":" + outcome.Incomplete[i].Tag + ": " + outcome.Incomplete[i].Message
+		}
+	}
+	return classifyFailure(err)
+}
+
+// buildReport returns the site's state. isKnown is false until a pass has looked at the stored list.
+func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
+	stored := f.storedScope()
+	f.mu.Lock()
+	outcome, err, hash, pollErr := f.outcome, f.outcomeErr, f.outcomeHash, f.pollErr
+	if p := f.running; p != nil && (f.retryBegan.IsZero() || time.Since(f.retryBegan) > f.scale(retrySettleTime)) {
+		outcome, err, hash = p.snapshot(), nil, p.list.Hash
+	}
+	f.mu.Unlock()
+	report = sitelist.Report{Instance: f.instance, Version: f.cfg.Version, Current: hash, BytesToday: f.usedToday(), Disk: f.cfg.Disk().Disk}
+	report.Reason, report.Message = summarizeOutcome(outcome, err)
+	if _, isUnusable := errors.AsType[unusableListError](pollErr); isUnusable && report.Reason == "" {
+		report.Reason, report.Message = sitelist.ReasonError, pollErr.Error()
+	}
+	if stored.Complete != hash || len(outcome.Incomplete) == 0 && outcome.Held == "" {
+		report.Complete = stored.Complete
+	}
+	const maxListed = 200 // more than fit into a report
+	for _, tag := range outcome.Incomplete[:min(len(outcome.Incomplete), maxListed)] {
+		report.Incomplete = append(report.Incomplete, tag.IncompleteImage)
+	}
+	report.IncompleteCount = len(outcome.Incomplete)
+	for _, b := range outcome.MissingBlobs {
+		report.MissingBytes += b.Size
+	}
+	return report.Trim(), hash == stored.List.Hash
+}
+
+// reportKey holds what makes a report worth sending before its interval.
+type reportKey struct {
+	complete, current string
+	reason            sitelist.Reason
+	incomplete        int
+	reconnects        int
+}
+
+// runReports tells the centre of changes, of progress while the site copies, and hourly that it is there.
+func (f *follower) runReports(ctx context.Context) {
+	var sent reportKey
+	var sentAt, changedAt time.Time
+	var retries backoff
+	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
+		f.mu.Lock()
+		link := f.linkState
+		f.mu.Unlock()
+		_, isUnusable := errors.AsType[unusableListError](link.pollErr)
+		if delay = f.cfg.Second; link.lastContact.IsZero() || link.pollErr != nil && !isUnusable {
+			continue
+		}
+		report, isKnown := f.buildReport()
+		key := reportKey{report.Complete, report.Current, report.Reason, report.IncompleteCount, link.reconnects}
+		if key == sent {
+			changedAt = time.Time{}
+		} else if changedAt.IsZero() {
+			changedAt = time.Now()
+		}
+		isSettled := key == sent || report.Complete == report.Current || time.Since(changedAt) >= f.scale(progressDelay)
+		if !isKnown || !isSettled || time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) {
+			continue
+		}
+		if err := f.centre.report(ctx, link.as, report); err != nil {
+			f.cfg.Log.Debug("a report did not reach the centre", "error", err)
+			sleep(ctx, f.scale(retries.next(maxRetryDelay)), nil)
+			continue
+		}
+		sent, sentAt, changedAt, retries = key, time.Now(), time.Time{}, backoff{}
+	}
+}
+
+// reportInterval returns the least time between the report that was sent and the next one.
+func (f *follower) reportInterval(next, sent reportKey) time.Duration {
+	switch {
+	case next.complete == next.current && next.complete != sent.complete: // a pipeline may be waiting for it
+		return time.Second
+	case next != sent:
+		return sitelist.MinReportInterval
+	case next.incomplete > 0 && next.reason == "":
+		return sitelist.CopyingReportInterval
+	}
+	return max(sitelist.IdleReportInterval, f.storedScope().List.Settings.Every)
+}

@@ -1,0 +1,165 @@
+package edge
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// actor is the account under which the history shows the changes of a site's poller.
+const actor = "site-list"
+
+// CentreCopier is a Copier with connections to the centre.
+type CentreCopier interface {
+	Copier
+	Close()
+}
+
+// Mirror is the site's mirror of its centre. mirror.Mirror implements it.
+type Mirror interface {
+	FollowCentre(ctx context.Context, centre mirror.Centre) error
+	HasCentre() bool
+	ReceivedFromCentre() int64
+}
+
+// Disk describes this node's space for blobs, in bytes.
+type Disk struct {
+	sitelist.Disk
+	Room    int64 // what can be written now
+	Lacking int64 // what other writes have recently lacked, or is missing to --min-free
+}
+
+// SiteConfig holds what a Site needs from its node. A field is required unless its comment gives a
+// default or calls it optional.
+type SiteConfig struct {
+	// URL is the centre. A node without one never polls, and only relays the status of one that does.
+	URL string
+	// Name is what the site asks to be called. A token for one site overrides it.
+	Name string
+	CA   []byte // optional PEM certificates to trust in addition to the system's
+	// ReadToken returns the enrolment token, or "" if there is none. It is called for each attempt.
+	ReadToken func() (string, error)
+	// OnEnrolled is optional. If it fails, the enrolment is repeated.
+	OnEnrolled func(context.Context, sitelist.EnrolResponse) error
+
+	NodeID, NodeName, Version string
+
+	MeshID func() string
+	Alive  func() []string // IDs of the members that are up
+	Peers  *http.Client    // sends requests to members
+	// CheckWritable returns nil if this node can change the metadata.
+	CheckWritable func(context.Context) error
+
+	Settings settings.Store
+	// Seal and Unseal encrypt and decrypt the site's secret; see trust.Trust.
+	Seal      func(use, text string) ([]byte, error)
+	Unseal    func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
+	Applier   *Applier
+	Mirror    Mirror
+	NewCopier func(mirror.ListLimits) (CentreCopier, error)
+	Disk      func() Disk
+	Log       *slog.Logger
+
+	// Now is this machine's clock; the default is time.Now. Windows, budgets and retention use it.
+	Now func() time.Time
+	// Second is the unit of all intervals and back-offs. The default is a second; tests shorten it.
+	Second time.Duration
+}
+
+// Site follows a centre. Of the nodes that are configured to, one at a time is the poller.
+type Site struct {
+	cfg      SiteConfig
+	instance string
+	clock    *centreClock
+
+	mu       sync.Mutex // guards the fields below
+	canPoll  bool
+	follower *follower // nil unless this node is the poller
+}
+
+// NewSite returns a Site, and starts nothing.
+func NewSite(cfg SiteConfig) *Site {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	cfg.Second = cmp.Or(cfg.Second, time.Second)
+	return &Site{cfg: cfg, instance: rand.Text()[:12], clock: &centreClock{local: cfg.Now}}
+}
+
+// scale converts an interval to the unit SiteConfig.Second.
+func (s *Site) scale(d time.Duration) time.Duration {
+	return time.Duration(d.Seconds() * float64(s.cfg.Second))
+}
+
+// follower is the state of one term as the poller. Three goroutines share it: they poll, copy and report.
+type follower struct {
+	*Site
+	centre     *centreClient
+	usage      *usageMeter
+	wakeCopy   chan struct{}
+	wakeReport chan struct{}
+
+	mu sync.Mutex // guards the fields below
+	linkState
+	copyState
+}
+
+// follow polls, copies and reports until ctx ends.
+func (f *follower) follow(ctx context.Context) {
+	defer f.centre.closeConnections()
+	var loops sync.WaitGroup
+	loops.Go(func() { f.runPolls(ctx) })
+	loops.Go(func() { f.runCopies(ctx) })
+	loops.Go(func() { f.runReports(ctx) })
+	loops.Wait()
+}
+
+func (s *Site) newFollower() *follower {
+	f := &follower{Site: s, wakeCopy: make(chan struct{}, 1), wakeReport: make(chan struct{}, 1)}
+	f.centre = newCentreClient(s.cfg.URL, s.cfg.CA, s.clock)
+	f.usage = newUsageMeter(s.cfg.Settings)
+	f.usage.observe(s.cfg.NodeID, f.receivedHere())
+	f.wait = sitelist.DefaultWait
+	return f
+}
+
+// receivedHere returns the bytes that this node has exchanged with the centre so far.
+func (f *follower) receivedHere() int64 {
+	return f.cfg.Mirror.ReceivedFromCentre() + f.centre.bytes.Load()
+}
+
+// storedScope returns the site's own list and its state, which are zero before the first list.
+func (s *Site) storedScope() scope {
+	if view := s.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil && view.Scopes[""] != nil {
+		return *view.Scopes[""]
+	}
+	return scope{}
+}
+
+// signal wakes the goroutine that waits for c, now or when it next does.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// sleep waits for d or for wake, which may be nil. It reports whether ctx is still alive.
+func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	case <-wake:
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,114 @@
+package edge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// clockWarningOffset is the difference from the centre's clock at which the status warns.
+const clockWarningOffset = 5 * time.Minute
+
+// LocalStatus returns the site's status if this node is the poller. It sends no request.
+func (s *Site) LocalStatus() (status admin.EdgeStatus, isPoller bool) {
+	s.mu.Lock()
+	f := s.follower
+	s.mu.Unlock()
+	if f == nil {
+		return status, false
+	}
+	f.mu.Lock()
+	link := f.linkState
+	f.mu.Unlock()
+	status = s.describeLedger()
+	status.Centre, status.Name, status.Poller = s.cfg.URL, link.as.name, s.cfg.NodeName
+	status.LastContact, status.Wait, status.ClockAhead = link.lastContact, link.wait, s.clock.localAhead()
+	var isKnown bool
+	status.Report, isKnown = f.buildReport()
+	status.State, status.Problem = decideState(link, status.Report, isKnown)
+	return status, true
+}
+
+// describeLedger returns the part of the status that every node knows.
+func (s *Site) describeLedger() (status admin.EdgeStatus) {
+	list := s.storedScope().List
+	status.Settings, status.Tags = list.Settings, len(list.Images)
+	if view := s.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil {
+		status.DroppedImages = len(view.Dropped)
+		for _, t := range view.Tags {
+			if t.Previous.Digest != "" {
+				status.PreviousImages++
+			}
+		}
+	}
+	return status
+}
+
+// decideState returns the state of a site, and what keeps it from being complete.
+func decideState(link linkState, report sitelist.Report, isKnown bool) (state, problem string) {
+	if link.pollErr != nil {
+		problem = sitelist.Report{Message: link.pollErr.Error()}.Trim().Message
+	}
+	_, isUnusable := errors.AsType[unusableListError](link.pollErr)
+	switch {
+	case link.as.name == "":
+		return admin.EdgeEnrolling, problem
+	case link.isRevoked:
+		return admin.EdgeRevoked, "the centre refuses this site, which keeps serving its images: run flotilla edge add " + link.as.name + " at the centre, and put the new token into the file of --edge-token-file"
+	case link.pollErr != nil && !isUnusable, link.lastContact.IsZero():
+		return admin.EdgeDisconnected, problem
+	case report.Reason == sitelist.ReasonHeld:
+		return admin.EdgeHeld, report.Message
+	case report.Reason == sitelist.ReasonWindow || report.Reason == sitelist.ReasonBudget:
+		return admin.EdgeWaiting, report.Message
+	case report.Reason != "":
+		return admin.EdgeFailing, report.Message
+	case !isKnown || report.Complete != report.Current:
+		return admin.EdgeCopying, ""
+	}
+	return admin.EdgeComplete, ""
+}
+
+// EdgeStatus returns the site's status from its poller, or ErrNotFound if the mesh is no site.
+func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
+	if status, isPoller := s.LocalStatus(); isPoller {
+		return status, nil
+	}
+	record, err := loadEnrolment(s.cfg.Settings)
+	if err != nil || s.cfg.URL == "" && record.Sealed == nil {
+		return admin.EdgeStatus{}, cmp.Or(err, error(oci.ErrNotFound.Because("this mesh is not a site: start it with --edge-of, or run flotilla edge list at a centre")))
+	}
+	for _, state := range s.askPeers(ctx) {
+		if state.Status != nil {
+			return *state.Status, nil
+		}
+	}
+	status := s.describeLedger()
+	status.Centre, status.Name, status.State = s.cfg.URL, record.Name, admin.EdgeDisconnected
+	status.Problem = "no node follows the centre: that takes one with --edge-of, a quorum and a writable disk"
+	return status, nil
+}
+
+// Warnings returns a line for each condition of the site that an operator should know.
+func (s *Site) Warnings(ctx context.Context) (lines []string) {
+	status, err := s.EdgeStatus(ctx)
+	if err != nil || status.Centre == "" && !s.cfg.Mirror.HasCentre() { // no site, or no longer one
+		return nil
+	}
+	if status.Problem != "" && status.State != admin.EdgeWaiting {
+		lines = append(lines, fmt.Sprintf("this site is %s: %s", status.State, status.Problem))
+	}
+	if ahead := status.ClockAhead; ahead.Abs() >= clockWarningOffset {
+		lines = append(lines, fmt.Sprintf("the clock of %s differs from the centre's by %s: set it; windows and budgets use the centre's time", status.Poller, ahead.Abs()))
+	}
+	if _, err := status.Settings.Location(); err != nil {
+		lines = append(lines, fmt.Sprintf("this version does not know the time zone %s, so the window and the budget use UTC: upgrade it", status.Settings.TimeZone))
+	}
+	return lines
+}

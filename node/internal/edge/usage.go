@@ -1,0 +1,81 @@
+package edge
+
+import (
+	"context"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// minStoredGrowth is how many bytes must have been used before the count is stored again, so that an
+// idle site rarely writes to its flash disk.
+const minStoredGrowth = 64 << 10
+
+// dailyUsage is the bytes that a site has exchanged with its centre on one local date.
+type dailyUsage struct {
+	Day   string `json:"day"`
+	Bytes int64  `json:"bytes"`
+}
+
+func usageTable() settings.Table[dailyUsage] {
+	return settings.Table[dailyUsage]{Prefix: "edge-usage/", Noun: "byte counts", Max: 1}
+}
+
+// usageMeter adds up the counters of all nodes, on top of what an earlier poller has stored.
+type usageMeter struct {
+	store settings.Store
+
+	mu            sync.Mutex
+	today, stored dailyUsage
+	counters      map[string]int64 // the last reading, by node ID
+	unassigned    int64            // bytes since the last call of total
+}
+
+func newUsageMeter(store settings.Store) *usageMeter {
+	m := &usageMeter{store: store, counters: map[string]int64{}}
+	if rows, _ := usageTable().Rows(store); len(rows) > 0 { // a count that cannot be read starts at zero
+		m.today, m.stored = rows[0].Value, rows[0].Value
+	}
+	return m
+}
+
+// observe takes a reading of a node's counter. The first one only sets the starting point.
+func (m *usageMeter) observe(node string, counter int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if last, isKnown := m.counters[node]; isKnown {
+		m.unassigned += max(0, counter-last) // a restart resets the counter
+	}
+	m.counters[node] = counter
+}
+
+// total returns the bytes of day, which is today.
+func (m *usageMeter) total(day string) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.today.Day != day {
+		m.today = dailyUsage{Day: day}
+	}
+	m.today.Bytes, m.unassigned = m.today.Bytes+m.unassigned, 0
+	return m.today.Bytes
+}
+
+// save stores the count if it has grown, or has just reached the budget.
+func (m *usageMeter) save(ctx context.Context, budget int64) error {
+	m.mu.Lock()
+	today, stored := m.today, m.stored
+	m.mu.Unlock()
+	if stored.Day != today.Day {
+		stored.Bytes = 0
+	}
+	if today.Bytes-stored.Bytes < minStoredGrowth && (stored.Bytes >= budget || today.Bytes < budget) {
+		return nil
+	}
+	_, err := settings.Update(ctx, m.store, actor, func(p *settings.Plan) error { return usageTable().Put(p, "today", today) })
+	if err == nil {
+		m.mu.Lock()
+		m.stored = today
+		m.mu.Unlock()
+	}
+	return err
+}
