@@ -13,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // PeerHandler serves /blobs/ and /uploads/ to other members. The caller must authenticate each
@@ -46,20 +47,14 @@ func (b *Blobs) PeerHandler() http.Handler {
 	return mux
 }
 
-// callerKey is the context key under which WithCaller stores the node ID.
-type callerKey struct{}
-
 // WithCaller returns a context that tells PeerHandler the UUID of the authenticated node that sent
 // the request. A request without it counts as coming from a non-member.
 func WithCaller(ctx context.Context, id string) context.Context {
-	return context.WithValue(ctx, callerKey{}, id)
+	return peer.WithCaller(ctx, id)
 }
 
 // callerID returns the node ID that WithCaller stored, or "".
-func callerID(ctx context.Context) string {
-	id, _ := ctx.Value(callerKey{}).(string)
-	return id
-}
+func callerID(ctx context.Context) string { return peer.Caller(ctx) }
 
 // serveBlob sends a blob, a range of it or a delta to a peer. It serves a complete copy, or a
 // growing one that already has more bytes than the requested offset. It starts a download only for a

@@ -79,8 +79,9 @@ type Catalog struct {
 		sync.Mutex
 		of map[string]*callBatcher[uint64] // batches the leader's term requests, by voter ID
 	}
-	readState   readState
-	servesAlone atomic.Bool // see ServesAlone
+	queryStreams queryStreams
+	readState    readState
+	servesAlone  atomic.Bool // see ServesAlone
 
 	expiry struct {
 		sync.Mutex        // held during an expiry pass

@@ -15,6 +15,7 @@
 //	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
 //	reads_delta_bases.go   layers that are probably earlier versions of another
 //	readindex.go           linearizable reads: one leader round for all waiting reads
+//	readindex_stream.go    the open connections that carry these rounds
 //	history.go             the history, tag details, and the account of a write
 //	writes.go              writes of manifests, tags, links and members
 //	writes_tags.go         sets several tags in one transaction

@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // quick is a mesh's patience in tests. Two busy cores under the race detector must
@@ -88,6 +89,8 @@ type testNode struct {
 	skew  atomic.Int64 // of its clock
 
 	appends atomic.Int64 // writes to its log
+
+	lacksQueryStreams atomic.Bool // it answers like release 7bb9745
 
 	isDiskReadOnly atomic.Bool // Config.IsDiskReadOnly
 	logFaults      logFaults
@@ -300,11 +303,15 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 }
 
 // plain sends https://<member> over plain connections: TLS is the node's.
-type plain struct{ *http.Transport }
+type plain struct {
+	*http.Transport
+	id string // of the sender, which its certificate would prove
+}
 
 func (p plain) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.URL.Scheme = "http"
+	r.Header.Set("X-Caller", p.id)
 	return p.Transport.RoundTrip(r)
 }
 
@@ -350,7 +357,11 @@ func (n *testNode) start(found *Cluster) {
 	var once sync.Once
 	n.server = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		once.Do(func() { handler = <-ready })
-		handler.ServeHTTP(w, r)
+		if n.lacksQueryStreams.Load() && r.URL.Path == queryStreamPath {
+			http.NotFound(w, r)
+			return
+		}
+		handler.ServeHTTP(w, r.WithContext(peer.WithCaller(r.Context(), r.Header.Get("X-Caller"))))
 	})}
 	go n.server.Serve(web)
 	m.mu.Lock()
@@ -369,7 +380,7 @@ func (n *testNode) start(found *Cluster) {
 		IsDiskReadOnly: n.isDiskReadOnly.Load,
 		wrapLog:        n.logFaults.wrap,
 
-		Client:    &http.Client{Transport: plain{transport}},
+		Client:    &http.Client{Transport: plain{transport, n.id}},
 		Alive:     func() []string { return m.alive(n.id) },
 		OnMembers: func(members []Member, _ Cluster) { n.pin(members) },
 		Body:      m.body,

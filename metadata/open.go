@@ -64,8 +64,9 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	}
 	c.readOnly.begun = make(chan struct{})
 	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
-	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex}
-	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex}
+	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
+	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
+	c.queryStreams.open, c.queryStreams.nextTryAt = map[string]*queryStream{}, map[string]time.Time{}
 	c.termQueries.of = make(map[string]*callBatcher[uint64])
 	c.streams = newStreamLayer(cfg.ID, cfg.Listener, c.dial)
 	if err := c.startOrGiveUp(); err != nil {
@@ -235,6 +236,7 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.announceCommitsLoop)
 	c.tasks.start(c.barrierOnElectionLoop)
 	c.tasks.start(c.reconcileLoop)
+	c.tasks.start(c.followLeaderWithStreamLoop)
 	c.tasks.start(c.catchUpAfterStart)
 	if c.resync.Load() != nil {
 		c.tasks.start(c.finishResync)

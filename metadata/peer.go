@@ -37,7 +37,7 @@ const (
 )
 
 // PeerHandler serves /metadata/ to other members. Only authenticated members may be able to reach
-// it.
+// it, and each request names its sender with peer.WithCaller.
 func (c *Catalog) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /metadata/propose", c.jsonHandler(c.servePropose))
@@ -48,6 +48,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 	mux.HandleFunc("POST /metadata/term", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return termMessage{c.raft.CurrentTerm()}, c.checkNotReadOnly() // a read-only voter is no part of a quorum
 	}))
+	mux.HandleFunc("GET "+queryStreamPath, c.serveQueryStream)
 	mux.HandleFunc("POST /metadata/clock", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
 	}))

@@ -254,9 +254,42 @@ func (c *Catalog) requestReadIndex(ctx context.Context) (readIndex, error) {
 			cancel()
 		}
 	})()
-	var out indexMessage
-	err := c.post(ctx, leader, "/metadata/readindex", nil, &out)
-	return readIndex{out.Index, began}, err
+	var term uint64
+	if c.resync.Load() == nil && !c.IsReadOnly() { // otherwise this node is no part of a quorum
+		term = c.raft.CurrentTerm() // read after every read of the batch began, as readIndexConfirmedBy requires
+	}
+	index, err := c.askMember(ctx, leader, queryReadIndex, term)
+	return readIndex{index, began}, err
+}
+
+// isRoundCheap reports whether another round can start without a new connection to the leader.
+func (c *Catalog) isRoundCheap() bool {
+	leader := c.leader()
+	return leader == c.cfg.ID || c.queryStreams.get(leader) != nil
+}
+
+// readIndexConfirmedBy returns a read index for the reads of member asker without contacting any other
+// node, if the asker and this leader are a majority of the voters. askerTerm is the term that the asker
+// had after those reads began. The asker's identity must come from its connection.
+//
+// A read can miss a commit only if a leader of a later term was elected before the read began. The first
+// such leader has every entry that this one has committed, and a configuration changes only after the
+// previous change is committed. So it was elected by a majority of this leader's latest configuration, or
+// of the one before, which differs by one server. Either majority includes the asker or this node. A voter
+// adopts a term before it votes in it, and terms never decrease. But both were still in this leader's term
+// after the read began: the asker when it sent the query, and this node in the last check below. So no
+// such leader existed, however long the query was delayed. No clock takes part.
+//
+// This is the proof of confirmTermWithQuorum, with the voter's answer sent ahead. It holds only for the
+// asker's own reads: other reads may have begun after the asker read its term.
+func (c *Catalog) readIndexConfirmedBy(asker string, askerTerm uint64) (index uint64, ok bool) {
+	term, index, err := c.lastCommittedCommand()
+	if err != nil || askerTerm != term || asker == c.cfg.ID {
+		return 0, false
+	}
+	voters, _ := c.servers()
+	isMajority := len(voters) <= 3 && slices.Contains(voters, asker) && slices.Contains(voters, c.cfg.ID)
+	return index, isMajority && c.isLeaderInTerm(term) && !c.IsReadOnly()
 }
 
 // leaderReadIndex runs one round on the leader. It returns the last command committed when the round
@@ -375,17 +408,18 @@ func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters
 
 // termQueryFor returns the batcher that asks voter id for its term. A request outlives the quorum
 // check that started it, so that the slowest voter's connection is not cancelled every time. A hung
-// voter has one request outstanding, rather than one per check.
+// voter has a bounded number of requests outstanding, rather than one per check.
 func (c *Catalog) termQueryFor(id string) *callBatcher[uint64] {
 	c.termQueries.Lock()
 	defer c.termQueries.Unlock()
 	r := c.termQueries.of[id]
 	if r == nil {
-		r = &callBatcher[uint64]{tasks: c.tasks, timeout: func() time.Duration { return c.responseTimeout(id) }, run: func(ctx context.Context) (uint64, error) {
-			var out termMessage
-			err := c.post(ctx, id, "/metadata/term", nil, &out)
-			return out.Term, err
-		}}
+		r = &callBatcher[uint64]{
+			tasks:      c.tasks,
+			timeout:    func() time.Duration { return c.responseTimeout(id) },
+			run:        func(ctx context.Context) (uint64, error) { return c.askMember(ctx, id, queryTerm, 0) },
+			mayOverlap: func() bool { return c.queryStreams.get(id) != nil },
+		}
 		c.termQueries.of[id] = r
 	}
 	return r

@@ -138,6 +138,7 @@ func TestFreshOverSatellite(t *testing.T) {
 	m.mu.Lock()
 	m.lag = 2 * m.timing.Proof
 	m.mu.Unlock()
+	ship.dropQueryStreams()
 	ship.cfg.Client.CloseIdleConnections()
 	must(t, ship.pull("r", "x", 1))
 }

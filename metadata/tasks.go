@@ -79,17 +79,33 @@ func (t *taskGroup) close() {
 	t.wg.Wait()
 }
 
-// callBatcher shares each call of run among many callers, one call at a time. Unlike with single
-// flight, a caller always waits for the next call and never joins a running one. A result holds only
-// for the moment its call began, so it is invalid for a later read or retry (etcd-io/etcd#20418).
+const (
+	// maxOverlappingCalls limits the calls that a callBatcher runs at once.
+	maxOverlappingCalls = 16
+	// overlapsPerCall is how many calls a callBatcher starts within the duration of one. It adds at most
+	// a twelfth of a round trip to a caller's wait.
+	overlapsPerCall = 12
+	// minOverlapDelay keeps calls within a zone from overlapping, where larger batches are worth more.
+	minOverlapDelay = 5 * time.Millisecond
+)
+
+// callBatcher shares each call of run among many callers. Unlike with single flight, a caller always
+// waits for the next call and never joins a running one. A result holds only for the moment its call
+// began, so it is invalid for a later read or retry (etcd-io/etcd#20418).
 type callBatcher[T any] struct {
 	tasks   *taskGroup
 	timeout func() time.Duration // returns the time limit for one call
 	run     func(ctx context.Context) (T, error)
+	// mayOverlap, if set, reports whether the next call may start while slow ones are still running.
+	// Otherwise calls run one at a time. It is called with mu held.
+	mayOverlap func() bool
 
-	mu      sync.Mutex
-	running bool
-	next    *batchedCall[T]
+	mu           sync.Mutex
+	running      int             // goroutines in loop
+	next         *batchedCall[T] // the call that new callers join; it has not begun
+	lastStart    time.Time       // when the latest call began
+	lastDuration time.Duration   // of the latest call that succeeded
+	overlapTimer *time.Timer     // runs startOverlappingCall
 }
 
 // batchedCall is one call of run. val and err are valid once done is closed.
@@ -102,14 +118,16 @@ type batchedCall[T any] struct {
 // awaitNext returns the result of a call of run that starts after awaitNext was called.
 func (r *callBatcher[T]) awaitNext(ctx context.Context) (T, error) {
 	r.mu.Lock()
-	if r.next == nil {
+	isNew := r.next == nil
+	if isNew {
 		r.next = &batchedCall[T]{done: make(chan struct{})}
 	}
-	call := r.next
-	if !r.running {
-		r.running = r.tasks.start(r.loop)
+	call, ok := r.next, true
+	if r.running == 0 {
+		ok = r.startLoopLocked()
+	} else if isNew && r.mayOverlap != nil {
+		r.scheduleOverlapLocked()
 	}
-	ok := r.running
 	r.mu.Unlock()
 	var none T
 	if !ok {
@@ -123,22 +141,61 @@ func (r *callBatcher[T]) awaitNext(ctx context.Context) (T, error) {
 	}
 }
 
+// startLoopLocked starts a goroutine in loop, or returns false after the shutdown. r.mu must be held.
+func (r *callBatcher[T]) startLoopLocked() bool {
+	if !r.tasks.start(r.loop) {
+		return false
+	}
+	r.running++
+	return true
+}
+
+// overlapDelayLocked returns how much longer the next call must wait for the running ones. r.mu must
+// be held.
+func (r *callBatcher[T]) overlapDelayLocked() time.Duration {
+	return max(minOverlapDelay, r.lastDuration/overlapsPerCall) - time.Since(r.lastStart)
+}
+
+// scheduleOverlapLocked sets the timer for the next call. r.mu must be held.
+func (r *callBatcher[T]) scheduleOverlapLocked() {
+	if r.overlapTimer == nil {
+		r.overlapTimer = time.AfterFunc(r.overlapDelayLocked(), r.startOverlappingCall)
+		return
+	}
+	r.overlapTimer.Reset(r.overlapDelayLocked())
+}
+
+// startOverlappingCall starts the next call beside the running ones, if callers still wait for it.
+func (r *callBatcher[T]) startOverlappingCall() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.next == nil || r.running >= maxOverlappingCalls || !r.mayOverlap():
+	case r.overlapDelayLocked() > 0:
+		r.scheduleOverlapLocked()
+	default:
+		r.startLoopLocked() // after the shutdown, a running loop takes the call
+	}
+}
+
 // loop makes calls until no caller is waiting.
 func (r *callBatcher[T]) loop(ctx context.Context) {
-	for {
-		r.mu.Lock()
-		call := r.next
-		r.next = nil
-		r.running = call != nil
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for r.next != nil {
+		call, began := r.next, time.Now()
+		r.next, r.lastStart = nil, began
 		r.mu.Unlock()
-		if call == nil {
-			return
-		}
 		limited, cancel := context.WithTimeout(ctx, r.timeout())
 		call.val, call.err = r.run(limited)
 		cancel()
 		close(call.done)
+		r.mu.Lock()
+		if call.err == nil {
+			r.lastDuration = time.Since(began)
+		}
 	}
+	r.running--
 }
 
 // leaderWatchers holds callbacks for leader changes. They run on Raft's main goroutine, so they must

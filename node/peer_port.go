@@ -10,7 +10,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
-	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -26,7 +25,7 @@ func authorizePeerRequests(t *trust.Trust, members, join http.Handler, log *slog
 		id := r.Header.Get(trust.RequestHeader)
 		ctx := context.WithValue(oci.WithRequestID(r.Context(), id), identityKey{}, who)
 		if who.Member {
-			ctx = mesh.WithCaller(ctx, who.ID)
+			ctx = peer.WithCaller(ctx, who.ID)
 		}
 		r = r.WithContext(ctx)
 		defer func(start time.Time) {

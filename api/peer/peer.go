@@ -4,6 +4,7 @@
 // [Open] sends the request, bounds the response and turns an error status into an error.
 // [Do] and [Call] read the response for the caller, as bytes or as JSON. The caller's context
 // sets the timeout. Nothing here retries, because only the caller knows whether that is safe.
+// [Caller] tells a handler which member sent its request.
 //
 // A request fails in one of four ways:
 //
@@ -204,4 +205,19 @@ func (b *boundedBody) Close() error { return b.body.Close() }
 
 func (b *boundedBody) tooLargeError() error {
 	return fmt.Errorf("%w: it is larger than %d bytes", ErrBadResponse, b.limit)
+}
+
+// callerKey is the context key under which WithCaller stores the node ID.
+type callerKey struct{}
+
+// WithCaller returns a context that tells handlers the UUID of the member that sent a request. Only
+// the code that has authenticated the connection may call it.
+func WithCaller(ctx context.Context, id string) context.Context {
+	return context.WithValue(ctx, callerKey{}, id)
+}
+
+// Caller returns the UUID that WithCaller stored, or "" for a request from a non-member.
+func Caller(ctx context.Context) string {
+	id, _ := ctx.Value(callerKey{}).(string)
+	return id
 }

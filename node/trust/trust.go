@@ -67,6 +67,9 @@ type Trust struct {
 	key  ed25519.PrivateKey
 	keys []derivedKeys // one per secret; the first signs our certificate, and all are accepted from peers
 
+	signedMu sync.RWMutex
+	signed   map[string]Identity // certificates with a verified signature, by DER encoding; Member is never set
+
 	mu          sync.RWMutex // guards the fields below
 	cluster     metadata.Cluster
 	pinned      map[string]ed25519.PublicKey // pinned public keys of the members, by ID
@@ -78,7 +81,7 @@ type Trust struct {
 // New returns the Trust for the node with this id and key. The first secret is the primary one; the
 // others are also accepted from peers.
 func New(secrets [][]byte, id string, key ed25519.PrivateKey) (*Trust, error) {
-	t := &Trust{id: id, key: key, conns: map[*peerConn]struct{}{}}
+	t := &Trust{id: id, key: key, conns: map[*peerConn]struct{}{}, signed: map[string]Identity{}}
 	for _, secret := range secrets {
 		r, err := deriveKeys(secret)
 		if err != nil {
@@ -214,12 +217,38 @@ type laterEpochError struct{ epoch metadata.Epoch }
 
 func (laterEpochError) Error() string { return errOtherEpoch.Error() }
 
-// verifyPeerCert authenticates the node that presented cert, and returns its identity.
-func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
+// maxSignedCerts limits Trust.signed. A node has one certificate for each epoch and secret.
+const maxSignedCerts = 4096
+
+// verifySignature returns the identity in cert if one of the mesh's secrets has signed it. The secrets
+// never change, so a success is cached: the check would otherwise cost more than a small request.
+func (t *Trust) verifySignature(cert *x509.Certificate) (Identity, error) {
+	t.signedMu.RLock()
+	peer, ok := t.signed[string(cert.Raw)]
+	t.signedMu.RUnlock()
+	if ok {
+		return peer, nil
+	}
 	if !slices.ContainsFunc(t.keys, func(r derivedKeys) bool { return cert.CheckSignatureFrom(r.ca) == nil }) {
 		return Identity{}, errNotOurSecret
 	}
 	peer, err := ReadIdentity(cert)
+	if err != nil {
+		return Identity{}, err
+	}
+	t.signedMu.Lock()
+	defer t.signedMu.Unlock()
+	if len(t.signed) >= maxSignedCerts {
+		clear(t.signed)
+	}
+	t.signed[string(cert.Raw)] = peer
+	return peer, nil
+}
+
+// verifyPeerCert authenticates the node that presented cert, and returns its identity. Mesh, epoch,
+// pinned key and membership are checked on every call.
+func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
+	peer, err := t.verifySignature(cert)
 	if err != nil {
 		return Identity{}, err
 	}

@@ -3,6 +3,8 @@ package trust
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"testing"
@@ -33,6 +35,38 @@ func TestLaterEpochNeedsProofOfKey(t *testing.T) {
 				})
 			}
 		}
+	}
+}
+
+// Only the signature check is cached: each request sees the current members, keys and epoch.
+func TestCachedSignatureKeepsOtherChecks(t *testing.T) {
+	secret, cluster := make([]byte, minSecretBytes), metadata.Cluster{ID: NewID(), Epoch: 1}
+	here, there := stranger(t, secret, NewID(), cluster), stranger(t, secret, NewID(), cluster)
+	check := func(what string, of *Trust, wantMember bool, wantErr error) {
+		t.Helper()
+		cert, err := x509.ParseCertificate(of.cert.Certificate[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		if who, err := here.verifyPeerCert(cert); who.Member != wantMember || !errors.Is(err, wantErr) {
+			t.Errorf("%s: member is %v: %v", what, who.Member, err)
+		}
+	}
+	here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
+	check("a member", there, true, nil)
+	secret[0]++
+	check("its ID under another secret", stranger(t, secret, there.ID(), cluster), false, errNotOurSecret)
+	here.SetMembers([]metadata.Member{{ID: there.ID(), Key: here.Public()}})
+	check("another key is pinned", there, false, errImpersonation)
+	here.SetMembers(nil)
+	check("removed", there, false, nil)
+	cluster.Epoch++
+	if err := here.Enter(cluster); err != nil {
+		t.Fatal(err)
+	}
+	check("after a recovery", there, false, errOtherEpoch)
+	if len(here.signed) != 1 {
+		t.Errorf("%d certificates are cached", len(here.signed))
 	}
 }
 
