@@ -83,6 +83,9 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 			return w.sendFile(to, from)
 		}
 	}
+	if from != nil && from.N > sendfileChunkSize { // a large blob that is still arriving
+		return io.CopyBuffer(struct{ io.Writer }{w}, src, make([]byte, writeChunkSize))
+	}
 	return io.Copy(struct{ io.Writer }{w}, src)
 }
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
@@ -109,6 +110,7 @@ func (s *server) appendUpload(w http.ResponseWriter, r *http.Request) error {
 	off, body, err := parseChunk(r)
 	if err == nil {
 		var size int64
+		u = s.adoptUpload(r, u, off)
 		if size, err = s.Uploads.Append(r.Context(), u, off, body); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 			w.WriteHeader(http.StatusAccepted)
@@ -133,6 +135,7 @@ func (s *server) finishUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return s.addRangeIfOutOfOrder(w, r, u, err)
 	}
+	u = s.adoptUpload(r, u, off)
 	repo, size := mux.Vars(r)["name"], int64(0)
 	err = s.storeAndCommit(r, pushSteps{
 		store: func() error {
@@ -152,6 +155,25 @@ func (s *server) finishUpload(w http.ResponseWriter, r *http.Request) error {
 	}
 	s.writeBlobCreated(w, r, repo, d)
 	return nil
+}
+
+// minAdoptedBodySize is the size of a body below which forwarding it costs less than moving its upload.
+const minAdoptedBodySize = 256 << 10
+
+// uploadAdopter is an optional interface of Uploads that moves an empty upload to this node, under a new
+// ID. mesh.Blobs implements it.
+type uploadAdopter interface {
+	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
+}
+
+// adoptUpload returns the upload to which the body of r should be written at off. That is one on this node
+// if the body may be the large beginning of a blob, and otherwise u.
+func (s *server) adoptUpload(r *http.Request, u oci.Upload, off int64) oci.Upload {
+	adopter, ok := s.Uploads.(uploadAdopter)
+	if !ok || off > 0 || r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize {
+		return u
+	}
+	return adopter.AdoptUpload(r.Context(), u)
 }
 
 // getUpload handles GET of an upload (end-13), and reports how many bytes were received.

@@ -3,6 +3,7 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -196,6 +197,8 @@ type Blobs struct {
 	silentZones    silentZones
 	suspects       suspectList
 	recentPushes   recentPushes
+	stagedUploads  stagedUploads
+	stagedCopies   stagedCopies
 	verifiedSizes  verifiedSizes
 	tasks          taskGroup
 	chains         chainRegistry
@@ -309,10 +312,12 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 // copy remains, so a retry is cheap.
 func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
 	b.recentPushes.add(d)
-	if err := b.local.Put(ctx, d, size, r); err != nil {
+	key := rand.Text()
+	if err := b.local.Put(ctx, d, size, b.withStaging(ctx, key, d, r)); err != nil {
+		b.stagedUploads.abort(key)
 		return err
 	}
-	return b.replicate(ctx, d, "")
+	return b.replicateStaged(ctx, d, "", b.stagedUploads.finish(key, d))
 }
 
 // Renew marks d, which Put stored earlier, as used on this node and on its owners, and sends it to

@@ -9,6 +9,7 @@
 //	task_group.go          background goroutines that Close stops
 //	size_check.go          verifies copies whose size differs from the metadata's
 //	uploads.go             chunked uploads, forwarded to the node that holds them
+//	uploads_move.go        moves an empty upload to the node that gets its bytes
 //
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head
@@ -38,6 +39,8 @@
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs
 //	replicate_existing.go  checks the copies of blobs that a push does not upload
 //	replicate_receive.go   receives such a copy, and relays it within the zone
+//	replicate_stage_send.go     streams an upload to the owners while it arrives
+//	replicate_stage_receive.go  keeps such a stream until the digest is known, and passes it on
 //	recent_pushes.go       blobs that a push may be about to reference
 //
 //	peer_server.go         routes of the peer API; serves blobs and forwarded uploads
@@ -95,7 +98,7 @@
 //	keeper          first in the order of zone heads that is    keeps a copy of a blob that its zone pins
 //	                not drained or out (ring.Keepers)           (as many nodes as the pin has copies)
 //	limiter         hash of the two zones, among live nodes     grants the bytes that may come from another zone
-//	home            the node where an upload started            holds the upload's bytes until it is finished
+//	home            the node that got an upload's first bytes   holds the upload's bytes until it is finished
 //
 // # Pushes and repairs
 //
@@ -103,6 +106,11 @@
 // crosses the link to each other zone, and its receiver relays it there. Like any download, a copy
 // can be followed (read by other nodes) while it grows. The push is confirmed once the durable
 // copies form a ring.WriteQuorum.
+//
+// While a large upload arrives, its home streams the bytes to the owners in its zone, each of which
+// passes them on to the next. These staged copies are invisible and count for nothing. After the upload,
+// each owner stops its stream, and the ordinary copy carries the digest and the bytes that it still
+// lacks. A stream that is slow, breaks or is refused therefore only leaves more for that copy.
 //
 // Reconcile is the single pass behind repair, rebalancing, eviction and garbage collection. Owners
 // fetch the blobs that they lack. A surplus copy is deleted only after every owner has confirmed its

@@ -26,6 +26,8 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"POST /blobs/holdings":       b.serveHoldings,
 		"POST /blobs/{digest}/line":  b.serveChainStep,
 		"POST /blobs/{digest}/check": b.serveSizeCheck,
+		"PATCH /blobs/staged/{id}":   b.serveStageStream,
+		"POST /blobs/staged/stop":    b.serveStageStop,
 		"POST /blobs/wake":           b.serveWake,
 		"POST /blobs/silence":        b.serveSilentZone,
 		"POST /blobs/allowance":      b.serveAllowance,
@@ -33,6 +35,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/transfers":       b.serveTransfers,
 		"GET /blobs/garbage":         b.serveGarbage,
 		"POST /uploads/{$}":          b.serveUploadStart,
+		"POST /uploads/{id}/move":    b.serveUploadMove,
 		"PATCH /uploads/{id}":        b.uploadHandler(b.appendLocalUpload),
 		"GET /uploads/{id}":          b.uploadHandler(b.localUploadSize),
 		"PUT /uploads/{id}":          b.uploadHandler(b.finishLocalUpload),
@@ -202,8 +205,9 @@ func (d deadlineWriter) Write(p []byte) (int, error) {
 // uploadHandler turns an operation on a local upload into a handler for forwarded requests.
 func (b *Blobs) uploadHandler(do func(r *http.Request, u oci.Upload) (int64, error)) func(http.ResponseWriter, *http.Request) error {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		r.Body = b.limitRequestBody(w, r, r.Body, func() Cause { return CausePush })
+		r.Body = b.limitRequestBody(w, r, io.NopCloser(r.Body), func() Cause { return CausePush })
 		size, err := do(r, oci.Upload{Repo: r.URL.Query().Get("repo"), ID: r.PathValue("id")})
+		_ = r.Body.Close() // ends the keep-alives, in case the body is still being forwarded to a new home
 		if err != nil {
 			return err
 		}
@@ -226,11 +230,11 @@ func (b *Blobs) appendLocalUpload(r *http.Request, u oci.Upload) (int64, error) 
 	if err != nil {
 		return 0, err
 	}
-	return b.local.Append(r.Context(), u, off, r.Body)
+	return b.appendAtHome(r.Context(), u, off, r.Body)
 }
 
 func (b *Blobs) localUploadSize(r *http.Request, u oci.Upload) (int64, error) {
-	return b.local.Size(r.Context(), u)
+	return b.sizeAtHome(r.Context(), u)
 }
 
 func (b *Blobs) finishLocalUpload(r *http.Request, u oci.Upload) (int64, error) {
@@ -242,11 +246,11 @@ func (b *Blobs) finishLocalUpload(r *http.Request, u oci.Upload) (int64, error) 
 	if err != nil {
 		return 0, err
 	}
-	return b.finishAndReplicate(r.Context(), u, off, r.Body, d)
+	return b.finishAtHome(r.Context(), u, off, r.Body, d)
 }
 
 func (b *Blobs) cancelLocalUpload(r *http.Request, u oci.Upload) (int64, error) {
-	return 0, b.local.Cancel(r.Context(), u)
+	return 0, b.cancelAtHome(r.Context(), u)
 }
 
 func parseUploadOffset(r *http.Request) (int64, error) {

@@ -20,6 +20,11 @@ const replanInterval = 250 * time.Millisecond
 // If the quorum needs two zones and cannot be reached, replicate retries for Patience.Stall, which
 // bridges a short break of the link.
 func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
+	return b.replicateStaged(ctx, d, repo, stageChain{})
+}
+
+// replicateStaged is replicate for a blob of which the nodes of staged may have a part already.
+func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stageChain) error {
 	defer b.recentPushes.add(d) // the push will reference the blob next
 	deadline := time.Now().Add(b.timeouts.Stall)
 	for pause := b.timeouts.Pause; ; pause = min(2*pause, 8*b.timeouts.Pause) {
@@ -28,6 +33,7 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 			return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 		}
 		c := b.newConfirmation(r, d, repo)
+		c.staged = staged
 		err := c.startAndWait(ctx)
 		if err == nil || ctx.Err() != nil {
 			return err

@@ -45,6 +45,9 @@ func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	stagedID := r.Header.Get(stagedHeader)
+	staged := b.stagedCopies.take(stagedID)
+	defer b.stagedCopies.discard(staged)
 	if err := b.refuseIfDraining(); err != nil {
 		return err
 	}
@@ -54,6 +57,8 @@ func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
 	status := http.StatusOK
 	switch _, held := b.local.Touch(d); {
 	case held:
+	case stagedID != "":
+		err, status = b.commitStagedCopy(w, r, staged, d), http.StatusCreated
 	case r.ContentLength == 0 && d != d.Algorithm().FromBytes(nil):
 		err = b.answerEmptyOffer(r, d)
 	default:

@@ -39,6 +39,7 @@ type placement struct {
 	digest           digest.Digest
 	cause            Cause         // cause under which cross-zone bytes are counted
 	repo             string        // repository of the push, if known
+	staged           stageChain    // nodes that were sent bytes during the upload
 	limiter          *rate.Limiter // nil means unthrottled
 	needsTwoZones    bool          // the push always waits for a link, so round trips matter more than bytes
 	wanted           int           // number of copies to make on other nodes
@@ -285,6 +286,9 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
 	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() { p.markSlow(n) }}
 	if n.Zone == p.b.zone {
+		if slices.Contains(p.staged.nodes, n.ID) {
+			o.stagedID = p.staged.id
+		}
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
@@ -308,6 +312,7 @@ type copyOffer struct {
 	relayTo       []ring.Node   // nodes in the receiver's zone to which it should relay the copy
 	onSlow        func()        // called periodically while the receiver is slow
 	isLowPriority bool          // no push waits for the copy
+	stagedID      string        // the receiver may have a staged copy with this ID
 	offersDelta   bool          // the receiver may pull a delta instead
 
 	// savesRoundTrips sends a tiny blob without an empty offer first, and any blob without waiting
@@ -362,6 +367,13 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		return nil, fmt.Errorf("open the copy to send: %w", err)
 	}
 	defer f.Close()
+	if offer.stagedID != "" {
+		if resp, err := b.completeStagedCopy(ctx, node, d, offer, f, size); err != errNothingStaged {
+			return resp, err
+		}
+		offer.stagedID = ""
+		return b.offerCopyOnce(ctx, node, d, offer)
+	}
 	offer.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
 	if offer.savesRoundTrips && size <= tinyBlobSize && !offer.offersDelta {
 		return b.putCopy(ctx, node, d, offer, f, size)
@@ -434,6 +446,9 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 	}
 	if offer.limiter != nil {
 		req.Header.Set(repairHeader, string(offer.cause))
+	}
+	if offer.stagedID != "" {
+		req.Header.Set(stagedHeader, offer.stagedID)
 	}
 	if offer.isLowPriority {
 		req.Header.Set(lowPriorityHeader, "1")

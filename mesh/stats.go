@@ -24,6 +24,8 @@ type Stats struct {
 	PlaceShort   int64 // pushes refused because too few copies could be made
 
 	UploadsForwarded int64 // upload requests forwarded to the upload's home
+	UploadsAdopted   int64 // uploads that moved to this node because it got their first bytes
+	BytesStaged      int64 // bytes of this node's copies that arrived while the client was still uploading
 
 	Passes       int64 // reconcile passes started
 	Dropped      int64 // copies deleted as garbage

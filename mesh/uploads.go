@@ -29,7 +29,8 @@ type uploadStartResponse struct {
 }
 
 // Start opens an upload. Its home is this node or, if this node is draining, another member. The
-// upload's ID names the home; no other node keeps any state about the upload.
+// upload's ID names the home; no other node keeps any state about the upload. See AdoptUpload for how
+// the home can change.
 func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
 	r := b.members.Ring()
 	b.warmUpLinks(ctx, r)
@@ -76,7 +77,7 @@ func (b *Blobs) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader
 		return 0, err
 	}
 	if home.isLocal {
-		return b.local.Append(ctx, home.Upload, off, r)
+		return b.appendAtHome(ctx, home.Upload, off, r)
 	}
 	return b.forwardUpload(ctx, http.MethodPatch, home, url.Values{"off": {strconv.FormatInt(off, 10)}}, r)
 }
@@ -88,7 +89,7 @@ func (b *Blobs) Size(ctx context.Context, u oci.Upload) (int64, error) {
 		return 0, err
 	}
 	if home.isLocal {
-		return b.local.Size(ctx, home.Upload)
+		return b.sizeAtHome(ctx, home.Upload)
 	}
 	return b.forwardUpload(ctx, http.MethodGet, home, nil, nil)
 }
@@ -101,19 +102,10 @@ func (b *Blobs) Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader
 		return 0, err
 	}
 	if home.isLocal {
-		return b.finishAndReplicate(ctx, home.Upload, off, r, d)
+		return b.finishAtHome(ctx, home.Upload, off, r, d)
 	}
 	query := url.Values{"off": {strconv.FormatInt(off, 10)}, "digest": {d.String()}}
 	return b.forwardUpload(ctx, http.MethodPut, home, query, r)
-}
-
-func (b *Blobs) finishAndReplicate(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	b.recentPushes.add(d)
-	size, err := b.local.Finish(ctx, u, off, r, d)
-	if err != nil {
-		return 0, err
-	}
-	return size, b.replicate(ctx, d, u.Repo)
 }
 
 // Cancel aborts the upload.
@@ -123,9 +115,54 @@ func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 		return err
 	}
 	if home.isLocal {
-		return b.local.Cancel(ctx, home.Upload)
+		return b.cancelAtHome(ctx, home.Upload)
 	}
 	_, err = b.forwardUpload(ctx, http.MethodDelete, home, nil, nil)
+	return err
+}
+
+// appendAtHome is Append for an upload with a local ID of this node.
+func (b *Blobs) appendAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
+	size, err := b.local.Append(ctx, u, off, b.withStaging(ctx, u.ID, "", r))
+	if moved, ok := followMove(u, err); ok {
+		return b.Append(ctx, moved, off, r)
+	}
+	b.stagedUploads.abortIfDiscarded(u.ID, err)
+	return size, err
+}
+
+// sizeAtHome is Size for an upload with a local ID of this node.
+func (b *Blobs) sizeAtHome(ctx context.Context, u oci.Upload) (int64, error) {
+	size, err := b.local.Size(ctx, u)
+	if moved, ok := followMove(u, err); ok {
+		return b.Size(ctx, moved)
+	}
+	return size, err
+}
+
+// finishAtHome is Finish for an upload with a local ID of this node.
+func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
+	b.recentPushes.add(d)
+	size, err := b.local.Finish(ctx, u, off, b.withStaging(ctx, u.ID, d, r), d)
+	if moved, ok := followMove(u, err); ok {
+		return b.Finish(ctx, moved, off, r, d)
+	}
+	if err != nil {
+		b.stagedUploads.abortIfDiscarded(u.ID, err)
+		return 0, err
+	}
+	return size, b.replicateStaged(ctx, d, u.Repo, b.stagedUploads.finish(u.ID, d))
+}
+
+// cancelAtHome is Cancel for an upload with a local ID of this node.
+func (b *Blobs) cancelAtHome(ctx context.Context, u oci.Upload) error {
+	err := b.local.Cancel(ctx, u)
+	if moved, ok := followMove(u, err); ok {
+		return b.Cancel(ctx, moved)
+	}
+	if err == nil {
+		b.stagedUploads.abort(u.ID)
+	}
 	return err
 }
 

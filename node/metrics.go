@@ -185,6 +185,8 @@ func (p *componentCollector) collectTransfers(count emitFunc) {
 	count("copies_failed_total", "Failed attempts to copy a pushed blob to another node.", float64(b.CopiesFailed))
 	count("pushes_short_total", "Pushes refused because too few copies could be written.", float64(b.PlaceShort))
 	count("uploads_forwarded_total", "Upload requests forwarded to the node that holds the upload.", float64(b.UploadsForwarded))
+	count("uploads_adopted_total", "Uploads that started on another node, and moved to this one because it got their first bytes.", float64(b.UploadsAdopted))
+	count("staged_bytes_total", "Bytes of this node's copies of pushed blobs that were sent ahead of the digest, during the upload.", float64(b.BytesStaged))
 }
 
 // collectZoneTraffic exports the traffic between this node's zone and the others, with one series

@@ -3,6 +3,7 @@
 //
 //	store.go         Store: open, close, and whole-blob reads and writes
 //	write.go         the copy loop of all writes, and disk failure
+//	write_buffer.go  gathers reads into large writes
 //	commit.go        durably renames a verified file to its digest
 //	dirsync.go       group commit for directory syncs
 //	shards.go        creates the shard directories in advance, and removes empty ones
@@ -14,6 +15,8 @@
 //
 //	upload.go        chunked upload sessions
 //	upload_state.go  persistence and expiry of upload sessions
+//	upload_move.go   hands an unused session over to another node
+//	staged.go        blobs whose bytes arrive before their digest
 //	fill.go          downloads from a Sender, one per blob
 //	fill_reader.go   readers of a download that is still running
 //	fill_resume.go   resumes interrupted downloads
@@ -41,15 +44,15 @@
 //
 //	blobs/<algorithm>/<first two hex>/<hex>  complete, verified and immutable
 //	uploads/<id>                             data of an open upload
-//	uploads/<id>.json                        state of an open or finished upload
+//	uploads/<id>.json                        state of an open, finished or moved upload
 //	fills/part-<algorithm>-<hex>-<size>-*    resumable partial download
 //	fills/                                   other temporary files, removed by Open
 //	quarantine/<algorithm>-<hex>             damaged files, no longer served
 //	scrub.cursor                             position of an interrupted Scrub
 //
-// A blob is written in one of three ways: in one call (Put), as a chunked upload
-// (Start, Append, Finish), or as a download that readers stream while it grows
-// (Fill). All three hash while they write, and end in the same commit: sync the
+// A blob is written in one of four ways: in one call (Put), as a chunked upload
+// (Start, Append, Finish), ahead of its digest (Stage), or as a download that readers stream
+// while it grows (Fill). All hash while they write, and end in the same commit: sync the
 // file, rename it, sync the directory (commit.go). So a file under blobs/ is always
 // complete and verified; after a power cut it may be missing, but never wrong.
 // Entries there that are not named after a digest are neither served nor modified.

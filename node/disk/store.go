@@ -405,10 +405,11 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 			_ = os.Remove(f.Name())
 		}
 	}()
+	w := &hashingWriter{file: f, hash: h}
+	w.observer, _ = r.(WriteObserver)
 	if size >= 0 {
 		r = io.LimitReader(r, size+1) // one extra byte detects a body that is too long
 	}
-	w := &hashingWriter{file: f, hash: h}
 	if err := s.copyToFile(ctx, w, r); err != nil {
 		return convertBodyReadError(err)
 	}

@@ -33,7 +33,12 @@ type upload struct {
 	busy       chan struct{} // non-nil while a request holds the session; closed on release
 	lastUsed   time.Time
 	finishedAs digest.Digest // set once by the request that finishes the session; after that only a retried Finish succeeds
+	movedTo    string        // set once by MoveUpload
 }
+
+// isClosed reports whether the session has finished or moved. The caller has acquired it, or holds
+// uploadTable.mu.
+func (up *upload) isClosed() bool { return up.finishedAs != "" || up.movedTo != "" }
 
 // uploadTable holds all upload sessions, open and finished.
 type uploadTable struct {
@@ -41,7 +46,7 @@ type uploadTable struct {
 	byID        map[string]*upload
 	openCount   int            // number of unfinished sessions
 	openByOwner map[string]int // number of unfinished sessions per account; "" counts the anonymous ones
-	finishedIDs []string       // oldest first; may include sessions that have expired
+	finishedIDs []string       // closed sessions, oldest first; may include sessions that have expired
 }
 
 // randomID returns 128 random bits in the layout of a UUID.
@@ -138,6 +143,10 @@ func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error
 			if up == nil {
 				return nil, oci.ErrUploadUnknown
 			}
+			if to := up.movedTo; to != "" {
+				s.releaseUpload(up)
+				return nil, uploadMovedError{to}
+			}
 			return up, nil
 		}
 		select {
@@ -179,7 +188,7 @@ func (s *Store) deleteUpload(up *upload) {
 	s.uploads.mu.Lock()
 	if s.uploads.byID[up.id] == up {
 		delete(s.uploads.byID, up.id)
-		if up.finishedAs == "" {
+		if !up.isClosed() {
 			s.uploads.addOpenCount(up, -1)
 		}
 	}
@@ -241,6 +250,7 @@ func (s *Store) appendBody(ctx context.Context, up *upload, w *hashingWriter, r 
 	if r == nil {
 		return nil
 	}
+	w.observer, _ = r.(WriteObserver)
 	err := s.copyToFile(ctx, w, r)
 	if body := (*bodyError)(nil); err != nil && !errors.As(err, &body) {
 		up.hash = nil // the hash may include bytes that did not reach the file
@@ -371,12 +381,21 @@ func (s *Store) repeatFinish(d digest.Digest) (int64, error) {
 	return size, nil
 }
 
-// markFinished records that up was committed as d. If there are more than MaxUploads finished
-// sessions, it deletes the oldest.
+// markFinished records that up was committed as d.
 func (s *Store) markFinished(up *upload, d digest.Digest) {
+	s.closeUpload(up, d, "")
+	if err := s.saveUploadState(up); err != nil {
+		// The blob is durable. Only a retry of Finish after a restart will fail.
+		s.log.Warn("cannot record a finished upload", "error", err)
+	}
+}
+
+// closeUpload marks up as finished or as moved. If there are more than MaxUploads closed sessions, it
+// deletes the oldest.
+func (s *Store) closeUpload(up *upload, finishedAs digest.Digest, movedTo string) {
 	var oldest *upload
 	s.uploads.mu.Lock()
-	up.hash, up.finishedAs = nil, d
+	up.hash, up.finishedAs, up.movedTo = nil, finishedAs, movedTo
 	s.uploads.addOpenCount(up, -1)
 	s.uploads.finishedIDs = append(s.uploads.finishedIDs, up.id)
 	if len(s.uploads.finishedIDs) > s.cfg.MaxUploads {
@@ -386,10 +405,6 @@ func (s *Store) markFinished(up *upload, d digest.Digest) {
 	s.uploads.mu.Unlock()
 	if oldest != nil {
 		s.deleteUpload(oldest)
-	}
-	if err := s.saveUploadState(up); err != nil {
-		// The blob is durable. Only a retry of Finish after a restart will fail.
-		s.log.Warn("cannot record a finished upload", "error", err)
 	}
 }
 

@@ -36,13 +36,14 @@ type uploadState struct {
 	Hash      []byte           `json:"hash,omitempty"` // hash state from MarshalBinary
 	Boot      string           `json:"boot,omitempty"`
 	Done      digest.Digest    `json:"done,omitempty"`
+	Moved     string           `json:"moved,omitempty"`
 }
 
 func (s *Store) uploadStatePath(up *upload) string { return s.uploadsDir + up.id + stateFileSuffix }
 
 // saveUploadState writes the state file of up. The caller has acquired up.
 func (s *Store) saveUploadState(up *upload) error {
-	rec := uploadState{Repo: up.repo, Algorithm: up.algorithm, Size: up.size.Load(), Boot: s.bootID, Done: up.finishedAs}
+	rec := uploadState{Repo: up.repo, Algorithm: up.algorithm, Size: up.size.Load(), Boot: s.bootID, Done: up.finishedAs, Moved: up.movedTo}
 	if m, ok := up.hash.(encoding.BinaryMarshaler); ok {
 		state, err := m.MarshalBinary()
 		if err != nil {
@@ -95,7 +96,7 @@ func (s *Store) loadUploads() error {
 			continue
 		}
 		s.uploads.byID[id] = up
-		if up.finishedAs != "" {
+		if up.isClosed() {
 			finished = append(finished, up)
 		} else {
 			s.uploads.addOpenCount(up, 1)
@@ -124,9 +125,9 @@ func (s *Store) loadUpload(id string) (*upload, error) {
 	if now := time.Now(); used.After(now) { // a wrong clock must not keep the session for years
 		used = now
 	}
-	up := &upload{id: id, repo: rec.Repo, algorithm: rec.Algorithm, lastUsed: used, finishedAs: rec.Done}
+	up := &upload{id: id, repo: rec.Repo, algorithm: rec.Algorithm, lastUsed: used, finishedAs: rec.Done, movedTo: rec.Moved}
 	up.size.Store(rec.Size)
-	if up.finishedAs != "" {
+	if up.isClosed() {
 		return up, nil
 	}
 	h, err := newHash(rec.Algorithm)
@@ -234,7 +235,7 @@ func (u *uploadTable) acquireExpired(deadline, emptyDeadline time.Time) (expired
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, up := range u.byID {
-		empty := up.size.Load() == 0 && up.finishedAs == ""
+		empty := up.size.Load() == 0 && !up.isClosed()
 		if up.busy == nil && (up.lastUsed.Before(deadline) || empty && up.lastUsed.Before(emptyDeadline)) {
 			up.busy = make(chan struct{})
 			expired = append(expired, up)

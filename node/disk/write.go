@@ -26,6 +26,20 @@ const (
 	maxLargeBuffers = 32
 )
 
+// WriteObserver is an optional interface of the bodies that Put, Append, Finish and StagedBlob.Append
+// read. It lets the caller pass the bytes on before they are verified.
+type WriteObserver = interface {
+	// ObserveWrite is called after the file has grown from one size to another, and must not block. Only
+	// during the call, open returns a reader of the file that stays valid until it is closed.
+	ObserveWrite(from, to int64, open func() (GrowingFile, error))
+}
+
+// GrowingFile reads a file that is still being written. Package mesh declares an identical interface.
+type GrowingFile = interface {
+	io.ReaderAt
+	io.Closer
+}
+
 // hashingWriter is the state of a file that is written and hashed in one pass. It is not safe for
 // concurrent use.
 type hashingWriter struct {
@@ -34,9 +48,9 @@ type hashingWriter struct {
 	size            int64            // bytes in the file; after waitForHash, hash covers exactly these, or more if a write failed
 	writebackOffset int64            // writeback has been started for the bytes before this offset
 	onWrite         func(size int64) // optional; called with the new size after every write
+	observer        WriteObserver    // optional
 	// onRead, if set, is called after each read with the number of bytes received, written or not.
-	// It returns true if a reader is waiting: the buffer is then written at once instead of being
-	// filled first.
+	// It returns true if a reader is waiting: the bytes are then written within readerFlushDelay.
 	onRead func(size int64) bool
 	// isScratch marks a file that only saves work, and is therefore not worth an eviction.
 	isScratch bool
@@ -80,15 +94,14 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 	buf, release := s.buffers.getSmall()
 	spare := []byte(nil) // the half of the large buffer that may still be in use by the hash
 	defer func() { w.waitForHash(); release() }()
+	gather := s.newWriteBuffer(ctx, w)
 	for {
 		if err := ctx.Err(); err != nil {
 			return &bodyError{err}
 		}
-		n, readErr := w.fillBuffer(r, buf)
-		if n > 0 {
-			if err := s.writeChunk(ctx, w, buf[:n]); err != nil {
-				return err
-			}
+		n, readErr, err := gather.fillAndWrite(r, buf, w.size, w.onRead)
+		if err != nil {
+			return err
 		}
 		if readErr == io.EOF {
 			return nil
@@ -105,20 +118,6 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 			}
 		}
 	}
-}
-
-// fillBuffer reads from r until buf is full or a read fails. It returns early with a partly filled
-// buffer if onRead reports that a client is waiting for these bytes.
-func (w *hashingWriter) fillBuffer(r io.Reader, buf []byte) (n int, err error) {
-	for n < len(buf) && err == nil {
-		var m int
-		m, err = r.Read(buf[n:])
-		n += m
-		if w.onRead != nil && w.onRead(w.size+int64(n)) && n > 0 {
-			break
-		}
-	}
-	return n, err
 }
 
 // startHash adds p to the hash, in the background if p is large. The caller may write p to the file
@@ -173,7 +172,15 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 	if err != nil {
 		return asDiskError(err)
 	}
+	if w.observer != nil {
+		w.observer.ObserveWrite(w.size-int64(n), w.size, w.openForReading)
+	}
 	return nil
+}
+
+// openForReading opens w's file a second time.
+func (w *hashingWriter) openForReading() (GrowingFile, error) {
+	return openFile(w.file.Name(), os.O_RDONLY)
 }
 
 // checkHealthy returns an error if the disk has failed.

@@ -1,0 +1,302 @@
+package mesh
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// stagedHeader on a PUT names the staged copy that the body completes.
+	stagedHeader = "Flotilla-Staged"
+	// maxStagedEntries limits the entries of stagedCopies, most of which hold no file.
+	maxStagedEntries = 1024
+	// maxStageIDLength limits the ID of a chain.
+	maxStageIDLength = 64
+
+	// When the upload has ended, a stream that still delivers bytes gets a quarter of its age to catch
+	// up, within these bounds. Cutting it sooner would waste its connection and the bytes in flight.
+	minCatchUpTimeout, maxCatchUpTimeout = 20 * time.Millisecond, 500 * time.Millisecond
+	// catchUpIdleTimeout is how long such a stream may deliver nothing.
+	catchUpIdleTimeout = 50 * time.Millisecond
+)
+
+// stagedBlob is a blob on disk whose digest is not known yet; see disk.StagedBlob.
+type stagedBlob = interface {
+	Append(ctx context.Context, r io.Reader) error
+	Size() int64
+	Commit(d digest.Digest) error
+	Discard()
+}
+
+// stagingStore is a Local that can stage blobs. disk.Store implements it.
+type stagingStore interface {
+	Stage(ctx context.Context, alg digest.Algorithm) (stagedBlob, error)
+}
+
+// stageStopRequest asks a node to stop the stream of a staged copy, and for the bytes that it has.
+type stageStopRequest struct {
+	ID string `json:"id"`
+}
+
+// stagedCopy is the beginning of a blob that another node is still receiving from its client. It is no
+// copy yet: nothing reads or counts it before a PUT has brought the rest and the digest.
+type stagedCopy struct {
+	began    time.Time
+	body     *copyRequestBody // the stream; nil if the stop request came first
+	received atomic.Int64     // bytes read from body
+	isCut    atomic.Bool      // a stop request has closed body
+	ended    chan struct{}    // closed when the stream is over and size is set
+	size     int64            // bytes kept
+	taken    chan struct{}    // closed when the entry leaves stagedCopies
+
+	// blob is nil if nothing was kept. The stream's handler owns it until ended is closed, and then
+	// whoever takes the entry.
+	blob stagedBlob
+}
+
+func newStagedCopy(body *copyRequestBody) *stagedCopy {
+	return &stagedCopy{began: time.Now(), body: body, ended: make(chan struct{}), taken: make(chan struct{})}
+}
+
+// Read reads from the stream.
+func (c *stagedCopy) Read(p []byte) (int, error) {
+	n, err := c.body.Read(p)
+	c.received.Add(int64(n))
+	return n, err
+}
+
+// stop ends the stream, after a short wait if it is about to catch up, and returns the bytes kept.
+func (c *stagedCopy) stop(ctx context.Context) (int64, error) {
+	limit := time.After(min(max(time.Since(c.began)/4, minCatchUpTimeout), maxCatchUpTimeout))
+	for before, isLate := int64(-1), false; !isLate && c.received.Load() > before; {
+		before = c.received.Load()
+		select {
+		case <-c.ended:
+			return c.size, nil
+		case <-limit:
+			isLate = true
+		case <-time.After(catchUpIdleTimeout):
+		}
+	}
+	if c.isCut.Store(true); c.body != nil {
+		_ = c.body.Close()
+	}
+	select {
+	case <-c.ended:
+		return c.size, nil
+	case <-ctx.Done():
+		return 0, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+}
+
+// stagedCopies holds this node's staged copies. The zero value is ready to use.
+type stagedCopies struct {
+	mu    sync.Mutex
+	byID  map[string]*stagedCopy
+	files atomic.Int64 // staged blobs on disk
+}
+
+// getOrAdd returns the entry for id, which is c if there was none. It returns nil if c cannot be added.
+func (t *stagedCopies) getOrAdd(id string, c *stagedCopy) *stagedCopy {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byID[id] == nil && len(t.byID) < maxStagedEntries && id != "" && len(id) <= maxStageIDLength {
+		if t.byID == nil {
+			t.byID = map[string]*stagedCopy{}
+		}
+		t.byID[id] = c
+	}
+	return t.byID[id]
+}
+
+// take removes the entry for id if its stream has ended, and returns its blob or nil. The caller must
+// pass the blob to discard.
+func (t *stagedCopies) take(id string) stagedBlob {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.byID[id]
+	if c == nil {
+		return nil
+	}
+	select {
+	case <-c.ended:
+	default:
+		return nil
+	}
+	delete(t.byID, id)
+	close(c.taken)
+	return c.blob
+}
+
+// create returns a new blob of store, unless there are too many. The caller must pass it to discard.
+func (t *stagedCopies) create(ctx context.Context, store stagingStore, alg digest.Algorithm) (blob stagedBlob, err error) {
+	if t.files.Add(1) > maxStagedUploads {
+		err = oci.ErrUnavailable.Because("too many staged copies")
+	} else {
+		blob, err = store.Stage(ctx, alg)
+	}
+	if err != nil {
+		t.files.Add(-1)
+	}
+	return blob, err
+}
+
+// discard frees blob, which may be nil or committed.
+func (t *stagedCopies) discard(blob stagedBlob) {
+	if blob != nil {
+		blob.Discard()
+		t.files.Add(-1)
+	}
+}
+
+// endStagedCopy marks the stream of c as over, and discards the entry unless a PUT takes it within
+// Patience.Link.
+func (b *Blobs) endStagedCopy(ctx context.Context, id string, c *stagedCopy) {
+	close(c.ended)
+	discard := func() { b.stagedCopies.discard(b.stagedCopies.take(id)) }
+	expire := func(ctx context.Context) {
+		select {
+		case <-c.taken:
+			return
+		case <-ctx.Done():
+		case <-time.After(b.timeouts.Link):
+		}
+		discard()
+	}
+	if !b.tasks.start(ctx, expire) {
+		discard()
+	}
+}
+
+// serveStageStream stores the body of sendStageStream as a staged copy, and passes it on to the next node.
+func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
+	chain, err := b.parseStageChain(r)
+	if err != nil {
+		return err
+	}
+	store, ok := b.local.(stagingStore)
+	if !ok || chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil) {
+		return oci.ErrUnsupported.Because("this node needs no staged copy")
+	}
+	if err := b.refuseIfDraining(); err != nil {
+		return err
+	}
+	blob, err := b.stagedCopies.create(r.Context(), store, chain.algorithm)
+	if err != nil {
+		return err
+	}
+	control := http.NewResponseController(w)
+	// The sender gives up first, after Patience.Link without bytes from its client.
+	c := newStagedCopy(&copyRequestBody{r: r.Body, remaining: -1, control: control, idleTimeout: b.timeouts.Link + b.timeouts.Stall})
+	if b.stagedCopies.getOrAdd(chain.id, c) != c {
+		b.stagedCopies.discard(blob)
+		return oci.ErrUnsupported.Because("the upload has ended, or is staged here already")
+	}
+	err = b.receiveStagedCopy(r.Context(), chain, c, blob)
+	_ = c.body.Close() // a stop request must not touch the connection after the handler has returned
+	b.endStagedCopy(r.Context(), chain.id, c)
+	if err != nil {
+		// net/http would keep the connection for a while, and the sender's buffers would fill the link.
+		if conn, _, err := control.Hijack(); err == nil {
+			_ = conn.Close()
+			return nil
+		}
+	}
+	return err
+}
+
+// receiveStagedCopy writes the stream of c to blob, and passes it on to chain. It gives blob to c if the
+// stream ends or is cut by a stop request. A stream that breaks belongs to an upload that has failed.
+func (b *Blobs) receiveStagedCopy(ctx context.Context, chain stageChain, c *stagedCopy, blob stagedBlob) error {
+	var next *stageStream
+	err := blob.Append(ctx, observedBody{c, func(from, to int64, open func() (growingFile, error)) {
+		if from == 0 && len(chain.nodes) > 0 {
+			next = b.startStageStream(ctx, chain, open, func() {})
+		}
+		if next != nil {
+			next.grow(to)
+		}
+	}})
+	if err != nil && !(c.isCut.Load() && errors.Is(err, oci.ErrUploadInvalid)) {
+		if next != nil {
+			next.abort()
+		}
+		b.stagedCopies.discard(blob)
+		return err
+	}
+	if next != nil {
+		next.end()
+	}
+	c.blob, c.size = blob, blob.Size()
+	return err
+}
+
+// parseStageChain decodes the request of sendStageStream. The chain's nodes are those that follow this one.
+func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
+	query, members := r.URL.Query(), b.members.Ring()
+	isOutsider := func(id string) bool {
+		n, isMember := members.Node(id)
+		return !isMember || n.Zone != b.zone || id == b.id
+	}
+	if isOutsider(callerID(r.Context())) {
+		return chain, oci.ErrUnsupported.Because("only a node of this zone can stage a copy")
+	}
+	chain.id, chain.nodes = r.PathValue("id"), slices.DeleteFunc(splitIDs(query.Get("next")), isOutsider)
+	if chain.algorithm, err = oci.ParseAlgorithm(query.Get("algorithm")); err == nil && query.Get("digest") != "" {
+		chain.digest, err = oci.ParseDigest(query.Get("digest"))
+	}
+	return chain, err
+}
+
+// serveStageStop handles a stageStopRequest. If the stream has not arrived yet, an empty entry makes this
+// node refuse it.
+func (b *Blobs) serveStageStop(w http.ResponseWriter, r *http.Request) error {
+	var req stageStopRequest
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxMessageSize)).Decode(&req); err != nil {
+		return oci.ErrUnsupported.Because("the request to stop a staged copy cannot be parsed")
+	}
+	empty := newStagedCopy(nil)
+	c := b.stagedCopies.getOrAdd(req.ID, empty)
+	switch c {
+	case nil:
+		return oci.ErrUploadUnknown
+	case empty:
+		b.endStagedCopy(r.Context(), req.ID, c)
+	}
+	size, err := c.stop(r.Context())
+	if err != nil {
+		return err
+	}
+	return b.writeJSON(w, uploadSizeResponse{Size: size})
+}
+
+// commitStagedCopy appends the body of the PUT r to blob, which may be nil, and stores it as d.
+func (b *Blobs) commitStagedCopy(w http.ResponseWriter, r *http.Request, blob stagedBlob, d digest.Digest) error {
+	if blob == nil {
+		return oci.ErrUploadUnknown
+	}
+	staged := blob.Size()
+	if r.ContentLength != 0 {
+		body := &copyRequestBody{r: r.Body, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: b.timeouts.Stall}
+		defer body.Close()
+		if err := blob.Append(r.Context(), body); err != nil {
+			return err
+		}
+	}
+	if err := blob.Commit(d); err != nil {
+		return err
+	}
+	b.stats.update(func(s *Stats) { s.BytesStaged += staged })
+	return nil
+}

@@ -1,0 +1,87 @@
+package mesh
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/url"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+)
+
+// uploadMover is a Local whose empty uploads can move to another node. disk.Store implements it.
+type uploadMover interface {
+	// MoveUpload records that the unused upload u continues under the ID to, and returns the ID that is
+	// recorded. Later requests for u fail with a movedUploadError.
+	MoveUpload(u oci.Upload, to string) (string, error)
+}
+
+// movedUploadError is the error of Local for an upload that has moved.
+type movedUploadError interface {
+	error
+	MovedTo() string
+}
+
+// followMove returns the upload that continues u, if err says that u has moved.
+func followMove(u oci.Upload, err error) (moved oci.Upload, ok bool) {
+	if e, ok := errors.AsType[movedUploadError](err); ok {
+		return oci.Upload{Repo: u.Repo, ID: e.MovedTo()}, true
+	}
+	return oci.Upload{}, false
+}
+
+// AdoptUpload makes this node the home of an upload that has no bytes yet, so that the first body need
+// not be forwarded. A load balancer usually sends it to another node than the request that started the
+// upload. It returns the upload under which to continue: u itself, if that cannot move.
+//
+// The new upload has a new ID. The old ID stays valid, because a client may miss the response that
+// names the new one: the old home forwards its requests, also for nodes of older versions.
+func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
+	home, err := b.findUploadHome(u)
+	if err != nil || home.isLocal || b.isUnresponsive(home.node) || b.refuseIfDraining() != nil {
+		return u
+	}
+	localID, err := b.local.Start(ctx, u.Repo, digest.SHA256)
+	if err != nil {
+		return u // the home may have the room that this node lacks
+	}
+	own := localID + "." + b.id
+	query := url.Values{"repo": {u.Repo}, "to": {own}}
+	body, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: home.node, Path: "/uploads/" + url.PathEscape(home.ID) + "/move?" + query.Encode()})
+	var moved uploadStartResponse
+	switch {
+	case err == nil && json.Unmarshal(body, &moved) == nil && moved.ID != "":
+		u.ID = moved.ID
+	case peer.StatusCode(err) == 0:
+		return u // the home may have recorded the move, so the new upload stays until it expires
+	}
+	if u.ID == own {
+		b.stats.update(func(s *Stats) { s.UploadsAdopted++ })
+	} else {
+		_ = b.local.Cancel(context.WithoutCancel(ctx), oci.Upload{Repo: u.Repo, ID: localID}) // otherwise it expires
+	}
+	return u
+}
+
+// serveUploadMove handles the request of AdoptUpload at the upload's home.
+func (b *Blobs) serveUploadMove(w http.ResponseWriter, r *http.Request) error {
+	const maxUploadIDLength = 128
+	query := r.URL.Query()
+	to := oci.Upload{Repo: query.Get("repo"), ID: query.Get("to")}
+	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != callerID(r.Context()) || len(to.ID) > maxUploadIDLength {
+		return oci.ErrUploadInvalid.Because("an upload can move only to the live member that asks for it")
+	}
+	mover, ok := b.local.(uploadMover)
+	if !ok {
+		return oci.ErrUnsupported.Because("this node's uploads cannot move")
+	}
+	id, err := mover.MoveUpload(oci.Upload{Repo: to.Repo, ID: r.PathValue("id")}, to.ID)
+	if err != nil {
+		return err
+	}
+	return b.writeJSON(w, uploadStartResponse{ID: id})
+}

@@ -1,0 +1,51 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// uploadMovedError answers every request for a session that has moved. It is returned before the
+// request's body is read.
+type uploadMovedError struct{ to string }
+
+func (e uploadMovedError) Error() string { return "the upload has moved" }
+func (e uploadMovedError) Unwrap() error { return oci.ErrUploadUnknown }
+
+// MovedTo returns the name that was passed to MoveUpload.
+func (e uploadMovedError) MovedTo() string { return e.to }
+
+// MoveUpload closes the session u, and records that it continues elsewhere under the name to. Later
+// requests fail with an error whose method MovedTo returns that name, for as long as a finished session
+// is kept. If the session has moved before, MoveUpload returns the earlier name.
+//
+// Only a session for sha256 to which no request has written can move. Even an empty write counts, so
+// that a client cannot build a long chain of moves.
+func (s *Store) MoveUpload(u oci.Upload, to string) (string, error) {
+	up, busy := s.tryAcquireUpload(u)
+	switch {
+	case busy != nil:
+		return "", oci.ErrUploadInvalid.Because("another request is using this upload")
+	case up == nil:
+		return "", oci.ErrUploadUnknown
+	}
+	defer s.releaseUpload(up)
+	if up.movedTo != "" {
+		return up.movedTo, nil
+	}
+	if _, err := os.Lstat(s.uploadPath(up)); !errors.Is(err, fs.ErrNotExist) || up.isClosed() || up.algorithm != digest.SHA256 {
+		return "", oci.ErrUploadInvalid.Because("the upload cannot move")
+	}
+	// The state is saved first: after a restart, the session must not accept bytes here again.
+	if err := s.saveUploadState(&upload{id: up.id, repo: up.repo, algorithm: up.algorithm, movedTo: to}); err != nil {
+		return "", fmt.Errorf("move upload: %w", err)
+	}
+	s.closeUpload(up, "", to)
+	return to, nil
+}

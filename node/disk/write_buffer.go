@@ -1,0 +1,83 @@
+package disk
+
+import (
+	"context"
+	"io"
+	"sync"
+	"time"
+)
+
+const (
+	// readerFlushDelay is how long received bytes may stay in the buffer while a reader waits for them.
+	// Writing each TLS record at once would cost a write, a wake-up and a read for every 16 KiB.
+	readerFlushDelay = 2 * time.Millisecond
+	// undelayedSize is how many bytes at the start of a blob readers get at once, so that the delay adds
+	// nothing to small blobs and to the first byte along a chain.
+	undelayedSize = 256 << 10
+)
+
+// writeBuffer gathers reads into large writes, for one call of copyToFile. While a reader follows the
+// file, a timer writes what has arrived, so a source that stalls holds nothing back.
+type writeBuffer struct {
+	write func(p []byte) error
+
+	mu      sync.Mutex // held during write, and guards the fields below
+	pending []byte     // the part of the buffer that is filled but not written
+	err     error      // the first error of write
+	timer   *time.Timer
+	isArmed bool
+}
+
+func (s *Store) newWriteBuffer(ctx context.Context, w *hashingWriter) *writeBuffer {
+	return &writeBuffer{write: func(p []byte) error { return s.writeChunk(ctx, w, p) }}
+}
+
+// fillAndWrite reads from r until buf is full or a read fails, and writes all that it has read. onRead
+// is hashingWriter.onRead, and offset is the size of the file. No write runs after the return.
+func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead func(size int64) bool) (n int, readErr, writeErr error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for b.pending = buf[:0]; n < len(buf) && readErr == nil && b.err == nil; {
+		b.mu.Unlock()
+		var m int
+		m, readErr = r.Read(buf[n:])
+		n += m
+		hasReader := onRead != nil && onRead(offset+int64(n))
+		b.mu.Lock()
+		b.pending = b.pending[:len(b.pending)+m]
+		switch {
+		case !hasReader || b.isArmed:
+		case offset+int64(n) <= undelayedSize:
+			b.flushLocked()
+		default:
+			b.armTimerLocked()
+		}
+	}
+	b.flushLocked()
+	return n, readErr, b.err
+}
+
+func (b *writeBuffer) armTimerLocked() {
+	b.isArmed = true
+	if b.timer != nil {
+		b.timer.Reset(readerFlushDelay)
+		return
+	}
+	b.timer = time.AfterFunc(readerFlushDelay, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.flushLocked()
+	})
+}
+
+// flushLocked writes the pending bytes. A Read may meanwhile fill the buffer behind them.
+func (b *writeBuffer) flushLocked() {
+	if b.isArmed {
+		b.isArmed = false
+		b.timer.Stop()
+	}
+	if len(b.pending) > 0 && b.err == nil {
+		b.err = b.write(b.pending)
+	}
+	b.pending = b.pending[len(b.pending):]
+}
