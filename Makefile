@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -117,6 +117,9 @@ faults-mutants: ## plant bugs one at a time and expect the checks to catch each 
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE (ROUNDS, BENCH_FLAGS)
 	@$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh)
+
+mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside the last release, against their targets (ROUNDS, MESH_PARTS)
+	@deploy/test/mesh-bench.sh $(MESH_PARTS)
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
 	@go test -run '^$$' -bench BenchmarkSmallImageBesideLargeDownloads -benchtime 10x ./node

@@ -56,6 +56,8 @@ var (
 		"cmd/puller":       {},
 		"cmd/upstreams":    {"api/oci", "mesh/upstream/registrytest"},
 
+		"deploy/test/meshbench": {},
+
 		"mesh":                       {"api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring"},
 		"mesh/arith":                 {},
 		"mesh/delta":                 {"mesh/arith"},

@@ -5,23 +5,10 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
+# shellcheck source=deploy/test/reference.sh
+source "$(dirname "$0")/reference.sh"
 rounds=${ROUNDS:-5}
 read -ra flags <<<"--rounds $rounds ${BENCH_FLAGS:-}"
-
-# reference_start: the reference registry with a file system below it, deletes on, and nothing that costs it time.
-reference_start() {
-  free_port && reference=127.0.0.1:$port
-  cat >"$work/reference.yml" <<END
-version: 0.1
-log: {accesslog: {disabled: true}, level: error}
-storage:
-  filesystem: {rootdirectory: $work/reference}
-  delete: {enabled: true}
-  cache: {blobdescriptor: inmemory}
-http: {addr: "$reference", secret: bench}
-END
-  OTEL_TRACES_EXPORTER=none spawn reference registry serve "$work/reference.yml"
-}
 
 # alone_start: a mesh of one.
 alone_start() {

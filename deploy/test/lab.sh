@@ -3,7 +3,7 @@
 # the same instant through it. Times are given as multiples of what the slowest link needs for the image's bytes; headers
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
-#   lab.sh [RUN...]    the runs named, else all: see the table below, that of the links in links.sh, lab-deltas.sh, and shops.sh
+#   lab.sh [RUN...]    the runs named, else all: see the tables below and in links.sh, lab-deltas.sh, lab-uploads.sh and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2. Where no namespace can be made it says
 # INCOMPLETE and fails, unless LAB_OPTIONAL=1. All interfaces live in namespaces named after this process and go with it.
@@ -16,6 +16,8 @@ source "$(dirname "$0")/links.sh"
 source "$(dirname "$0")/pairs.sh"
 # shellcheck source=deploy/test/lab-deltas.sh
 source "$(dirname "$0")/lab-deltas.sh"
+# shellcheck source=deploy/test/lab-uploads.sh
+source "$(dirname "$0")/lab-uploads.sh"
 # shellcheck source=deploy/test/shops.sh
 source "$(dirname "$0")/shops.sh"
 
@@ -289,7 +291,11 @@ if ! { ((EUID == 0)) && need ip iproute2 && need tc iproute2 && ip netns add "$l
 fi
 ip netns del "$lab-try"
 need curl
-if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./cmd/puller ./cmd/packer ./cmd/faults/leap); fi
+if [[ -z ${FLOTILLA:-} ]]; then
+  build_all
+elif [[ ! $* =~ ^(upload[a-z]+ ?)+$ ]]; then # these runs need only curl
+  (cd "$root" && go build -o bin/ ./cmd/puller ./cmd/packer ./cmd/faults/leap)
+fi
 site_names=()
 played=0 missed=0
 while read -r name n rate mib layer_count gap fault sites thin must; do
@@ -315,6 +321,7 @@ while read -r name n rate mib layer_count gap fault sites thin must; do
 done <<<"$runs"
 links_measure "$@"
 deltas_measure "$@"
+uploads_measure "$@"
 shops_measure "$@"
 say "$((played - missed)) runs passed, $missed failed"
 ((missed == 0))

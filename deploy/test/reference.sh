@@ -1,0 +1,17 @@
+# shellcheck shell=bash disable=SC2154 # sourced after lib.sh
+# The registry that the benchmarks compare with.
+
+# reference_start: the reference registry with a file system below it, deletes on, and nothing that costs it time.
+reference_start() {
+  free_port && reference=127.0.0.1:$port
+  cat >"$work/reference.yml" <<END
+version: 0.1
+log: {accesslog: {disabled: true}, level: error}
+storage:
+  filesystem: {rootdirectory: $work/reference}
+  delete: {enabled: true}
+  cache: {blobdescriptor: inmemory}
+http: {addr: "$reference", secret: bench}
+END
+  OTEL_TRACES_EXPORTER=none spawn reference registry serve "$work/reference.yml"
+}
