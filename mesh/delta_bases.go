@@ -177,7 +177,7 @@ func (b *Blobs) decompressAndVerifyBase(ctx context.Context, from deltaBase, max
 		}
 	}()
 	sum := from.digest.Algorithm().Hash()
-	raw := io.TeeReader(f, sum)
+	raw := io.TeeReader(meterProgress(ctx, f), sum)
 	file, err := b.decompressToScratch(ctx, raw, maxSize)
 	switch {
 	case errors.Is(err, oci.ErrSizeInvalid):

@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -24,6 +25,7 @@ type deltaCache struct {
 	selectSlot chan struct{} // semaphore: one base selection at a time
 	encodeSlot chan struct{} // semaphore: one encoding at a time
 	indexes    sync.Pool     // reuses *delta.Index values, which are large
+	progress   progressMeter // advances while any encoding does
 
 	mu      sync.Mutex
 	entries map[deltaKey]*cachedDelta
@@ -42,6 +44,8 @@ type cachedDelta struct {
 	id            string
 	spool         *spool
 	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
+	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
+	wasCancelled  atomic.Bool   // the encoding ended because this node stops
 
 	// deltaCache.mu guards the fields below.
 	failure  string // the delta result that says why encoding failed, or ""
@@ -123,6 +127,28 @@ func (c *deltaCache) makeRoom(n int64) bool {
 		}
 		c.remove(oldest)
 	}
+}
+
+// queueLength returns the number of deltas that are not done. The caller holds c.mu.
+func (c *deltaCache) queueLength() (n int) {
+	for _, m := range c.entries {
+		if !m.done {
+			n++
+		}
+	}
+	return n
+}
+
+// isQueueFullFor reports whether no delta of blob can be begun or shared now.
+func (c *deltaCache) isQueueFullFor(blob digest.Digest) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key := range c.entries {
+		if key.blob == blob {
+			return false
+		}
+	}
+	return c.queueLength() > maxQueuedEncodes
 }
 
 // release ends the use of a delta from acquire or startDelta.

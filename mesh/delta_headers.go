@@ -68,9 +68,7 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 	}
 	offerDeltaFormats(h)
 	h.Set(deltaMinSizeHeader, strconv.FormatInt(q.minDeltaSize, 10))
-	if q.resumeAt.offset > 0 {
-		h.Set(deltaOffsetHeader, q.resumeAt.String())
-	}
+	q.setResumeHeaders(h)
 	for _, d := range q.bases {
 		h.Add("If-None-Match", strconv.Quote(d.String()))
 	}
@@ -109,7 +107,7 @@ func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (del
 	if !isDelta {
 		return resp, nil
 	}
-	resp.offset = parseDeltaOffset(h.Get(deltaOffsetHeader))
+	resp.offset, resp.hasPreamble = parseDeltaOffset(h.Get(deltaOffsetHeader)), h.Get(deltaPreambleHeader) != ""
 	format, isKnown := parseDeltaFormat(h.Get("IM"))
 	resp.format, resp.base = format, baseList(h.Get("Delta-Base"))
 	if !isKnown || !resp.base.isSubsetOf(bases) || len(resp.base.digests()) > format.maxJoinedBases() {

@@ -35,18 +35,26 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	if err != nil || rangeErr != nil || len(bases) == 0 || end > 0 && end != size {
 		return false
 	}
-	q := blobRequest{digest: d, off: off, format: negotiateDeltaFormat(r.Header), minDeltaSize: minSize, resumeAt: parseDeltaOffset(r.Header.Get(deltaOffsetHeader))}
+	q := blobRequest{digest: d, off: off, format: negotiateDeltaFormat(r.Header), minDeltaSize: minSize}
+	q.parseResumeHeaders(r.Header)
 	q.bases = slices.DeleteFunc(bases, func(d digest.Digest) bool { return !readable(d) })
 	m, result := b.openDeltaForClient(r.Context(), q, size)
-	if m == nil {
+	// Waiting is of no use for a blob that only the caller's Open would bring into this zone.
+	if m == nil && (result != deltaBusy || !q.waitsForDelta || len(b.locateInZone(r.Context(), []digest.Digest{d})) == 0) {
 		w.Header().Set(deltaResultHeader, result)
 		return false
 	}
-	defer b.deltas.release(m)
 	// The delta depends on this client's bases, so proxies must not cache it.
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Vary", "A-IM, If-None-Match, "+newerFormatsHeader)
-	b.sendDelta(w, r, deadlineWriter{w, http.NewResponseController(w), clientWriteTimeout}, q, m, result, size)
+	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold back the keep-alives
+	out := deadlineWriter{w, http.NewResponseController(w), clientWriteTimeout}
+	if m == nil {
+		b.deferDelta(w, r, out, q, size, b.openDeltaForClient)
+		return true
+	}
+	defer b.deltas.release(m)
+	b.sendDelta(w, r, out, q, m, result, size)
 	return true
 }
 
@@ -56,7 +64,7 @@ func (b *Blobs) openDeltaForClient(ctx context.Context, q blobRequest, size int6
 	switch {
 	case len(q.bases) == 0:
 		return nil, deltaNoBase
-	case size-q.off < max(minDeltaBlobSize, q.minDeltaSize):
+	case q.isTooSmallForDelta(size):
 		return nil, deltaTooSmall
 	case !b.local.Has(q.digest) && len(b.locateInZone(ctx, []digest.Digest{q.digest})) > 0:
 		ctx, cancel := context.WithTimeout(ctx, zoneFetchTimeout)

@@ -20,16 +20,20 @@ const (
 	// maxRebuilds limits the blobs that a node rebuilds from deltas at once. Each takes up to 32 MiB
 	// of memory.
 	maxRebuilds = 4
-	// rebuildSlotTimeout is how long a rebuild waits for a free slot.
+	// rebuildSlotTimeout is how long a rebuild waits for a free slot, unless its download waits for
+	// the delta.
 	rebuildSlotTimeout = 5 * time.Second
 	// maxEmptyAttempts is how many consecutive deltas may break off without new bytes before the
 	// blob itself is requested.
 	maxEmptyAttempts = 2
+	// maxEmptyAttemptsWhenWaiting replaces it for a download that waits for the delta. It allows for a
+	// load balancer whose nodes each defer the delta once.
+	maxEmptyAttemptsWhenWaiting = 16
 	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
 	// this fraction of the time that the link would need for the rest of the blob.
 	computeBudgetDivisor = 4
-	// rebuildStallTimeout is how long computing may yield no bytes when there is no link speed to
-	// compare with.
+	// rebuildStallTimeout is how long both nodes may compute without any progress when there is no
+	// link speed to compare with.
 	rebuildStallTimeout = time.Minute
 )
 
@@ -95,9 +99,10 @@ type rebuildReader struct {
 	result string // the sender's delta result
 	size   int64  // size of the whole blob
 	off    int64  // offset of the first byte to return
+	inbox  *deltaInbox
+	waits  bool // the delta is not abandoned for being slower than the link, see download.waitsForDelta
 
 	isComputing atomic.Bool
-	lastRead    atomic.Int64 // when the last read of body returned, in nanoseconds since the node started
 	closed      atomic.Bool
 
 	reading      sync.Mutex // held by Read and while releasing resources; guards the fields below
@@ -110,12 +115,12 @@ type rebuildReader struct {
 	pieceVerifier
 	err error
 
-	resumedAt      int64         // delta bytes received in earlier attempts
-	received       int64         // delta bytes received in this attempt
 	linkBroke      bool          // reading body failed
+	senderAdvanced bool          // a keep-alive has reported progress
+	queueTime      time.Duration // time in the sender's queue that is not counted as computeTime
 	saved          int64         // bytes already added to Blobs.deltaSavings
 	computeTime    time.Duration // time spent computing, here and at the sender
-	waitTime       time.Duration // time spent waiting for the sender since its last record
+	waitTime       time.Duration // time spent waiting for the sender since its last bytes
 	startupTime    time.Duration // computeTime until the first piece was verified
 	lastVerified   int64         // value of verified at the last progress
 	lastProgressAt time.Duration // value of computeTime at the last progress
@@ -177,16 +182,12 @@ func (v *pieceVerifier) verifyPiece() error {
 }
 
 // newRebuildReader returns a reader of the blob's bytes from offset off, rebuilt from the delta in
-// body. It discards a saved partial delta that the response does not continue.
+// body and the part of it that was saved before.
 func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node string, resp deltaResponse, off int64) sourceBody {
-	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, result: resp.result, size: dl.size, off: off}
+	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, result: resp.result, size: dl.size, off: off, waits: dl.waitsForDelta()}
 	r.from, r.format = resp.base.selectFrom(dl.delta.bases), resp.format
-	r.lastRead.Store(int64(time.Since(dl.b.started)))
-	if partial := &dl.delta.partial; partial.resumeOffset() != resp.offset || partial.base != resp.base {
-		partial.discard()
-		*partial = partialDelta{base: resp.base, node: node, id: resp.offset.id, bytes: newSpool(dl.b.scratch)}
-	}
-	r.resumedAt = resp.offset.offset
+	r.inbox = newDeltaInbox(body, &dl.delta.partial, r.waits)
+	dl.startReceiving(ctx, r.inbox, node, resp)
 	return r
 }
 
@@ -194,9 +195,8 @@ func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node 
 // recently heard from a live sender.
 func (r *rebuildReader) linkState() (crosses, held bool) {
 	crosses, held = r.body.linkState()
-	silent := time.Since(r.dl.b.started) - time.Duration(r.lastRead.Load())
 	down := r.node != upstreamID && r.dl.b.members.Down(r.node)
-	return crosses, held || r.isComputing.Load() || silent < r.dl.b.timeouts.Stall && !down
+	return crosses, held || r.isComputing.Load() || r.inbox.silence() < r.dl.b.timeouts.Stall && !down
 }
 
 // Read implements io.Reader.
@@ -264,21 +264,12 @@ func (r *rebuildReader) rebuildNextChunk() error {
 // openDecoder acquires a rebuild slot, reads the recipe, decompresses the base, and sets up the
 // decoder and the compressor.
 func (r *rebuildReader) openDecoder() error {
-	timer := time.NewTimer(rebuildSlotTimeout)
-	defer timer.Stop()
-	select {
-	case r.dl.b.rebuilds.slots <- struct{}{}:
-		r.hasSlot = true
-	case <-timer.C:
-		return noDeltaError{deltaBusy, errors.New("other deltas are being applied")}
-	case <-r.ctx.Done():
-		return context.Cause(r.ctx)
+	if !r.waits { // a download that waits takes no slot while its sender defers the delta
+		if err := r.acquireSlot(); err != nil {
+			return err
+		}
 	}
-	old := r.dl.delta.partial.bytes
-	if old.length() != r.resumedAt {
-		return fmt.Errorf("%w: it goes on at %d", errMalformedDelta, r.resumedAt)
-	}
-	r.records = newRecordReader(old.snapshotReader(), timedBodyReader{r}, r.saveForResume, r.onKeepAlive)
+	r.records = newRecordReader(timedInboxReader{r})
 	word, err := r.records.readRecipe()
 	if err != nil {
 		return err
@@ -287,9 +278,13 @@ func (r *rebuildReader) openDecoder() error {
 	if err != nil {
 		return noDeltaError{deltaUnknownEncoder, err}
 	}
+	if err := r.acquireSlot(); err != nil {
+		return err
+	}
 	if r.base, err = r.dl.b.decompressBases(r.ctx, r.from, r.format, r.size); err != nil {
 		return err
 	}
+	r.lastProgressAt = r.computeTime + time.Since(r.computeStart)
 	r.pieceVerifier = pieceVerifier{size: r.size, skip: r.off, checksums: r.records.streamOf(recChecksums)}
 	r.buf = make([]byte, 32<<10)
 	r.compressor = recipe.NewWriter(&r.pieceVerifier, r.records.streamOf(recLayout))
@@ -298,47 +293,78 @@ func (r *rebuildReader) openDecoder() error {
 	return nil
 }
 
-// timedBodyReader reads the delta from the link, and counts the time blocked there as waiting
-// instead of computing.
-type timedBodyReader struct{ *rebuildReader }
-
-func (r timedBodyReader) Read(p []byte) (int, error) {
-	began := time.Now()
-	r.computeTime += began.Sub(r.computeStart)
-	r.isComputing.Store(false)
-	n, err := r.body.Read(p)
-	r.isComputing.Store(true)
-	r.computeStart = time.Now()
-	r.waitTime += r.computeStart.Sub(began)
-	r.received += int64(n)
-	r.lastRead.Store(int64(time.Since(r.dl.b.started)))
-	r.linkBroke = r.linkBroke || err != nil && err != io.EOF
-	return n, err
+// acquireSlot waits for a rebuild slot, unless r has one.
+func (r *rebuildReader) acquireSlot() error {
+	if r.hasSlot {
+		return nil
+	}
+	var timeout <-chan time.Time
+	if !r.waits {
+		timeout = time.After(rebuildSlotTimeout)
+	}
+	select {
+	case r.dl.b.rebuilds.slots <- struct{}{}:
+		r.hasSlot = true
+	case <-timeout:
+		return noDeltaError{deltaBusy, errors.New("other deltas are being applied")}
+	case <-r.inbox.closed:
+		r.linkBroke = true
+		return fs.ErrClosed
+	case <-r.ctx.Done():
+		return context.Cause(r.ctx)
+	}
+	return nil
 }
 
-// saveForResume saves a record, so that the delta can resume if the link breaks. If the disk is
-// full, it discards the saved delta.
-func (r *rebuildReader) saveForResume(record []byte) {
-	r.waitTime = 0
-	partial := &r.dl.delta.partial
-	if partial.bytes != nil && partial.bytes.write(r.ctx, record) != nil {
-		partial.discard()
+// timedInboxReader reads the delta's records, and counts the time blocked there as waiting instead of
+// computing.
+type timedInboxReader struct{ *rebuildReader }
+
+func (r timedInboxReader) Read(p []byte) (int, error) {
+	for {
+		began := time.Now()
+		r.computeTime += began.Sub(r.computeStart)
+		r.isComputing.Store(false)
+		n, status, err := r.inbox.read(p)
+		r.isComputing.Store(true)
+		r.computeStart = time.Now()
+		r.waitTime += r.computeStart.Sub(began)
+		if n > 0 || err != nil {
+			r.waitTime = 0
+			r.linkBroke = err != nil && r.inbox.hasLinkBroken()
+			return n, err
+		}
+		if err := r.onKeepAlive(status); err != nil {
+			return 0, err
+		}
 	}
 }
 
 // onKeepAlive counts the wait for a sender that is still encoding as computing time. Time in which
-// this node was computing too is not counted twice.
-func (r *rebuildReader) onKeepAlive() error {
-	r.computeTime += min(deltaKeepAliveInterval, r.waitTime)
+// this node was computing too is not counted twice. A queue that moves costs nothing, until the link
+// could have carried the rest of the blob in that time.
+func (r *rebuildReader) onKeepAlive(status senderStatus) error {
+	waited := min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
+	zone, _ := r.dl.b.remoteZoneOf(r.node)
+	_, rate := r.dl.b.classifyLink(zone)
+	if status == senderAdvanced|senderQueued && float64(rate)*r.queueTime.Seconds() < float64(r.size-r.off) {
+		r.queueTime += waited
+	} else {
+		r.computeTime += waited
+	}
+	if status&senderAdvanced != 0 {
+		r.senderAdvanced, r.lastProgressAt = true, r.computeTime
+	}
 	return r.recordSavingsAndCheckBudget()
 }
 
-// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if sending
-// the blob whole would have been faster, given the time that both nodes have spent computing.
+// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if nothing
+// advances, or if sending the blob whole would have been faster, given the time that both nodes have
+// spent computing.
 func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	saved := max(0, r.verified-r.off) - r.received
+	saved := max(0, r.verified-r.off) - r.inbox.received.Load()
 	if saved > r.saved {
 		r.dl.b.deltaSavings.counter(zone, r.dl.b.zone, r.dl.currentCause()).Add(saved - r.saved)
 		r.saved = saved
@@ -347,6 +373,9 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 		r.lastVerified, r.lastProgressAt = r.verified, r.computeTime
 	}
 	_, rate := r.dl.b.classifyLink(zone)
+	if r.waits {
+		rate = 0
+	}
 	if rate == 0 && r.computeTime-r.lastProgressAt > rebuildStallTimeout {
 		return noDeltaError{deltaBusy, fmt.Errorf("nothing new in %v of computing", r.computeTime-r.lastProgressAt)}
 	}
@@ -370,9 +399,14 @@ func (r *rebuildReader) recordOutcome() {
 	dl, result := r.dl, r.result
 	var declined noDeltaError
 	var stopped deltaAbortedError
+	isInterrupted := r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) || errors.Is(r.err, errDeltaDeferred)
+	if r.err != io.EOF {
+		r.inbox.close()
+		_ = r.body.Close()
+		dl.delta.partial.awaitReceiver()
+	}
 	switch {
-	case r.err == io.EOF:
-		dl.delta.partial.discard()
+	case r.err == io.EOF: // the store deletes the saved delta once the blob's digest is verified
 		dl.b.rebuilds.recordSpeed(r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		dl.recordDeltaResult(r.node, result)
 		return
@@ -382,11 +416,8 @@ func (r *rebuildReader) recordOutcome() {
 		result = sanitizeDeltaResult(stopped.reason)
 	case errors.Is(r.err, oci.ErrDiskFull):
 		result = deltaDiskFull
-	case r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF):
-		if dl.delta.partial.resumeOffset().offset > r.resumedAt {
-			dl.delta.emptyAttempts = 0
-		}
-		if dl.delta.emptyAttempts++; dl.delta.emptyAttempts < maxEmptyAttempts {
+	case isInterrupted:
+		if r.countInterruption() {
 			return
 		}
 		result = deltaBroken
@@ -397,17 +428,36 @@ func (r *rebuildReader) recordOutcome() {
 	}
 	dl.b.log.Debug("a delta ends early", "digest", dl.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "why", result, "error", r.err)
 	dl.delta.disabledReason = result
-	dl.delta.partial.discard()
+	if !isInterrupted { // otherwise a later download can still resume the delta
+		dl.delta.partial.discard()
+	}
 	if !r.linkBroke {
 		delete(dl.tried, r.node) // the same node can serve the rest as plain bytes
 	}
 	dl.recordDeltaResult(r.node, result)
 }
 
+// countInterruption reports whether the download should request the interrupted delta again.
+func (r *rebuildReader) countInterruption() bool {
+	dl, limit := r.dl, maxEmptyAttempts
+	if r.inbox.hasSavedBytes() || r.waits && r.senderAdvanced {
+		dl.delta.emptyAttempts, dl.maxOffset = 0, -1 // progress, even if the blob has not grown
+	}
+	if dl.waitsForDelta() {
+		limit = maxEmptyAttemptsWhenWaiting
+	}
+	if errors.Is(r.err, errDeltaDeferred) {
+		delete(dl.tried, r.node)
+	}
+	dl.delta.emptyAttempts++
+	return dl.delta.emptyAttempts < limit
+}
+
 // Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases
 // the resources itself.
 func (r *rebuildReader) Close() error {
 	r.closed.Store(true)
+	r.inbox.close()
 	err := r.body.Close()
 	r.releaseUnlessReading()
 	return err

@@ -59,7 +59,7 @@ func sealed(t testing.TB, base, text []byte) (layer, records []byte) {
 
 // unpack makes a layer of the records.
 func unpack(records, base []byte, size int64) ([]byte, error) {
-	u := newRecordReader(bytes.NewReader(nil), bytes.NewReader(records), func([]byte) {}, func() error { return nil })
+	u := newRecordReader(bytes.NewReader(records))
 	word, err := u.readRecipe()
 	if err != nil {
 		return nil, err
@@ -145,7 +145,9 @@ func TestComputingAtOnce(t *testing.T) {
 			line.(*crossZoneBody).isDelta = true
 			r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20, computeStart: time.Now()}
 			r.body = late{sameZoneBody{line}, row.silent}
-			r.records = newRecordReader(bytes.NewReader(nil), timedBodyReader{r}, r.saveForResume, r.onKeepAlive)
+			r.inbox = newDeltaInbox(r.body, &r.dl.delta.partial, false)
+			r.dl.startReceiving(t.Context(), r.inbox, r.node, deltaResponse{})
+			r.records = newRecordReader(timedInboxReader{r})
 			time.Sleep(row.busy)
 			if _, err := r.records.readRecipe(); err != nil || r.computeTime != row.want {
 				t.Errorf("%s: %v of computing, %v", row.name, r.computeTime, err)
@@ -187,20 +189,46 @@ func TestWorthBelow(t *testing.T) {
 	})
 }
 
-// TestStandstill: a node that takes deltas on all links gives up on one that the sender does not finish.
+// TestStandstill: a node that takes deltas on all links waits for an hour while the sender makes
+// progress, and gives up a minute after that has ended.
 func TestStandstill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
 		b.alwaysDeltas = true
-		r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20}
-		var err error
-		for r.computeTime <= 2*rebuildStallTimeout && err == nil {
-			r.waitTime = deltaKeepAliveInterval
-			err = r.onKeepAlive()
-		}
-		if r.computeTime < rebuildStallTimeout || r.computeTime > rebuildStallTimeout+2*deltaKeepAliveInterval {
-			t.Errorf("%v after %v", err, r.computeTime)
+		for _, status := range []senderStatus{0, senderQueued} {
+			r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20, inbox: &deltaInbox{}, waits: true}
+			if waited := waitForSender(r, status|senderAdvanced); waited < time.Hour {
+				t.Errorf("gave up on a working sender after %v", waited)
+			}
+			if waited := waitForSender(r, status); waited < rebuildStallTimeout || waited > rebuildStallTimeout+2*deltaKeepAliveInterval {
+				t.Errorf("gave up on a hung sender after %v", waited)
+			}
 		}
 		b.Close()
 	})
+}
+
+// TestQueueOnMeasuredLink: a node that wants the layer soon waits in a moving queue for as long as the
+// link would need for the whole layer.
+func TestQueueOnMeasuredLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := receiver(t, 0)
+		b.linkLimits.forZone("b").speed.recordCapacity(100<<10, time.Now())
+		r := &rebuildReader{dl: &download{b: b}, node: "far", size: 600 * 100 << 10, inbox: &deltaInbox{}}
+		if waited := waitForSender(r, senderAdvanced|senderQueued); waited < 10*time.Minute || waited > 13*time.Minute {
+			t.Errorf("waited %v for a layer that takes 10 minutes", waited)
+		}
+		b.Close()
+	})
+}
+
+// waitForSender gives r keep-alives for an hour or until it gives up, and returns the time that they
+// stand for.
+func waitForSender(r *rebuildReader, status senderStatus) (waited time.Duration) {
+	for ; waited < time.Hour; waited += deltaKeepAliveInterval {
+		if r.waitTime = deltaKeepAliveInterval; r.onKeepAlive(status) != nil {
+			break
+		}
+	}
+	return waited
 }

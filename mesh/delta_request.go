@@ -26,45 +26,14 @@ type deltaState struct {
 	reported       bool         // the outcome has been counted
 }
 
-// partialDelta is the received part of a delta. After an interruption, only the rest has to cross
-// the link.
-type partialDelta struct {
-	base  baseList
-	node  string
-	id    string
-	bytes *spool // nil if nothing is saved
-}
-
-// resumeOffset returns the position at which the delta should resume.
-func (p partialDelta) resumeOffset() deltaOffset {
-	if p.bytes == nil {
-		return deltaOffset{}
-	}
-	return deltaOffset{p.id, p.bytes.length()}
-}
-
-// resumableFrom returns the member that can resume the delta, or "" if there is none.
-func (p partialDelta) resumableFrom() string {
-	if p.resumeOffset().offset == 0 || p.node == upstreamID {
-		return ""
-	}
-	return p.node
-}
-
-// discard deletes the saved bytes.
-func (p *partialDelta) discard() {
-	if p.bytes != nil {
-		p.bytes.close()
-	}
-	*p = partialDelta{}
-}
-
 // deltaResponse holds the delta headers of a blob response.
 type deltaResponse struct {
 	base   baseList // base of the delta in the body; "" if the body is the blob itself
 	format deltaFormat
 	offset deltaOffset // position in the delta at which the body starts
 	result string      // how the delta was made, or why there is none
+	// hasPreamble means that the body says where it starts, see deltaPreambleHeader.
+	hasPreamble bool
 }
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
@@ -79,6 +48,9 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 	// The first bytes of a delta take about a second, so the blob must take longer than that on the
 	// link.
 	minSize = max(minDeltaBlobSize, rate)
+	if s.partial.length() > 0 {
+		minSize = 0 // however little of the blob is missing, less of its delta is
+	}
 	switch {
 	case b.relatives == nil || b.scratch == nil:
 		return nil, 0, deltaUnsupported
@@ -94,14 +66,12 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 	if !s.basesLoaded {
 		s.basesLoaded, s.bases = true, b.findBasesInZone(ctx, dl.digest, s.repo)
 	}
+	dl.moveResumedBasesFirst(ctx)
 	if len(s.bases) == 0 {
 		return nil, 0, deltaNoBase
 	}
 	for _, from := range s.bases {
 		bases = append(bases, from.digest)
-	}
-	if i := slices.Index(bases, s.partial.base.digests()[0]); i > 0 {
-		bases[0], bases[i] = bases[i], bases[0]
 	}
 	return bases, minSize, ""
 }
@@ -110,17 +80,19 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 // If the link's speed is unknown or outdated, it requests the blob itself to measure it: first a
 // short sample, then the rest (see speedProbeBody).
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
+	dl.loadPartialDelta()
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.off)
 	link, _ := dl.b.classifyLink(zone)
 	needsResample := !dl.b.alwaysDeltas && !dl.delta.sampled && zone != upstreamID && dl.b.linkLimits.forZone(zone).speed.needsResample(time.Now())
-	if len(bases) > 0 && (link == unknownLink || needsResample) {
+	if len(bases) > 0 && dl.delta.partial.length() == 0 && (link == unknownLink || needsResample) {
 		if !dl.delta.sampled {
 			dl.delta.sampled = true
 			q.end = q.off + speedSampleSize
 		}
 		return deltaProbing
 	}
-	q.bases, q.minDeltaSize, q.resumeAt = bases, minSize, dl.delta.partial.resumeOffset()
+	q.bases, q.minDeltaSize, q.waitsForDelta = bases, minSize, dl.waitsForDelta()
+	q.resumeAt, q.resumePrefix = dl.delta.partial.resumeMarks()
 	return reason
 }
 

@@ -30,14 +30,15 @@ const (
 // cached delta from any of q.bases, and otherwise starts one from the most similar base. The delta
 // may still be growing. If it is nil, the result gives the reason.
 func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *cachedDelta, result string) {
-	if size-q.off < max(minDeltaBlobSize, q.minDeltaSize) {
+	if q.isTooSmallForDelta(size) {
 		return nil, deltaTooSmall
 	}
 	if !b.local.Has(q.digest) { // this node is still downloading the blob
 		return nil, deltaBusy
 	}
-	m, result = b.deltas.acquire(q)
-	if m == nil && result == "" {
+	if from := b.locateResumedBases(ctx, q); from != nil {
+		m, result = b.startDelta(ctx, q, size, from)
+	} else if m, result = b.deltas.acquire(q); m == nil && result == "" {
 		m, result = b.selectBaseAndStartDelta(ctx, q, size)
 	}
 	if m == nil {
@@ -96,13 +97,7 @@ func (b *Blobs) startDelta(ctx context.Context, q blobRequest, size int64, from 
 		m.users++
 		return m, deltaReused
 	}
-	queue := 0
-	for _, m := range cache.entries {
-		if !m.done {
-			queue++
-		}
-	}
-	if queue > maxQueuedEncodes || cache.closed {
+	if cache.queueLength() > maxQueuedEncodes || cache.closed {
 		return nil, deltaBusy
 	}
 	m := &cachedDelta{deltaKey: p, id: rand.Text(), recipeChecked: make(chan struct{}), users: 1, lastUsed: time.Now()}
@@ -136,6 +131,7 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 	failure := ""
 	if err != nil {
 		failure = deltaBroken
+		m.wasCancelled.Store(ctx.Err() != nil)
 		var declined noDeltaError
 		switch {
 		case errors.As(err, &declined):
@@ -161,11 +157,16 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 // writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the
 // base, and writes the delta to m's spool.
 func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from []deltaBase) (err error) {
-	blob, _, err := b.local.Open(ctx, m.blob)
+	ctx = withProgressMeter(ctx, &b.deltas.progress)
+	file, _, err := b.local.Open(ctx, m.blob)
 	if err != nil {
 		return err
 	}
-	defer blob.Close()
+	defer file.Close()
+	blob := struct {
+		io.Reader
+		io.Seeker
+	}{meterProgress(ctx, file), file}
 	recipe, err := recode.Recognise(seekingReaderAt{blob}, size)
 	if errors.Is(err, recode.ErrUnknown) {
 		return noDeltaError{deltaUnknownEncoder, err}
@@ -183,6 +184,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	select {
 	case b.deltas.encodeSlot <- struct{}{}:
 		defer func() { <-b.deltas.encodeSlot }()
+		m.hasLeftQueue.Store(true)
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -214,7 +216,7 @@ func (b *Blobs) encodeDelta(to io.Writer, blob io.Reader, size int64, recipe rec
 		return err
 	}
 	index := b.deltas.indexes.Get().(*delta.Index)
-	index.Reset(mapped)
+	b.deltas.progress.during(func() { index.Reset(mapped) })
 	err = encodeRecords(to, blob, size, recipe, index)
 	index.Reset(nil) // the pooled index must not refer to the mapping after it is closed
 	b.deltas.indexes.Put(index)
@@ -252,38 +254,51 @@ func (w spoolWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// sendDelta responds to q with the delta m, and follows it while it grows. It writes the headers to
-// w and the body to out, and returns the number of delta bytes sent.
-func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q blobRequest, m *cachedDelta, result string, size int64) int64 {
-	from := deltaOffset{id: m.id}
-	if q.resumeAt.id == m.id && q.resumeAt.offset <= m.spool.length() {
-		from = q.resumeAt
-	}
+// writeDeltaHeader sends the header of a response whose body is a delta for the blob of the given size.
+func writeDeltaHeader(w http.ResponseWriter, resp deltaResponse, size int64) {
 	h := w.Header()
 	h.Set("Content-Type", "application/octet-stream")
-	h.Set("IM", m.format.String())
-	h.Set("Delta-Base", string(m.base))
+	h.Set("IM", resp.format.String())
+	h.Set("Delta-Base", string(resp.base))
 	h.Set(oci.SizeHeader, strconv.FormatInt(size, 10))
-	h.Set(deltaResultHeader, result)
-	h.Set(deltaOffsetHeader, from.String())
+	h.Set(deltaResultHeader, resp.result)
+	h.Set(deltaOffsetHeader, resp.offset.String())
+	if resp.hasPreamble {
+		h.Set(deltaPreambleHeader, "1")
+	}
 	w.WriteHeader(http.StatusIMUsed)
 	_ = http.NewResponseController(w).Flush()
+}
+
+// sendDelta responds to q with the delta m, and follows it while it grows. It writes the headers to
+// w and the body to out, and returns the number of delta bytes sent.
+func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q blobRequest, m *cachedDelta, result string, size int64) (sent int64) {
+	resp := deltaResponse{base: m.base, format: m.format, result: result, offset: deltaOffset{id: m.id}, hasPreamble: q.resumePrefix.length > 0}
+	if !resp.hasPreamble && q.resumeAt.id == m.id && q.resumeAt.offset <= m.spool.length() {
+		resp.offset = q.resumeAt
+	}
+	writeDeltaHeader(w, resp, size)
 	buf := b.buffers.Get().(*[copyBufferSize]byte)
 	defer b.buffers.Put(buf)
-	for sent := from.offset; ; {
-		n, err := m.spool.readAt(r.Context(), buf[:], sent, deltaKeepAliveInterval)
+	keepAlives := newKeepAliveWriter(out, q.format, b.deltas.progress.read)
+	start := resp.offset.offset
+	var err error
+	if resp.hasPreamble {
+		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
+	}
+	for err == nil {
+		var n int
+		n, err = m.spool.readAt(r.Context(), buf[:], start+sent, deltaKeepAliveInterval)
 		switch {
-		case err == io.EOF:
-			return sent - from.offset
 		case errors.Is(err, errNoDataYet): // the spool ends at a record boundary, so a keep-alive can be inserted
-			err = (&recordWriter{w: out}).writeRecord(recKeepAlive, nil)
+			err = keepAlives.send(!m.hasLeftQueue.Load())
 		case err == nil:
 			n, err = out.Write(buf[:n])
 			sent += int64(n)
 		}
-		if err != nil {
-			b.log.Debug("a peer did not get all of a delta", "digest", m.blob, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
-			return sent - from.offset
-		}
 	}
+	if err != io.EOF {
+		b.log.Debug("a peer did not get all of a delta", "digest", m.blob, "sent", start+sent, "error", err, "request", oci.RequestID(r.Context()))
+	}
+	return sent
 }

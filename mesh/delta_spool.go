@@ -158,23 +158,6 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Du
 	}
 }
 
-// snapshotReader returns a reader of the bytes written so far.
-func (s *spool) snapshotReader() io.Reader {
-	return io.NewSectionReader(spoolReaderAt{s}, 0, s.length())
-}
-
-type spoolReaderAt struct{ *spool }
-
-// ReadAt implements io.ReaderAt for bytes that are already written.
-func (s spoolReaderAt) ReadAt(p []byte, off int64) (n int, err error) {
-	for n < len(p) && err == nil {
-		var more int
-		more, err = s.readAt(context.Background(), p[n:], off+int64(n), 0)
-		n += more
-	}
-	return n, err
-}
-
 // copyAt copies written bytes at off into p, stopping at the end of a part. The caller holds s.mu.
 func (s *spool) copyAt(p []byte, off int64) (int, error) {
 	i, at := int(off/spoolPartSize), off%spoolPartSize

@@ -21,7 +21,7 @@ const (
 	recChecksums            // checksums of the next pieces of the blob
 	recLayout               // compression layout, see recode.Recipe.Split
 	recDelta                // delta of the uncompressed stream, see delta.Index.NewWriter
-	recKeepAlive            // empty: the sender is still encoding
+	recKeepAlive            // the sender is still encoding; not a part of the delta, see keepAliveWriter
 	recEnd                  // last record: empty on success, else the delta result that says why it was aborted
 	recKinds
 )
@@ -190,34 +190,22 @@ func encodeRecords(to io.Writer, blob io.Reader, size int64, recipe recode.Recip
 // errMalformedDelta means that a delta's records violate the format.
 var errMalformedDelta = errors.New("the delta cannot be read")
 
-// recordReader splits the records of a delta into one stream per kind. After an interrupted
-// transfer, it first replays the records that were saved.
+// recordReader splits the records of a delta into one stream per kind.
 type recordReader struct {
-	replay      *bufio.Reader // records saved from an earlier attempt; nil once consumed
-	in          *bufio.Reader
-	buf         [4 + maxRecordSize]byte
-	onRecord    func(record []byte) // called for each new record, except keep-alives
-	queues      [recKinds]bytes.Buffer
-	onKeepAlive func() error // called for each keep-alive record
-	ended       bool
-	failure     string // once ended: why the sender aborted the delta, or ""
+	in      *bufio.Reader
+	buf     [4 + maxRecordSize]byte
+	queues  [recKinds]bytes.Buffer
+	ended   bool
+	failure string // once ended: why the sender aborted the delta, or ""
 }
 
-func newRecordReader(replay, r io.Reader, onRecord func([]byte), onKeepAlive func() error) *recordReader {
-	return &recordReader{replay: bufio.NewReader(replay), in: bufio.NewReaderSize(r, maxRecordSize), onRecord: onRecord, onKeepAlive: onKeepAlive}
+func newRecordReader(r io.Reader) *recordReader {
+	return &recordReader{in: bufio.NewReaderSize(r, maxRecordSize)}
 }
 
 // readRecord reads one record, and appends its payload to the queue of its kind.
 func (r *recordReader) readRecord() error {
-	in := r.in
-	if r.replay != nil {
-		if _, err := r.replay.Peek(1); err == io.EOF {
-			r.replay = nil
-		} else {
-			in = r.replay
-		}
-	}
-	if _, err := io.ReadFull(in, r.buf[:4]); err != nil {
+	if _, err := io.ReadFull(r.in, r.buf[:4]); err != nil {
 		return unexpectedIfEOF(err)
 	}
 	kind, n := r.buf[0], int(binary.BigEndian.Uint32(r.buf[:])&0xffffff)
@@ -225,18 +213,11 @@ func (r *recordReader) readRecord() error {
 		return fmt.Errorf("%w: a record of kind %d and %d bytes", errMalformedDelta, kind, n)
 	}
 	record := r.buf[:4+n]
-	if _, err := io.ReadFull(in, record[4:]); err != nil {
+	if _, err := io.ReadFull(r.in, record[4:]); err != nil {
 		return unexpectedIfEOF(err)
 	}
 	r.queues[kind].Write(record[4:])
-	if in == r.in && kind != recKeepAlive {
-		r.onRecord(record)
-	}
-	switch kind {
-	case recKeepAlive:
-		r.queues[kind].Reset()
-		return r.onKeepAlive()
-	case recEnd:
+	if kind == recEnd {
 		r.ended, r.failure = true, r.queues[kind].String()
 	}
 	return nil

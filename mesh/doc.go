@@ -30,6 +30,10 @@
 //	delta_send.go          encodes a delta and sends it
 //	delta_cache.go         deltas that are being encoded or were encoded recently
 //	delta_spool.go         temporary files for a delta that is still growing
+//	delta_wait.go          keep-alives that report the sender's progress; deferred deltas
+//	delta_resume.go        how two nodes agree on the byte at which a delta resumes
+//	delta_journal.go       the received part of a delta, on disk
+//	delta_inbox.go         moves a delta from the link to the journal, and on to the decoder
 //	delta_receive.go       rebuilds the blob from a delta
 //	delta_push.go          pulls a delta instead of accepting a pushed copy
 //	delta_public.go        serves deltas to other meshes on the public port
@@ -148,6 +152,11 @@
 // Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
 // any failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
 // so they do not protect against a dishonest one; the blob's digest does, as always.
+//
+// The receiver saves a delta in the download's journal. After an interruption it sends the length and
+// hash of what it has. Encoding is deterministic, so any sender can make the delta again, compare the
+// hash, and send only the rest. The receiver then rebuilds the blob from its start, and skips the
+// bytes that the store has.
 //
 // Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
 // reading a base never makes one download wait for another.

@@ -73,7 +73,6 @@ func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, 
 	body, size, err := dl.openSourceWithRetry(ctx, off)
 	if err != nil {
 		dl.unregister()
-		dl.delta.partial.discard()
 		return nil, 0, err
 	}
 	return dl.throttleIfRepair(ctx, body), size, nil
@@ -248,9 +247,9 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	q.digest, q.cause = dl.digest, dl.currentCause()
 	q.isRepair = dl.isRepair && q.cause != CausePull
 	zone, isRemote := dl.b.remoteZoneOf(id)
-	if first := dl.delta.partial.resumableFrom(); isRemote && first != "" && first != id && !dl.b.isInSilentZone(first) {
-		// Only the node that began a delta can resume it. That node may have failed because this
-		// zone's link was down, so it is retried once another node shows that the link works.
+	if first := dl.previousDeltaSender(isRemote); first != "" && first != id {
+		// Any other node would have to encode the delta again. The previous sender may have failed
+		// because this zone's link was down, so it is retried once another node shows that the link works.
 		if _, ok := dl.findHolder(ctx, []string{id}, q.off); !ok {
 			return nil, errNoSource
 		}
@@ -283,8 +282,6 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		stream := dl.b.limitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, dl.currentCause, idle)
 		if isRemote {
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
-		} else {
-			dl.delta.partial.discard()
 		}
 		src := dl.trackSource(stream, id)
 		if isRemote && q.end == 0 {

@@ -174,13 +174,9 @@ func FuzzUnpacker(f *testing.F) {
 	f.Add([]byte{recEnd, 0, 0, 4, 'b', 'u', 's', 'y'})
 	f.Add([]byte{recKinds, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		kept := 0
-		u := newRecordReader(bytes.NewReader(nil), bytes.NewReader(b), func(r []byte) { kept += len(r) }, func() error { return nil })
+		u := newRecordReader(bytes.NewReader(b))
 		for _, kind := range []byte{recDelta, recChecksums, recLayout} {
 			_, _ = io.Copy(io.Discard, u.streamOf(kind))
-		}
-		if kept > len(b) {
-			t.Errorf("%d bytes kept of %d", kept, len(b))
 		}
 		for kind := range u.queues {
 			if n := u.queues[kind].Len(); n > maxBufferedPerKind+maxRecordSize {

@@ -51,6 +51,8 @@ type blobRequest struct {
 	format        deltaFormat     // at the sender: the newest delta format that both sides know
 	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
+	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta
+	waitsForDelta bool            // the requester would rather wait for a busy sender than get the blob
 	deltaResponse *deltaResponse  // receives the response's delta headers; required if bases is set
 }
 
@@ -196,7 +198,8 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	if q.bases, q.minDeltaSize, err = parseDeltaRequest(r); err != nil {
 		return q, err
 	}
-	q.format, q.resumeAt = negotiateDeltaFormat(r.Header), parseDeltaOffset(r.Header.Get(deltaOffsetHeader))
+	q.format = negotiateDeltaFormat(r.Header)
+	q.parseResumeHeaders(r.Header)
 	q.mayFill = r.Method == http.MethodGet && r.Header.Get(mayFillHeader) != ""
 	q.durableOnly = r.Header.Get(durableOnlyHeader) != ""
 	q.isRepair, q.cause = parseRepairHeader(r)

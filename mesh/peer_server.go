@@ -94,6 +94,10 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 			b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
 			return nil
 		}
+		if result == deltaBusy && q.waitsForDelta && b.local.Has(q.digest) { // waiting for a growing copy could form a cycle
+			b.deferDelta(w, r, b.blobResponseWriter(w, r), q, size, b.openDelta)
+			return nil
+		}
 		w.Header().Set(deltaResultHeader, result)
 	}
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {

@@ -20,6 +20,8 @@
 //	fill.go          downloads from a Sender, one per blob
 //	fill_reader.go   readers of a download that is still running
 //	fill_resume.go   resumes interrupted downloads
+//	fill_side_file.go
+//	                 append-only files beside a download: its journal, and parts ahead of it
 //	scratch.go       unlinked temporary files
 //
 //	walk.go          lists the stored blobs
@@ -46,6 +48,7 @@
 //	uploads/<id>                             data of an open upload
 //	uploads/<id>.json                        state of an open, finished or moved upload
 //	fills/part-<algorithm>-<hex>-<size>-*    resumable partial download
+//	fills/part-<algorithm>-<hex>-journal     journal of a download: the received part of a delta
 //	fills/                                   other temporary files, removed by Open
 //	quarantine/<algorithm>-<hex>             damaged files, no longer served
 //	scrub.cursor                             position of an interrupted Scrub

@@ -64,6 +64,8 @@ type fillTable struct {
 	byDigest map[digest.Digest]*fill
 	stopped  bool
 	running  sync.WaitGroup
+
+	tempSideFiles atomic.Int32 // open temporary side files of all downloads
 }
 
 // Fill is like FillFrom, but takes a Source.
@@ -219,6 +221,7 @@ func (t *fillTable) stop() {
 func (s *Store) runFill(ctx context.Context, f *fill, src Sender) {
 	defer f.cancel()
 	err := s.download(ctx, f, src)
+	s.closeSideFiles(f, err)
 	if err != nil && f.hasFile() {
 		s.removeUnlessResumable(f.file.Name(), err)
 	}
@@ -292,6 +295,7 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 	if digest.NewDigest(f.digest.Algorithm(), h) != f.digest {
 		s.stats.update(func(s *Stats) { s.SourcesLied++ })
 		if resumed == 0 { // after a resume, the partial file may be at fault
+			f.hasLyingSource = true
 			src.Lied()
 		}
 		return digestMismatchError(f.digest)

@@ -45,6 +45,10 @@ type fill struct {
 	err             error // why the download failed; set together with ended
 	readers         int   // number of open readers
 	refs            int   // counts open readers, runFill and callers of ref
+
+	sideFiles          []*sideFile
+	areSideFilesClosed bool // the download is ending, and accepts no more side files
+	hasLyingSource     bool // the sources of this download alone sent wrong bytes; used only by runFill
 }
 
 func newFill(d digest.Digest, cancel context.CancelFunc, stats *counters) *fill {

@@ -20,7 +20,7 @@ import (
 // sources failed, the process was killed or the power was cut. The file name holds the digest and
 // the blob's size. The next resumable download of the blob rehashes the file and continues after it.
 // A partial file is removed after Config.PartialTTL, or when its space is needed and the cache cannot
-// supply it.
+// supply it. The same rules apply to the journal of a download, see Store.Journal.
 
 // minResumableSize is the smallest blob size, in bytes, for which a partial download is kept.
 const minResumableSize = 1 << 20
@@ -58,7 +58,7 @@ func (s *Store) resumePartial(ctx context.Context, d digest.Digest, w *hashingWr
 	}
 	for _, e := range entries {
 		rest, ok := strings.CutPrefix(e.Name(), partialPrefixOf(d))
-		if !ok {
+		if !ok || rest == journalSuffix {
 			continue
 		}
 		sizeField, _, _ := strings.Cut(rest, "-")

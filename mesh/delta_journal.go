@@ -1,0 +1,228 @@
+package mesh
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// sideFile is an append-only file that belongs to a running download. Package disk declares the same
+// interface, and describes it.
+type sideFile = interface {
+	io.ReaderAt
+	Size() int64
+	Append(ctx context.Context, p []byte) error
+	Clear()
+}
+
+// sideFileStore is a Local that keeps side files. disk.Store implements it.
+type sideFileStore interface {
+	// Journal returns the side file that later downloads of d get too, until d is stored.
+	Journal(d digest.Digest) (sideFile, error)
+	// TempSideFile returns a new side file that ends with the download.
+	TempSideFile(d digest.Digest) (sideFile, error)
+}
+
+// maxDeltaLabelSize limits the first line of a journal.
+const maxDeltaLabelSize = 16 << 10
+
+// deltaLabel says which delta a journal holds. It is the journal's first line, in JSON, and the bytes
+// of the delta follow.
+type deltaLabel struct {
+	Base   baseList    `json:"base"`
+	Format deltaFormat `json:"format"`
+	Node   string      `json:"node"` // the sender
+	ID     string      `json:"id"`   // the sender's name for its encoding
+}
+
+// partialDelta is the received part of a delta, which the download's journal keeps through failures
+// and restarts. While a deltaInbox receives, its goroutine owns the partialDelta. The download's
+// goroutine gets it back with awaitReceiver.
+type partialDelta struct {
+	isLoaded bool
+	journal  sideFile // nil if the store keeps none
+	label    deltaLabel
+	start    int64     // offset of the delta's first byte in the journal
+	saved    int64     // bytes of the delta in the journal
+	limit    int64     // most bytes to save
+	sum      hash.Hash // of the saved bytes
+	framing  recordFraming
+
+	receiverDone chan struct{} // closed when the last deltaInbox has stopped; nil if there was none
+}
+
+// loadPartialDelta makes dl.delta.partial current. The first call reads the journal that an earlier
+// download of the blob may have left.
+func (dl *download) loadPartialDelta() {
+	p := &dl.delta.partial
+	p.awaitReceiver()
+	store, ok := dl.b.local.(sideFileStore)
+	if p.isLoaded || !ok || !dl.storesCopy || dl.b.relatives == nil {
+		return
+	}
+	p.isLoaded = true
+	journal, err := store.Journal(dl.digest)
+	if err != nil {
+		return
+	}
+	if p.journal = journal; journal.Size() == 0 {
+		return
+	}
+	if err := p.readJournal(); err != nil {
+		dl.b.log.Debug("the saved part of a delta is unusable", "digest", dl.digest, "error", err)
+		p.discard()
+	}
+}
+
+// readJournal parses the label, and hashes the delta after it.
+func (p *partialDelta) readJournal() error {
+	in := bufio.NewReaderSize(io.NewSectionReader(p.journal, 0, p.journal.Size()), maxDeltaLabelSize)
+	line, err := in.ReadSlice('\n')
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(line, &p.label); err != nil {
+		return err
+	}
+	bases := p.label.Base.digests()
+	for _, d := range bases {
+		if _, err := oci.ParseDigest(d.String()); err != nil {
+			return err
+		}
+	}
+	if len(bases) > maxBases {
+		return fmt.Errorf("it has %d bases", len(bases))
+	}
+	p.start, p.sum = int64(len(line)), sha256.New()
+	p.saved, err = io.Copy(io.MultiWriter(p.sum, &p.framing), in)
+	return err
+}
+
+// awaitReceiver waits for the goroutine of the last deltaInbox, whose body must be closed.
+func (p *partialDelta) awaitReceiver() {
+	if p.receiverDone != nil {
+		<-p.receiverDone
+	}
+}
+
+// length returns the number of saved bytes. The body of the last deltaInbox must have ended.
+func (p *partialDelta) length() int64 {
+	p.awaitReceiver()
+	return p.saved
+}
+
+// resumeMarks returns the end of the saved bytes, in both forms that a sender may understand.
+func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
+	if p.length() == 0 {
+		return deltaOffset{}, deltaPrefix{}
+	}
+	return deltaOffset{p.label.ID, p.saved}, deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests())}
+}
+
+// continueAt prepares for the bytes of the delta with the given label from offset on. The offset must
+// be 0, which replaces the saved bytes, or their end. isVerified means that the sender has compared
+// their hash.
+func (p *partialDelta) continueAt(label deltaLabel, offset int64, isVerified bool) error {
+	if offset == 0 {
+		p.discard()
+	} else if offset != p.saved || !isVerified && (label.Base != p.label.Base || label.Format != p.label.Format) {
+		return fmt.Errorf("%w: it goes on at %d", errMalformedDelta, offset)
+	}
+	p.label = label
+	return nil
+}
+
+var errDeltaNotSaved = errors.New("the delta cannot be saved")
+
+// save appends b to the journal.
+func (p *partialDelta) save(ctx context.Context, b []byte) error {
+	if p.journal == nil || p.saved+int64(len(b)) > p.limit {
+		return errDeltaNotSaved
+	}
+	entry := b
+	if p.saved == 0 {
+		line, err := json.Marshal(p.label)
+		if err != nil {
+			return err
+		}
+		entry, p.start, p.sum = slices.Concat(line, []byte{'\n'}, b), int64(len(line)+1), sha256.New()
+	}
+	if err := p.journal.Append(ctx, entry); err != nil {
+		return err
+	}
+	p.sum.Write(b) // hash.Hash never returns an error
+	_, _ = p.framing.Write(b)
+	p.saved += int64(len(b))
+	return nil
+}
+
+// discard deletes the saved bytes.
+func (p *partialDelta) discard() {
+	if p.journal != nil {
+		p.journal.Clear()
+	}
+	p.label, p.start, p.saved, p.framing = deltaLabel{}, 0, 0, recordFraming{}
+}
+
+// startReceiving hands the partial delta over to inbox, which receives the body of node's response in
+// the background.
+func (dl *download) startReceiving(ctx context.Context, inbox *deltaInbox, node string, resp deltaResponse) {
+	p, done := &dl.delta.partial, make(chan struct{})
+	p.receiverDone = done
+	p.limit = min(dl.size, maxDeltaCacheBytes) // a longer delta saves nothing, or does not fit at its sender
+	label := deltaLabel{Base: resp.base, Format: resp.format, Node: node, ID: resp.offset.id}
+	isStarted := dl.b.tasks.start(ctx, func(ctx context.Context) {
+		defer close(done)
+		defer context.AfterFunc(ctx, func() {
+			inbox.close()
+			_ = inbox.body.Close()
+		})()
+		inbox.receive(ctx, label, resp)
+	})
+	if !isStarted {
+		inbox.close()
+		close(done)
+	}
+}
+
+// previousDeltaSender returns the member that sent the saved part of a delta, or "" if there is none
+// or it is not worth asking. crossesLink says whether the download is about to ask another zone.
+func (dl *download) previousDeltaSender(crossesLink bool) string {
+	if !crossesLink {
+		return ""
+	}
+	dl.loadPartialDelta()
+	node := dl.delta.partial.label.Node
+	_, isRemote := dl.b.remoteZoneOf(node)
+	if dl.delta.partial.saved == 0 || dl.delta.disabledReason != "" || !isRemote || node == upstreamID || dl.b.members.Down(node) || dl.b.isInSilentZone(node) {
+		return ""
+	}
+	return node
+}
+
+// moveResumedBasesFirst puts the bases of the saved delta at the front of the download's candidates,
+// where a sender looks for them. They need not be candidates any more, as after a push. If the zone
+// has lost one, the sender finds that the prefix differs, and starts again.
+func (dl *download) moveResumedBasesFirst(ctx context.Context) {
+	s := &dl.delta
+	if s.partial.length() == 0 {
+		return
+	}
+	wanted := s.partial.label.Base.digests()
+	resumed := s.partial.label.Base.selectFrom(s.bases)
+	if len(resumed) < len(wanted) {
+		resumed = dl.b.locateInZone(ctx, wanted)
+	}
+	others := slices.DeleteFunc(slices.Clone(s.bases), func(from deltaBase) bool { return slices.Contains(wanted, from.digest) })
+	s.bases = append(resumed, others[:min(len(others), maxBases-len(resumed))]...)
+}

@@ -1,0 +1,386 @@
+package mesh_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/disk"
+)
+
+// newResumeText is how many random bytes the new layer of resumableUpgrade adds. Its delta is at most
+// 2 % longer.
+const newResumeText = 200_000
+
+func resumableUpgrade(t testing.TB) upgrade {
+	made, _ := upgrades.LoadOrStore("resumable", sync.OnceValue(func() upgrade {
+		old := []byte(hex.EncodeToString(bytesOf(77, 400_000)))
+		return upgrade{packed(t, old), packed(t, slices.Concat(old, bytesOf(78, newResumeText)))}
+	}))
+	return made.(func() upgrade)()
+}
+
+func alwaysDeltas(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, true }
+
+// asReleasedNode removes the request headers that a node with only the first delta format neither
+// sends nor reads.
+func asReleasedNode(r *http.Request) {
+	for _, name := range []string{"Flotilla-A-IM", "Flotilla-Delta-Prefix", "Flotilla-Delta-Wait"} {
+		r.Header.Del(name)
+	}
+}
+
+// diskAfterCrash returns a copy of p's unfinished downloads, as a kill of p would leave them, with
+// the journal's path.
+func diskAfterCrash(t *testing.T, p *peer) (dir, journal string) {
+	dir = t.TempDir()
+	if err := os.CopyFS(filepath.Join(dir, "fills"), os.DirFS(filepath.Join(p.dir, "fills"))); err != nil {
+		t.Fatal(err)
+	}
+	journals, err := filepath.Glob(filepath.Join(dir, "fills", "*-journal"))
+	if err != nil || len(journals) != 1 {
+		t.Fatalf("journals %q, %v", journals, err)
+	}
+	return dir, journals[0]
+}
+
+func journalSize(p *peer) int64 {
+	journals, _ := filepath.Glob(filepath.Join(p.dir, "fills", "*-journal")) // the pattern is valid
+	for _, name := range journals {
+		if info, err := os.Stat(name); err == nil {
+			return info.Size()
+		}
+	}
+	return 0
+}
+
+// TestDeltaResumesAfterCrash: a receiver is killed with most of a delta. The next process gets only the
+// rest, although its sender is a new process too, or at least where a released sender has the delta.
+func TestDeltaResumesAfterCrash(t *testing.T) {
+	t.Parallel()
+	const before = newResumeText * 3 / 4
+	u := resumableUpgrade(t)
+	for _, row := range []struct {
+		name       string
+		isPush     bool
+		isReleased bool
+		tear       int64 // bytes cut off the journal
+		most       int64 // bytes that may cross after the crash
+	}{
+		{name: "pull", most: newResumeText*102/100 - before},
+		{name: "push", isPush: true, most: newResumeText*102/100 - before},
+		{name: "torn write", tear: 3000, most: newResumeText*110/100 - before},
+		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			first := upgrading(t, u, option{silence: time.Minute}, "hub", "-ship")
+			hub, ship := first.nodes[0], first.nodes[1]
+			hub.hold(t, u.v1)
+			hub.hold(t, u.v2)
+			ship.hold(t, u.v1)
+			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if row.isReleased {
+					asReleasedNode(r)
+				}
+				if r.Method == http.MethodGet {
+					w = &gated{w, before, first.over}
+				}
+				next.ServeHTTP(w, r)
+			})
+			f, _, err := ship.blobs.Open(t.Context(), u.d2())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			until(t, "the bytes are saved", func() bool {
+				received, _ := ship.came()
+				return received >= before && journalSize(ship) >= before-100
+			})
+			dir, journal := diskAfterCrash(t, ship)
+			if info, err := os.Stat(journal); err != nil || os.Truncate(journal, info.Size()-row.tear) != nil {
+				t.Fatalf("tear the journal: %v", err)
+			}
+
+			// The new process knows nothing of the link.
+			opt := option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate = 0 }, disk: func(node int, cfg *disk.Config) {
+				if node == 1 {
+					cfg.Dir = dir
+				}
+			}}
+			zone := "-ship"
+			if row.isPush {
+				opt.replicas, zone = 2, "ship"
+			}
+			second := upgrading(t, u, opt, "hub", zone)
+			newHub, ship := second.nodes[0], second.nodes[1]
+			newHub.hold(t, u.v1)
+			ship.hold(t, u.v1)
+			if row.isReleased {
+				newHub.setTamper(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+					asReleasedNode(r)
+					hub.blobs.PeerHandler().ServeHTTP(w, r)
+				})
+			}
+			if !row.isPush {
+				newHub.hold(t, u.v2)
+				ship.mustRead(t, u.v2)
+			} else if err := newHub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil {
+				t.Fatal(err)
+			}
+			until(t, "the layer is stored, and the journal gone", func() bool { return ship.holds(u.d2()) && journalSize(ship) == 0 })
+			if received, _ := ship.came(); received > row.most {
+				t.Errorf("%d bytes crossed after the crash, want at most %d: %s", received, row.most, ship.results())
+			}
+		})
+	}
+}
+
+// balancer is an upstream mesh behind a load balancer, which passes each request to the next node.
+type balancer struct {
+	url    string
+	budget atomic.Int64 // bytes that may still cross; at 0, downloads are cancelled
+}
+
+func newBalancer(t *testing.T, size int, nodes func() []*peer) *balancer {
+	var requests atomic.Int64
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p := nodes()[int(requests.Add(1))%len(nodes())]
+		d := digest.Digest(r.URL.Query().Get("digest"))
+		if p.blobs.ServeDelta(w, r, d, int64(size), func(digest.Digest) bool { return true }) {
+			return
+		}
+		f, _, err := p.blobs.Open(r.Context(), d)
+		if err != nil {
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		defer f.Close()
+		http.ServeContent(w, r, "blob", time.Time{}, f)
+	}))
+	t.Cleanup(func() {
+		srv.CloseClientConnections()
+		srv.Close()
+	})
+	b := &balancer{url: srv.URL + "/?size=" + strconv.Itoa(size) + "&digest="}
+	b.budget.Store(1 << 40)
+	return b
+}
+
+func (*balancer) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
+	return make([]bool, len(ds)), make([]bool, len(ds)), nil
+}
+func (*balancer) IsLoose(digest.Digest) bool                      { return false }
+func (*balancer) GivesDeltas(context.Context, digest.Digest) bool { return true }
+
+// windowClosedError ends a download for good.
+type windowClosedError struct{}
+
+func (windowClosedError) Error() string { return "the window is closed" }
+func (windowClosedError) Final()        {}
+
+func (b *balancer) Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (io.ReadCloser, int64, http.Header, error) {
+	if b.budget.Load() <= 0 {
+		return nil, 0, nil, windowClosedError{}
+	}
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, b.url+d.String(), nil)
+	if err != nil {
+		return nil, 0, nil, err
+	}
+	r.Header = ask.Clone()
+	if r.Header.Get("Range") == "" {
+		r.Header.Set("Range", "bytes="+strconv.FormatInt(off, 10)+"-")
+	}
+	resp, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return nil, 0, nil, err
+	}
+	size, err := strconv.ParseInt(r.URL.Query().Get("size"), 10, 64)
+	return budgetBody{resp.Body, &b.budget}, size, resp.Header, err
+}
+
+type budgetBody struct {
+	io.ReadCloser
+	budget *atomic.Int64
+}
+
+func (b budgetBody) Read(p []byte) (int, error) {
+	left := b.budget.Load()
+	if left <= 0 {
+		return 0, windowClosedError{}
+	}
+	n, err := b.ReadCloser.Read(p[:min(int64(len(p)), left)])
+	b.budget.Add(-int64(n))
+	return n, err
+}
+
+// TestDeltaResumesAcrossWindows: a site gets a quarter of a delta each week, each time from another
+// node of its centre. One of them must first fetch the layer from its zone.
+func TestDeltaResumesAcrossWindows(t *testing.T) {
+	t.Parallel()
+	const week = 7 * 24 * time.Hour
+	u := resumableUpgrade(t)
+	centre := upgrading(t, u, option{}, "hub", "hub", "hub")
+	centre.nodes[0].hold(t, u.v1)
+	centre.nodes[0].hold(t, u.v2)
+	centre.nodes[1].hold(t, u.v2)
+	upstream := newBalancer(t, len(u.v2), func() []*peer { return centre.nodes })
+	site := upgrading(t, u, option{
+		config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream },
+		disk:   func(_ int, cfg *disk.Config) { cfg.PartialTTL = 4 * week },
+	}, "site").nodes[0]
+	site.hold(t, u.v1)
+	for window := range 4 {
+		upstream.budget.Store(newResumeText * 102 / 100 / 4)
+		err := site.blobs.Import(t.Context(), u.d2(), false, func() {})
+		if isLast := window == 3; isLast != (err == nil) {
+			t.Fatalf("window %d: %v", window+1, err)
+		}
+		site.store.Sweep(time.Now().Add(week))
+	}
+	site.mustRead(t, u.v2)
+}
+
+// TestDeltaRestartsIfItDiffers: a sender whose encoding differs from the saved bytes sends its own from
+// the start, and not the whole layer.
+func TestDeltaRestartsIfItDiffers(t *testing.T) {
+	t.Parallel()
+	u := resumableUpgrade(t)
+	hub, ship := hubAndShip(t, u, option{})
+	var requests atomic.Int64
+	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+		if requests.Add(1) == 1 {
+			return &cutAfter{&flipping{w, 20_000}, 30_000}
+		}
+		return w
+	}))
+	ship.mustRead(t, u.v2)
+	if received, _ := ship.came(); received > newResumeText*102/100+30_000 || ship.results() != "reused 1" {
+		t.Errorf("%d bytes crossed: %s", received, ship.results())
+	}
+}
+
+// flipping changes the byte at one offset of a body.
+type flipping struct {
+	http.ResponseWriter
+	at int
+}
+
+func (f *flipping) Unwrap() http.ResponseWriter { return f.ResponseWriter }
+
+func (f *flipping) Write(p []byte) (int, error) {
+	if p = slices.Clone(p); f.at >= 0 && f.at < len(p) {
+		p[f.at]++
+	}
+	f.at -= len(p)
+	return f.ResponseWriter.Write(p)
+}
+
+// withoutJournal is a disk that has no room for journals.
+type withoutJournal struct{ *disk.Store }
+
+func (withoutJournal) Journal(digest.Digest) (disk.SideFile, error) { return nil, oci.ErrDiskFull }
+
+// TestDeltaWithoutJournal: a delta that cannot be saved is still applied.
+func TestDeltaWithoutJournal(t *testing.T) {
+	t.Parallel()
+	u := resumableUpgrade(t)
+	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+		alwaysDeltas(cfg)
+		cfg.Local = withoutJournal{cfg.Local.(*disk.Store)}
+	}})
+	ship.mustRead(t, u.v2)
+	if received, _ := ship.came(); received > newResumeText*102/100 {
+		t.Errorf("%d bytes crossed: %s", received, ship.results())
+	}
+}
+
+// TestWaitingForFullQueue: with --deltas=always, a member and a mesh behind this one wait for a sender
+// whose queue is full. Both hear at once, and then each second, whether it makes progress.
+func TestWaitingForFullQueue(t *testing.T) {
+	t.Parallel()
+	all := layers(t, 6, 600<<10)
+	u := upgrade{all[0], all[5]}
+	var isHeld atomic.Bool
+	isHeld.Store(true)
+	c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+		alwaysDeltas(cfg)
+		write := cfg.Scratch
+		cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+			if cfg.Zone != "hub" || !isHeld.Load() && ctx.Value(queuedKey{}) == nil {
+				return write(ctx, r, most)
+			}
+			for isHeld.Load() && ctx.Err() == nil { // an encoding that crawls
+				_, _ = io.CopyN(io.Discard, r, 2000)
+				time.Sleep(50 * time.Millisecond)
+			}
+			return nil, errors.New("this delta only fills the queue")
+		}
+	}}, "hub", "-ship")
+	hub, ship := c.nodes[0], c.nodes[1]
+	for _, b := range all {
+		hub.hold(t, b)
+	}
+	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), queuedKey{}, true)))
+	})
+	for i := range 17 {
+		_ = c.askDelta(ship, hub, digest.FromBytes(all[i%5]), digest.FromBytes(all[(i%5+i/5+1)%5])).Body.Close()
+	}
+	var heard logBuffer
+	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
+	upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream }}, "site").nodes[0]
+	site.hold(t, u.v1)
+	ship.hold(t, u.v1)
+	var pulls sync.WaitGroup
+	pulls.Go(func() {
+		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+			t.Error(err)
+		}
+	})
+	shipPull := pullAll(t, []*peer{ship}, u.v2)
+	until(t, "both hear of a moving queue", func() bool {
+		received, _ := site.came()
+		return received > 0 && bytes.Contains([]byte(heard.String()), []byte{5, 0, 0, 1, 3})
+	})
+	isHeld.Store(false)
+	pulls.Wait()
+	shipPull.Wait()
+	for _, p := range []*peer{ship, site} {
+		if received, _ := p.came(); received > int64(len(u.v2))/20 {
+			t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.results())
+		}
+	}
+}
+
+// queuedKey marks the requests that only fill the sender's queue.
+type queuedKey struct{}
+
+// teeWriter copies a body to another writer.
+type teeWriter struct {
+	http.ResponseWriter
+	copy io.Writer
+}
+
+func (w teeWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w teeWriter) Write(p []byte) (int, error) {
+	return io.MultiWriter(w.copy, w.ResponseWriter).Write(p)
+}

@@ -1,0 +1,313 @@
+package disk
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// A side file is a sequence of blocks, each a payload followed by its CRC-32. Only the last block may
+// be short, and an append overwrites nothing but that block's checksum. So a torn write costs at most
+// one block of earlier data.
+const (
+	sidePayloadSize = blockSize - crc32.Size
+	// A side file is synced, and the room for it checked, each time that it has grown by
+	// 1/sideStepDivisor, or by minSideStep bytes if that is more. This bounds the share that a power
+	// cut can lose, with few syncs.
+	sideStepDivisor = 32
+	minSideStep     = 8 << 10
+	// maxTempSideFiles limits the temporary side files that the Store has open.
+	maxTempSideFiles = 512
+	// journalSuffix ends the name of a journal, which is otherwise that of a partial download.
+	journalSuffix = "journal"
+)
+
+// SideFile is an append-only file for data from which a running download makes its blob. The Store
+// closes it when the download ends. It is safe for concurrent use. Package mesh declares an identical
+// interface, so that neither package imports the other.
+type SideFile = interface {
+	io.ReaderAt
+	Size() int64
+	// Append adds all of p, or nothing. It returns ErrDiskFull if the rest of the blob would no longer
+	// fit. After an error, the earlier bytes can still be read, but nothing can be added until Clear.
+	Append(ctx context.Context, p []byte) error
+	// Clear deletes the content.
+	Clear()
+}
+
+var errNoRunningFill = oci.ErrUnavailable.Because("the blob is not being downloaded")
+
+// Journal returns the side file of the running download of d that outlives a failure or a restart, as
+// a partial download does. It holds what earlier downloads of d appended, up to any damage.
+func (s *Store) Journal(d digest.Digest) (SideFile, error) {
+	f, isNew, err := s.addSideFile(d, true)
+	if err != nil {
+		return nil, err
+	}
+	if isNew {
+		f.load()
+	}
+	return f, nil
+}
+
+// TempSideFile returns a new side file that is deleted when the running download of d ends. Its
+// content must be a part of the blob, and it should be cleared once the download has passed that part.
+func (s *Store) TempSideFile(d digest.Digest) (SideFile, error) {
+	f, _, err := s.addSideFile(d, false)
+	if err != nil {
+		return nil, err
+	}
+	return f, nil
+}
+
+// addSideFile adds a side file to the running download of d. A download has only one journal.
+func (s *Store) addSideFile(d digest.Digest, isJournal bool) (f *sideFile, isNew bool, err error) {
+	s.fills.mu.Lock()
+	owner := s.fills.byDigest[d]
+	s.fills.mu.Unlock()
+	if owner == nil {
+		return nil, false, errNoRunningFill
+	}
+	owner.mu.Lock()
+	defer owner.mu.Unlock()
+	if owner.areSideFilesClosed {
+		return nil, false, errNoRunningFill
+	}
+	for _, f := range owner.sideFiles {
+		if isJournal && f.isJournal {
+			return f, false, nil
+		}
+	}
+	f = &sideFile{store: s, owner: owner, isJournal: isJournal, path: s.fillsDir + "side-" + randomID()}
+	if isJournal {
+		f.path = s.journalPath(d)
+	}
+	owner.sideFiles = append(owner.sideFiles, f)
+	return f, true, nil
+}
+
+func (s *Store) journalPath(d digest.Digest) string {
+	return s.fillsDir + partialPrefixOf(d) + journalSuffix
+}
+
+// closeSideFiles closes the side files of a download that ended with err. The journal stays if a later
+// download can use it.
+func (s *Store) closeSideFiles(f *fill, err error) {
+	f.mu.Lock()
+	files := f.sideFiles
+	f.sideFiles, f.areSideFilesClosed = nil, true
+	f.mu.Unlock()
+	keepsJournal := err != nil && !errors.Is(err, oci.ErrDiskFull) && !f.hasLyingSource
+	for _, side := range files {
+		side.close(side.isJournal && keepsJournal)
+	}
+}
+
+// sideFile implements SideFile. Its file is created by the first Append.
+type sideFile struct {
+	store     *Store
+	owner     *fill
+	path      string
+	isJournal bool
+
+	file atomic.Pointer[os.File]
+	size atomic.Int64 // payload bytes
+
+	mu       sync.Mutex // held by all changes; readers do not need it
+	lastSum  uint32     // checksum of the last block if that is short, else 0
+	nextStep int64      // size at which the next sync and check for room are due
+	err      error      // why nothing can be appended
+	closed   bool
+}
+
+// sideFileOffset returns where the payload byte at off is in the file.
+func sideFileOffset(off int64) int64 { return off/sidePayloadSize*blockSize + off%sidePayloadSize }
+
+// load opens an existing journal, and cuts it off at the first damaged block.
+func (f *sideFile) load() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	file, err := openFile(f.path, os.O_RDWR)
+	if err != nil {
+		return
+	}
+	f.file.Store(file)
+	var validLength int64
+	in, block := bufio.NewReaderSize(file, 16*blockSize), make([]byte, blockSize)
+	for {
+		n, _ := io.ReadFull(in, block) // after a read error, the checksum does not match
+		n -= crc32.Size
+		if n <= 0 || crc32.ChecksumIEEE(block[:n]) != binary.BigEndian.Uint32(block[n:]) {
+			break
+		}
+		f.size.Add(int64(n))
+		validLength += int64(n + crc32.Size)
+		if n < sidePayloadSize {
+			f.lastSum = binary.BigEndian.Uint32(block[n:])
+			break
+		}
+	}
+	if validLength == 0 || file.Truncate(validLength) != nil {
+		f.remove()
+		return
+	}
+	_ = os.Chtimes(f.path, time.Time{}, time.Now()) // the time to live counts from the last use
+}
+
+func (f *sideFile) Size() int64 { return f.size.Load() }
+
+// ReadAt implements io.ReaderAt.
+func (f *sideFile) ReadAt(p []byte, off int64) (n int, err error) {
+	size, file := f.size.Load(), f.file.Load()
+	for n < len(p) && err == nil {
+		if off < 0 || off >= size || file == nil {
+			return n, io.EOF
+		}
+		want := min(int64(len(p)-n), size-off, sidePayloadSize-off%sidePayloadSize)
+		var got int
+		got, err = file.ReadAt(p[n:n+int(want)], sideFileOffset(off))
+		n, off = n+got, off+int64(got)
+	}
+	return n, noEOF(err)
+}
+
+func (f *sideFile) Append(ctx context.Context, p []byte) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed {
+		return fs.ErrClosed
+	}
+	if f.err == nil {
+		f.err = f.appendBlocks(ctx, p)
+	}
+	return f.err
+}
+
+// appendBlocks writes p with its checksums. The caller holds f.mu.
+func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
+	s, size := f.store, f.size.Load()
+	newSize := size + int64(len(p))
+	step, isStepDue := max(minSideStep, newSize/sideStepDivisor), newSize >= f.nextStep
+	if isStepDue {
+		if err := s.ensureWritable(ctx, int64(len(p))+step+f.roomForBlob()); err != nil {
+			return err
+		}
+	}
+	if err := f.createIfMissing(); err != nil {
+		return err
+	}
+	blocks, sum := make([]byte, 0, len(p)+(len(p)/sidePayloadSize+2)*crc32.Size), f.lastSum
+	for used := int(size % sidePayloadSize); len(p) > 0; used = 0 {
+		n := min(len(p), sidePayloadSize-used)
+		sum = crc32.Update(sum, crc32.IEEETable, p[:n])
+		blocks, p = binary.BigEndian.AppendUint32(append(blocks, p[:n]...), sum), p[n:]
+		if used+n == sidePayloadSize {
+			sum = 0
+		}
+	}
+	w := &hashingWriter{file: f.file.Load(), size: sideFileOffset(size), writebackOffset: sideFileOffset(size)}
+	if err := s.writeChunk(ctx, w, blocks); err != nil {
+		return err
+	}
+	if isStepDue {
+		f.nextStep = newSize + step
+		if err := f.syncIfJournal(); err != nil {
+			return asDiskError(err)
+		}
+	}
+	f.lastSum = sum
+	f.size.Store(newSize)
+	return nil
+}
+
+// roomForBlob returns the free space that the download still needs. Other temporary side files reduce
+// it, because each is cleared once the blob has its bytes.
+func (f *sideFile) roomForBlob() int64 {
+	f.owner.mu.Lock()
+	defer f.owner.mu.Unlock()
+	n := f.owner.size - f.owner.received
+	for _, other := range f.owner.sideFiles {
+		if other != f && !other.isJournal {
+			n -= other.Size()
+		}
+	}
+	return min(max(n, 0), unlimited)
+}
+
+// createIfMissing creates the file. The caller holds f.mu.
+func (f *sideFile) createIfMissing() error {
+	s := f.store
+	if f.file.Load() != nil {
+		return nil
+	}
+	if !f.isJournal && s.fills.tempSideFiles.Load() >= maxTempSideFiles {
+		return oci.ErrUnavailable.Because("too many parts of blobs are being downloaded")
+	}
+	file, err := openFile(f.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	if s.noteWriteResult(err) != nil {
+		return asDiskError(err)
+	}
+	f.file.Store(file)
+	if !f.isJournal {
+		s.fills.tempSideFiles.Add(1)
+	} else if err := s.sys.syncDir(filepath.Clean(s.fillsDir)); err != nil {
+		return asDiskError(err)
+	}
+	return nil
+}
+
+// syncIfJournal makes a journal durable. A failure does not fail the Store, because nothing relies on
+// a journal, and load finds what the disk has lost.
+func (f *sideFile) syncIfJournal() error {
+	if file := f.file.Load(); f.isJournal && file != nil {
+		return f.store.sys.syncFile(file)
+	}
+	return nil
+}
+
+func (f *sideFile) Clear() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.closed { // the name of a closed journal may belong to the next download
+		f.remove()
+	}
+}
+
+// remove deletes the file, and makes f empty. The caller holds f.mu.
+func (f *sideFile) remove() {
+	f.size.Store(0)
+	f.lastSum, f.nextStep, f.err = 0, 0, nil
+	if file := f.file.Swap(nil); file != nil {
+		_ = file.Close()
+		_ = os.Remove(f.path)
+		if !f.isJournal {
+			f.store.fills.tempSideFiles.Add(-1)
+		}
+	}
+}
+
+// close ends all use of f, and deletes its file unless keep is set.
+func (f *sideFile) close(keep bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.closed = true
+	if !keep || f.size.Load() == 0 {
+		f.remove()
+		return
+	}
+	_ = f.syncIfJournal()
+	_ = f.file.Swap(nil).Close()
+}
