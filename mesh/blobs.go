@@ -287,7 +287,7 @@ func (b *Blobs) Close() {
 //  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
 //
 // Bytes from another zone are subject to the zone's rate limit (crossZoneBody). A reader that seeks
-// far ahead of the download gets small ranges separately (rangeReader).
+// far ahead of the download gets its range separately (rangeReader).
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {

@@ -57,6 +57,9 @@ func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, i
 	if f.size < 0 {
 		f.joinChainAsOrigin(ctx, off)
 	}
+	if body := f.openFetchedRange(ctx, off); body != nil {
+		return body, f.size, nil
+	}
 	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
 		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
 			return f.throttleIfRepair(ctx, body), f.size, nil

@@ -16,7 +16,8 @@
 //	download_source.go     the stream from one source; when to tolerate its silence
 //	download_failover.go   leaves a source whose zone has vanished; ends when all holders are down
 //	download_referral.go   switches to a less busy source in another zone
-//	download_ranges.go     fetches small ranges ahead of a growing copy
+//	download_ranges.go     fetches ranges ahead of a growing copy, and feeds them to its download
+//	download_range_set.go  the fetched ranges of a download, and their limits
 //	download_proxy.go      serves a client without a local copy when the disk is full
 //	download_uncached.go   reads a blob for a backup, without leaving a copy anywhere
 //	download_suspects.go   tries nodes last that have sent wrong bytes
@@ -184,6 +185,9 @@
 // had more bytes than its A, which contradicts the equality. So it began by rule 2: its A has no
 // bytes, and therefore no node in the cycle has any. Then none of the waits began by rule 1, and
 // around the cycle each place comes before the previous one, which is impossible in a total order.
+//
+// A range ahead of a download is outside these rules. Its fetch has a timeout, and only a download whose
+// own source is outside the zone waits for one.
 //
 // The proof does not depend on any head's ledger, because B checks the rules itself. Two heads that
 // do not know of each other, or a head that is wrong, can cause a refused request but never a cycle.

@@ -70,6 +70,9 @@ func (dl *download) Resumes() bool { return dl.isImport || dl.b.hasOtherZones() 
 
 // Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+	if body := dl.openFetchedRange(ctx, off); body != nil {
+		return body, dl.size, nil
+	}
 	body, size, err := dl.openSourceWithRetry(ctx, off)
 	if err != nil {
 		dl.unregister()
@@ -262,7 +265,11 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		resp.result = dl.prepareDeltaRequest(ctx, zone, &q)
 		q.deltaResponse = &resp
 	}
-	body, size, err := dl.requestUnlessZoneVanishes(ctx, q)
+	sent := q // q.end stays as it is, because it marks a speed sample
+	if at, ok := dl.ranges.nextSkip(q.off); ok && at > q.off && isRemote && q.end == 0 && len(q.bases) == 0 {
+		sent.end = at
+	}
+	body, size, err := dl.requestUnlessZoneVanishes(ctx, sent)
 	if err == nil && dl.size >= 0 && size != dl.size {
 		_ = body.Close()
 		err = fmt.Errorf("it has %d bytes there and %d elsewhere", size, dl.size)
@@ -279,11 +286,11 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		}
 		// While the body is throttled, the zone head must still hear that the download is alive.
 		idle := func() { dl.reportProgressAsync(false) }
-		stream := dl.b.limitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, dl.currentCause, idle)
+		stream := dl.b.limitResponseBody(ctx, body, id, sent.lastByte(size)+1-q.off, dl.currentCause, idle)
 		if isRemote {
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		}
-		src := dl.trackSource(stream, id)
+		src := dl.trackSource(dl.coordinateWithRanges(stream, sent, resp), id)
 		if isRemote && q.end == 0 {
 			dl.setReferralsEnabled(resp.base == "")
 		}

@@ -2,9 +2,13 @@ package mesh_test
 
 import (
 	"bytes"
+	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,6 +67,112 @@ func TestEndFirst(t *testing.T) {
 			until(t, "the holder is doubted", func() bool { return strings.Contains(reader.log.String(), "wrong bytes of a part") })
 		}
 	}
+}
+
+// FetchRange makes the balancer an upstream that serves ranges.
+func (b *balancer) FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	body, _, _, err := b.Fetch(ctx, d, off, http.Header{"Range": {fmt.Sprintf("bytes=%d-%d", off, end-1)}})
+	return body, err
+}
+
+// TestParallelRanges: a client reads a blob in 16 ranges at once over a link. All ranges but the first
+// get nearly all their bytes while the download stands still, and these bytes cross the link once,
+// also if the client's node follows another one.
+func TestParallelRanges(t *testing.T) {
+	t.Parallel()
+	const parts, partSize, size = 16, 512 << 10, 16 * 512 << 10
+	content := bytesOf(1, size)
+	d := digest.FromBytes(content)
+	for _, name := range []string{"zone", "chain", "upstream"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			open := make(chan struct{})
+			opt := option{silence: time.Minute}
+			c := newCluster(t, opt, "b", "-a", "-a")
+			holder, readers := c.nodes[0], c.nodes[1:]
+			holder.hold(t, content)
+			holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
+					w = &gated{w, 100_000, open}
+				}
+				next.ServeHTTP(w, r)
+			})
+			release := sync.OnceFunc(func() { close(open) })
+			defer release()
+			reader := readers[0]
+			switch head := c.Ring().Head(d, "a")[0].ID; {
+			case name == "upstream":
+				upstream := &gatedUpstream{newBalancer(t, size, func() []*peer { return []*peer{holder} }), open}
+				opt.config = func(cfg *mesh.BlobsConfig) { cfg.Outside = upstream }
+				readers = newCluster(t, opt, "site").nodes
+				reader = readers[0]
+			case (name == "zone") != (reader.id == head):
+				reader = readers[1]
+			}
+			var moved atomic.Int64
+			var reads sync.WaitGroup
+			for i := range parts {
+				reads.Go(func() {
+					f, _, err := reader.blobs.Open(t.Context(), d)
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					defer f.Close()
+					_, err = f.Seek(int64(i*partSize), io.SeekStart)
+					var got bytes.Buffer
+					for _, n := range []int64{partSize - 64<<10, 64 << 10} {
+						if err == nil {
+							_, err = io.CopyBuffer(struct{ io.Writer }{&got}, io.LimitReader(f, n), make([]byte, 32<<10))
+						}
+						if n > 64<<10 {
+							moved.Add(1)
+						}
+					}
+					if err != nil || !bytes.Equal(got.Bytes(), content[i*partSize:][:partSize]) {
+						t.Errorf("range %d: %d bytes, %v", i, got.Len(), err)
+					}
+				})
+			}
+			until(t, "the ranges move", func() bool { return moved.Load() == parts-1 })
+			release()
+			reads.Wait()
+			until(t, "the blob is stored", func() bool { return reader.holds(d) })
+			var crossed int64
+			for _, p := range readers {
+				n, _ := p.came()
+				crossed += n
+			}
+			if crossed > size*102/100 {
+				t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
+			}
+		})
+	}
+}
+
+// gatedUpstream holds back a whole blob after its first bytes, until open is closed.
+type gatedUpstream struct {
+	*balancer
+	open <-chan struct{}
+}
+
+func (g *gatedUpstream) Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (io.ReadCloser, int64, http.Header, error) {
+	body, size, header, err := g.balancer.Fetch(ctx, d, off, ask)
+	if err != nil {
+		return nil, 0, nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(io.LimitReader(body, 100_000), closedSignal(g.open), body), body}, size, header, nil
+}
+
+// closedSignal is an empty reader that blocks until the channel is closed.
+type closedSignal <-chan struct{}
+
+func (c closedSignal) Read([]byte) (int, error) {
+	<-c
+	return 0, io.EOF
 }
 
 // zeros sends other bytes.

@@ -189,10 +189,11 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	if dl.storesCopy {
 		dl.joinChainAsOrigin(ctx, off)
 	}
-	src := dl.trackSource(dl.decodeRemoteBody(ctx, dl.limitUpstreamBody(ctx, body, size-off), resp, q), upstreamID)
+	stream := dl.decodeRemoteBody(ctx, dl.limitUpstreamBody(ctx, body, size-off), resp, q)
+	src := dl.trackSource(dl.coordinateWithRanges(stream, q, resp), upstreamID)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
-	dl.position.source = "" // an upstream cannot be asked for ranges or to unthrottle
+	dl.position.source = "" // an upstream cannot be asked to unthrottle
 	return src, nil
 }
 

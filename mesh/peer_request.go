@@ -46,6 +46,7 @@ type blobRequest struct {
 	cause       Cause // cause under which cross-zone bytes are counted
 	place       int64 // the requester's place in the chain, or 0
 	durableOnly bool  // a growing copy is not acceptable
+	mayBeAhead  bool  // see aheadHeader
 
 	bases         []digest.Digest // layers that the requester can apply a delta to
 	format        deltaFormat     // at the sender: the newest delta format that both sides know
@@ -162,6 +163,9 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	if q.durableOnly {
 		req.Header.Set(durableOnlyHeader, "1")
 	}
+	if q.mayBeAhead {
+		req.Header.Set(aheadHeader, "1")
+	}
 	q.setDeltaHeaders(req.Header)
 	resp, err := b.client.Do(req)
 	if err != nil {
@@ -202,6 +206,7 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	q.parseResumeHeaders(r.Header)
 	q.mayFill = r.Method == http.MethodGet && r.Header.Get(mayFillHeader) != ""
 	q.durableOnly = r.Header.Get(durableOnlyHeader) != ""
+	q.mayBeAhead = r.Header.Get(aheadHeader) != ""
 	q.isRepair, q.cause = parseRepairHeader(r)
 	return q, nil
 }

@@ -160,6 +160,9 @@ func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekClos
 	if b.isStranded(q.digest) { // the requester would get a part of the blob, and then hang too
 		return nil, 0, err
 	}
+	if f, size, ok := b.openAheadForPeer(ctx, q); ok {
+		return f, size, nil
+	}
 	if f, size, ok := b.openGrowingCopy(ctx, q); ok {
 		return f, size, nil
 	}

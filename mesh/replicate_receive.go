@@ -231,7 +231,7 @@ func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body so
 		t = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now())
 	}
 	dl.position.assign(t.Place, neighbour)
-	return dl.trackSource(body, from.ID)
+	return dl.trackSource(dl.coordinateWithRanges(body, blobRequest{node: from.ID}, deltaResponse{}), from.ID)
 }
 
 // copyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender

@@ -147,6 +147,29 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 	return content, size, resp.Header, nil
 }
 
+// Range opens the bytes of a blob from off up to end. It fails if the registry sends any other range.
+// The bytes are not verified, and the caller must close the body.
+func (r *Registry) Range(ctx context.Context, repository string, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	q, err := r.newBlobRequest(repository, d)
+	if err != nil {
+		return nil, err
+	}
+	q.byteRange, q.downloadSlots = fmt.Sprintf("bytes=%d-%d", off, end-1), r.rangeSlots
+	resp, err := r.do(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	start, _, err := parseContentRange(resp.Header.Get("Content-Range"))
+	if err == nil && (resp.StatusCode != http.StatusPartialContent || start != off) {
+		err = fmt.Errorf("status %d and the bytes from %d on, asked for those from %d on", resp.StatusCode, start, off)
+	}
+	if err != nil {
+		_ = resp.Body.Close()
+		return nil, r.badResponseError(err)
+	}
+	return resp.Body, nil
+}
+
 // downloadSlotsFor returns the semaphore for the download of a blob; size 0 means unknown.
 func (r *Registry) downloadSlotsFor(size int64) chan struct{} {
 	switch {

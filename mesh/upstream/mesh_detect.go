@@ -10,7 +10,17 @@ import (
 // value is ready to use.
 type meshDetector struct{ isKnown, isMesh atomic.Bool }
 
+// maxMeshProbes is how often IsMesh asks while a load balancer answers for a node that is down.
+const maxMeshProbes = 3
+
+// update ignores the errors of a proxy, which say nothing about the registry behind it. Otherwise the
+// restart of one node there would make the next layer cross whole instead of as a delta.
 func (s *meshDetector) update(resp *http.Response) {
+	status := resp.StatusCode
+	isGatewayError := status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout
+	if !isFromMesh(resp) && (isGatewayError || status == http.StatusTooManyRequests && s.isMesh.Load()) {
+		return
+	}
 	s.isMesh.Store(isFromMesh(resp))
 	s.isKnown.Store(true)
 }
@@ -29,14 +39,16 @@ func (r *Registry) IsMesh(ctx context.Context) bool {
 	if r.cfg.Mesh == "" {
 		return false
 	}
-	if !r.detector.isKnown.Load() {
-		u := *r.base
-		u.Path += "/v2/"
-		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-		defer cancel()
-		if resp, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, ""); err == nil {
-			drainAndClose(resp)
+	u := *r.base
+	u.Path += "/v2/"
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	for try := 0; try < maxMeshProbes && !r.detector.isKnown.Load(); try++ {
+		resp, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, "")
+		if err != nil {
+			break
 		}
+		drainAndClose(resp)
 	}
 	return r.detector.isMesh.Load()
 }

@@ -71,7 +71,7 @@ type Registry struct {
 	transport   *guardedTransport
 
 	// Each request holds a slot of one of these semaphores until its body is closed.
-	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots chan struct{}
+	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots, rangeSlots chan struct{}
 
 	refusesBlobHead atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
 
@@ -93,7 +93,8 @@ const (
 	maxRequests    = 4 // all requests except downloads of blobs
 	maxSmallBlobs  = 4
 	maxMediumBlobs = 4
-	maxLargeBlobs  = 6 // including those of unknown size
+	maxLargeBlobs  = 6  // including those of unknown size
+	maxRanges      = 16 // parts of blobs, which clients of models read that many of at once
 
 	smallBlobSize  = 1 << 20 // the largest small blob, in bytes
 	mediumBlobSize = 32 << 20
@@ -137,6 +138,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		smallBlobSlots:  make(chan struct{}, maxSmallBlobs),
 		mediumBlobSlots: make(chan struct{}, maxMediumBlobs),
 		largeBlobSlots:  make(chan struct{}, maxLargeBlobs),
+		rangeSlots:      make(chan struct{}, maxRanges),
 		credentials:     account,
 	}, nil
 }

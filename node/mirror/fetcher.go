@@ -331,6 +331,27 @@ func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHea
 	}
 }
 
+// FetchRange opens a part of a blob that this node is downloading, for a client that reads ahead. Only
+// an upstream that is a mesh is asked: other registries count each request against a rate limit.
+func (m *Mirror) FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	j := m.localFetches.leastTried(d, nil)
+	if j == nil {
+		return nil, errNotFetcher
+	}
+	o, err := m.availableClient(j.Repo)
+	if err != nil {
+		return nil, err
+	}
+	if !o.storage.IsMesh(ctx) {
+		return nil, oci.ErrUnsupported.Because("%s is not asked for parts of a blob", o.u.Host)
+	}
+	body, err := o.storage.Range(ctx, j.Name, d, off, end)
+	if err != nil {
+		return nil, err
+	}
+	return m.throttle(ctx, j, &countingBody{body, m.statsFor(o.u.Host), CausePull}), nil
+}
+
 // GivesDeltas implements mesh.Outside.
 func (m *Mirror) GivesDeltas(ctx context.Context, d digest.Digest) bool {
 	j := m.localFetches.leastTried(d, nil)

@@ -1,0 +1,318 @@
+package mesh
+
+import (
+	"context"
+	"crypto/sha256"
+	"hash"
+	"io/fs"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// minRangeGap is how far ahead of the download a read must be before its range is fetched
+	// separately. Bytes that are closer arrive soon anyway.
+	minRangeGap = 1 << 20
+	// minParallelRangeGap replaces minRangeGap once other ranges take their share of the link.
+	minParallelRangeGap = 128 << 10
+
+	// A reader's first fetch is of minRangeFetch bytes. While it goes on, and a fetch takes less than
+	// quickRangeFetch, the next is twice as long, up to maxRangeFetch.
+	minRangeFetch   = 64 << 10
+	maxRangeFetch   = 4 << 20
+	quickRangeFetch = time.Second
+
+	// minSkippedRange is the length from which a download leaves a source behind a link, and takes a
+	// fetched range instead. The bytes in flight are then lost, so a shorter range crosses twice.
+	minSkippedRange = 256 << 10
+	// rangeBudgetDivisor limits the bytes that cross a link twice to this fraction of the blob.
+	// deltaRangeBudgetDivisor replaces it where the download can take no range, as with a delta. The
+	// budget is at least minRangeGap.
+	rangeBudgetDivisor      = 8
+	deltaRangeBudgetDivisor = 64
+	// maxFetchedRanges limits the separate ranges of one download.
+	maxFetchedRanges = 256
+)
+
+// fetchedRanges holds the ranges that are fetched ahead of a download, each in a side file until the
+// download has passed it. It is safe for concurrent use, and the zero value is ready to use.
+type fetchedRanges struct {
+	mu    sync.Mutex
+	parts []*fetchedRange // sorted, and without overlaps
+
+	source      string // the download's current or last source
+	isRemote    bool   // source is behind a link
+	skipsRanges bool   // source sends plain bytes over a link, so the download takes the ranges
+	deltaResult string // why source sends no delta
+	isClosed    bool   // no more ranges are fetched
+}
+
+// fetchedRange is one contiguous range. It grows for as long as a reader goes on at its end.
+// fetchedRanges.mu guards its fields.
+type fetchedRange struct {
+	off    int64
+	stored int64 // end of the bytes that have arrived
+	end    int64 // end of the running fetch, or else equal to stored
+	file   sideFile
+	grown  chan struct{} // closed and replaced when stored grows or a fetch ends
+
+	isFetching bool
+	cancel     context.CancelFunc // ends the running fetch; may be nil
+	fetchSize  int64              // length of the next fetch
+	fetchStart time.Time
+	hasFailed  bool // the last fetch ended early
+	isFreed    bool // the file is cleared
+
+	crossedLink bool
+	senders     []string
+	sum         hash.Hash // of the stored bytes
+}
+
+// rangeRequest describes a read ahead of the download.
+type rangeRequest struct {
+	off      int64
+	readSize int
+	gap      int64 // distance from the download
+	blobSize int64
+}
+
+// rangeFetch is the task of extending a fetchedRange from off to end. Its goroutine owns it.
+type rangeFetch struct {
+	part         *fetchedRange
+	off, end     int64
+	blobSize     int64
+	source       string // the download's source
+	mayCrossLink bool
+}
+
+// setSource records the download's new source, and the delta headers of its response.
+func (s *fetchedRanges) setSource(node string, isRemote bool, resp deltaResponse) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.source, s.isRemote, s.skipsRanges, s.deltaResult = node, isRemote, isRemote && resp.base == "", resp.result
+	if resp.result == deltaProbing {
+		s.deltaResult = deltaFastLink // on a slow link, a delta would have replaced this source
+	}
+}
+
+// claim reserves the next fetch for a read, or returns nil if the read must wait. isFirst is set for the
+// download's first range. A range whose fetch has failed is retried after retryDelay.
+func (s *fetchedRanges) claim(req rangeRequest, retryDelay time.Duration) (fetch *rangeFetch, isFirst bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i, limit := 0, req.blobSize // the index of the first range after the read, and its start
+	for i < len(s.parts) && s.parts[i].off <= req.off {
+		i++
+	}
+	if i < len(s.parts) {
+		limit = s.parts[i].off
+	}
+	if s.source == upstreamID {
+		limit = min(limit, req.blobSize-upstreamHoldback)
+	}
+	part := &fetchedRange{off: req.off, stored: req.off, fetchSize: minRangeFetch}
+	isNew := i == 0 || s.parts[i-1].end < req.off || s.parts[i-1].isFreed && s.parts[i-1].end == req.off
+	if !isNew {
+		part = s.parts[i-1]
+	}
+	switch {
+	case s.isClosed || limit <= req.off || part.isFetching || part.stored != req.off:
+		return nil, false
+	case isNew && (len(s.parts) >= maxFetchedRanges || len(s.parts) == 0 && req.gap <= minRangeGap):
+		return nil, false
+	case part.hasFailed && time.Since(part.fetchStart) < retryDelay:
+		return nil, false
+	}
+	length := part.fetchSize
+	switch {
+	case req.readSize < 32<<10: // less than io.Copy's buffer, so the last part of what the client wants
+		length = int64(req.readSize)
+	case !s.skipsRanges && s.isRemote:
+		length = minRangeFetch
+	}
+	fetch = &rangeFetch{part: part, off: req.off, end: min(req.off+length, limit), blobSize: req.blobSize, source: s.source}
+	fetch.mayCrossLink = s.skipsRanges && !isNew || fetch.end-fetch.off <= s.remainingBudget(req.blobSize)
+	if !fetch.mayCrossLink && s.isRemote {
+		return nil, false
+	}
+	if isNew {
+		part.sum, part.grown = sha256.New(), make(chan struct{})
+		s.parts = slices.Insert(s.parts, i, part)
+	}
+	part.end, part.isFetching, part.fetchStart = fetch.end, true, time.Now()
+	return fetch, isNew && len(s.parts) == 1
+}
+
+// remainingBudget returns how many more bytes may cross a link twice. The caller holds s.mu.
+func (s *fetchedRanges) remainingBudget(blobSize int64) int64 {
+	budget := max(minRangeGap, blobSize/deltaRangeBudgetDivisor)
+	if s.skipsRanges {
+		budget = max(minRangeGap, blobSize/rangeBudgetDivisor)
+	}
+	for _, p := range s.parts {
+		if n := p.end - p.off; (p.crossedLink || s.isRemote) && (!s.skipsRanges || n < minSkippedRange) {
+			budget -= n
+		}
+	}
+	return budget
+}
+
+// attach gives part the cancel function of its fetch, and a file if it has none. It reports whether the
+// fetch can go ahead.
+func (s *fetchedRanges) attach(part *fetchedRange, cancel context.CancelFunc, newFile func() (sideFile, error)) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if part.isFreed {
+		return false
+	}
+	if part.cancel = cancel; part.file == nil {
+		file, err := newFile()
+		if err != nil {
+			return false
+		}
+		part.file = file
+	}
+	return true
+}
+
+// store appends bytes from node to part. After a failure of the disk, no more ranges are fetched.
+func (s *fetchedRanges) store(ctx context.Context, part *fetchedRange, b []byte, node string, isRemote bool) error {
+	err := part.file.Append(ctx, b) // attach set the file in this goroutine or before it started
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if part.isFreed {
+		return fs.ErrClosed
+	}
+	if err != nil {
+		s.isClosed = true
+		return err
+	}
+	part.sum.Write(b) // hash.Hash never returns an error
+	part.stored, part.crossedLink = part.stored+int64(len(b)), part.crossedLink || isRemote
+	if !slices.Contains(part.senders, node) {
+		part.senders = append(part.senders, node)
+	}
+	part.wakeReaders()
+	return nil
+}
+
+// finishFetch ends the running fetch of part, whether it is complete or not.
+func (s *fetchedRanges) finishFetch(part *fetchedRange) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	part.hasFailed = part.stored < part.end
+	if !part.hasFailed && time.Since(part.fetchStart) < quickRangeFetch {
+		part.fetchSize = min(2*part.fetchSize, maxRangeFetch)
+	}
+	part.end, part.isFetching, part.cancel = part.stored, false, nil
+	if part.isFreed && part.file != nil {
+		part.file.Clear()
+	}
+	part.wakeReaders()
+}
+
+func (p *fetchedRange) wakeReaders() {
+	close(p.grown)
+	p.grown = make(chan struct{})
+}
+
+// free deletes the file of p, or has finishFetch do that.
+func (p *fetchedRange) free() {
+	if p.isFreed {
+		return
+	}
+	p.isFreed = true
+	switch {
+	case p.cancel != nil:
+		p.cancel()
+	case p.file != nil:
+		p.file.Clear()
+	}
+	p.wakeReaders()
+}
+
+// partAt returns the range that has or is fetching the byte at off, or nil. The caller holds s.mu.
+func (s *fetchedRanges) partAt(off int64) *fetchedRange {
+	for _, p := range s.parts {
+		if p.off <= off && off < p.end && !p.isFreed {
+			return p
+		}
+	}
+	return nil
+}
+
+// readAt reads stored bytes at off. If there are none, but a fetch is bringing them, it returns a
+// channel that is closed when the caller should try again.
+func (s *fetchedRanges) readAt(b []byte, off int64) (n int, grown <-chan struct{}) {
+	s.mu.Lock()
+	p := s.partAt(off)
+	if p == nil || off >= p.stored {
+		defer s.mu.Unlock()
+		if p == nil {
+			return 0, nil
+		}
+		return 0, p.grown
+	}
+	file, b := p.file, b[:min(int64(len(b)), p.stored-off)]
+	s.mu.Unlock()
+	if n, _ = file.ReadAt(b, off-p.off); n == 0 { // the file was freed meanwhile, or is unreadable
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		p.free()
+	}
+	return n, nil
+}
+
+// sendersAt returns the nodes that sent the range at off.
+func (s *fetchedRanges) sendersAt(off int64) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.partAt(off); p != nil {
+		return slices.Clone(p.senders)
+	}
+	return nil
+}
+
+// nextSkip returns where a download at off should leave its source for a fetched range. The result may
+// be before off.
+func (s *fetchedRanges) nextSkip(off int64) (at int64, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.parts {
+		if s.skipsRanges && !p.isFreed && p.end-max(p.off, off) >= minSkippedRange {
+			return p.off, true
+		}
+	}
+	return 0, false
+}
+
+// sourceIfSkipping returns the download's last source and its delta result, if the download should
+// take the byte at off from a fetched range.
+func (s *fetchedRanges) sourceIfSkipping(off int64) (source, deltaResult string, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.source, s.deltaResult, s.skipsRanges && s.partAt(off) != nil
+}
+
+// freeBefore frees the ranges that a download at off has passed, or whose fetch it has overtaken.
+func (s *fetchedRanges) freeBefore(off int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.parts {
+		if p.end <= off || p.stored < off && p.end-off < minSkippedRange {
+			p.free()
+		}
+	}
+}
+
+// close ends all fetches, and returns the ranges, whose offsets, senders and hashes no longer change.
+func (s *fetchedRanges) close() []*fetchedRange {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isClosed = true
+	for _, p := range s.parts {
+		p.free()
+	}
+	return s.parts
+}
