@@ -1,10 +1,13 @@
 package upstream_test
 
 import (
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -64,5 +67,58 @@ func TestDeltasOfMeshesOnly(t *testing.T) {
 				t.Errorf("asked for a delta: %v; got one: %q, to a blob of %d bytes", asked, told.Get("IM"), size)
 			}
 		})
+	}
+}
+
+// TestMeshBehindFailingProxy: a load balancer's error for a node that is down does not hide the mesh,
+// neither as the first response nor as a later one.
+func TestMeshBehindFailingProxy(t *testing.T) {
+	var requests atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if requests.Add(1) == 2 {
+			w.Header().Set("Flotilla-Node", "n0")
+		} else {
+			w.WriteHeader(http.StatusBadGateway)
+		}
+	}))
+	defer server.Close()
+	r, err := upstream.New(upstream.Config{URL: server.URL, Mesh: "this mesh"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if !r.IsMesh(t.Context()) {
+		t.Error("not a mesh after a first error")
+	}
+	if _, err := r.Range(t.Context(), "app", digest.FromString("blob"), 1, 2); err == nil || !r.IsMesh(t.Context()) {
+		t.Errorf("not a mesh after the error %v", err)
+	}
+}
+
+// TestRangeIsExact: a registry that sends other bytes than those of the range is refused.
+func TestRangeIsExact(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.Contains(r.URL.Path, "/exact/") {
+			r.Header.Del("Range")
+		}
+		http.ServeContent(w, r, "blob", time.Time{}, strings.NewReader("0123456789"))
+	}))
+	defer server.Close()
+	r, err := upstream.New(upstream.Config{URL: server.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	d := digest.FromString("0123456789")
+	if _, err := r.Range(t.Context(), "whole", d, 3, 6); err == nil {
+		t.Error("the whole blob passed as a range")
+	}
+	body, err := r.Range(t.Context(), "exact", d, 3, 6)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer body.Close()
+	if got, err := io.ReadAll(body); string(got) != "345" {
+		t.Errorf("got %q, %v", got, err)
 	}
 }
