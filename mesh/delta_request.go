@@ -44,7 +44,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 	if !dl.storesCopy || dl.isImport && zone != upstreamID {
 		return nil, 0, ""
 	}
-	link, rate := b.classifyLink(zone)
+	link, rate := dl.classifyLink(zone)
 	// The first bytes of a delta take about a second, so the blob must take longer than that on the
 	// link.
 	minSize = max(minDeltaBlobSize, rate)
@@ -82,7 +82,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
 	dl.loadPartialDelta()
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.off)
-	link, _ := dl.b.classifyLink(zone)
+	link, _ := dl.classifyLink(zone)
 	needsResample := !dl.b.alwaysDeltas && !dl.delta.sampled && zone != upstreamID && dl.b.linkLimits.forZone(zone).speed.needsResample(time.Now())
 	if len(bases) > 0 && dl.delta.partial.length() == 0 && (link == unknownLink || needsResample) {
 		if !dl.delta.sampled {

@@ -189,6 +189,11 @@ func (*balancer) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 func (*balancer) IsLoose(digest.Digest) bool                      { return false }
 func (*balancer) GivesDeltas(context.Context, digest.Digest) bool { return true }
 
+// meteredBalancer is a balancer behind a link whose bytes count.
+type meteredBalancer struct{ *balancer }
+
+func (meteredBalancer) PrefersDeltas(digest.Digest) bool { return true }
+
 // windowClosedError ends a download for good.
 type windowClosedError struct{}
 
@@ -311,7 +316,7 @@ func TestDeltaWithoutJournal(t *testing.T) {
 	}
 }
 
-// TestWaitingForFullQueue: with --deltas=always, a member and a mesh behind this one wait for a sender
+// TestWaitingForFullQueue: a member with --deltas=always and a site with a budget wait for a sender
 // whose queue is full. Both hear at once, and then each second, whether it makes progress.
 func TestWaitingForFullQueue(t *testing.T) {
 	t.Parallel()
@@ -346,7 +351,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 	var heard logBuffer
 	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
 	upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
-	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream }}, "site").nodes[0]
+	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
 	site.hold(t, u.v1)
 	ship.hold(t, u.v1)
 	var pulls sync.WaitGroup

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 )
 
 // senderStatus is the payload of a keep-alive in deltaFormat2. In deltaFormat1 the payload is empty,
@@ -26,7 +28,27 @@ var errDeltaDeferred = errors.New("the sender has deferred the delta")
 // progress, even if the whole blob would arrive sooner. It does if every byte counts, or if a part of
 // the delta has already crossed the link.
 func (dl *download) waitsForDelta() bool {
-	return dl.b.alwaysDeltas || dl.delta.partial.length() > 0
+	return dl.b.alwaysDeltas || dl.isMetered || dl.delta.partial.length() > 0
+}
+
+// deltaPreferrer is an Outside that can have single downloads behave as with AlwaysDeltas, such as
+// those of a site with a budget.
+type deltaPreferrer interface {
+	PrefersDeltas(d digest.Digest) bool
+}
+
+// updateMetering asks the Outside whether every byte of this download counts.
+func (dl *download) updateMetering() {
+	preferrer, ok := dl.b.upstreams.(deltaPreferrer)
+	dl.isMetered = ok && preferrer.PrefersDeltas(dl.digest)
+}
+
+// classifyLink is like Blobs.classifyLink, but to a metered download every link is slow.
+func (dl *download) classifyLink(zone string) (linkClass, int64) {
+	if dl.isMetered {
+		return slowLink, 0
+	}
+	return dl.b.classifyLink(zone)
 }
 
 // progressMeter shows whether work advances. The zero value is ready to use.

@@ -40,6 +40,7 @@ type download struct {
 
 	isImport      bool  // this node fetches the blob from an upstream, see Import
 	resumesImport bool  // another node began the import, so members may have a partial copy
+	isMetered     bool  // every byte from the upstream counts, see deltaPreferrer
 	upstreamErr   error // the last error from the upstream
 
 	size         int64           // size of the blob; -1 until a source has reported it

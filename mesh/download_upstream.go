@@ -156,6 +156,7 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser, error) {
 	q, reqHeader := blobRequest{node: upstreamID, off: off}, http.Header{}
 	var resp deltaResponse
+	dl.updateMetering()
 	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
 	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
 	if len(q.bases) > 0 && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {

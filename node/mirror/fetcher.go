@@ -338,7 +338,7 @@ func (m *Mirror) FetchRange(ctx context.Context, d digest.Digest, off, end int64
 	if j == nil {
 		return nil, errNotFetcher
 	}
-	o, err := m.availableClient(j.Repo)
+	o, err := m.clientForJob(j)
 	if err != nil {
 		return nil, err
 	}
