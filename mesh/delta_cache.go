@@ -139,6 +139,18 @@ func (c *deltaCache) queueLength() (n int) {
 	return n
 }
 
+// isPending reports whether a delta of blob is queued or being encoded.
+func (c *deltaCache) isPending(blob digest.Digest) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.entries {
+		if m.blob == blob && !m.done {
+			return true
+		}
+	}
+	return false
+}
+
 // isQueueFullFor reports whether no delta of blob can be begun or shared now.
 func (c *deltaCache) isQueueFullFor(blob digest.Digest) bool {
 	c.mu.Lock()

@@ -389,3 +389,41 @@ func (w teeWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 func (w teeWriter) Write(p []byte) (int, error) {
 	return io.MultiWriter(w.copy, w.ResponseWriter).Write(p)
 }
+
+// TestPushWaitsForItsDelta: a push does not time out while its own node is still encoding the delta
+// that the other zone waits for.
+func TestPushWaitsForItsDelta(t *testing.T) {
+	t.Parallel()
+	u := resumableUpgrade(t)
+	var offers atomic.Int64
+	c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		alwaysDeltas(cfg)
+		if write := cfg.Scratch; cfg.Zone == "hub" {
+			cfg.Patience.Durable = 3 * time.Second // each offer takes a second
+			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+				var start bytes.Buffer
+				for offers.Load() < 7 && ctx.Err() == nil { // an encoding that crawls
+					_, _ = io.CopyN(&start, r, 2000)
+					time.Sleep(50 * time.Millisecond)
+				}
+				return write(ctx, io.MultiReader(&start, r), most)
+			}
+		}
+	}}, "hub", "ship")
+	hub, ship := c.nodes[0], c.nodes[1]
+	hub.hold(t, u.v1)
+	ship.hold(t, u.v1)
+	ship.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if r.Method == http.MethodPut {
+			offers.Add(1)
+		}
+		next.ServeHTTP(w, r)
+	})
+	if err := hub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "the other zone has its copy", func() bool { return ship.holds(u.d2()) })
+	if received, _ := ship.came(); received > newResumeText*102/100 {
+		t.Errorf("%d bytes crossed: %s", received, ship.results())
+	}
+}

@@ -330,6 +330,7 @@ var errConnectionBroke = errors.New("the connection broke")
 // node is downloading the blob from elsewhere, sendCopy polls until that download ends or stalls.
 func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer) (relayed []string, created bool, err error) {
 	progress, deadline, retried := int64(-1), time.Time{}, false
+	encoded := b.deltas.progress.read()
 	for {
 		resp, err := b.offerCopyOnce(ctx, node, d, offer)
 		if errors.Is(err, errConnectionBroke) && !retried {
@@ -345,6 +346,9 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offe
 		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // a missing header counts as no progress
 		if at > progress {
 			progress, deadline = at, time.Now().Add(b.timeouts.Durable)
+		}
+		if now := b.deltas.progress.read(); now != encoded && b.deltas.isPending(d) { // the node waits for this one's queue
+			encoded, deadline = now, time.Now().Add(b.timeouts.Durable)
 		}
 		if time.Now().After(deadline) {
 			return nil, false, fmt.Errorf("wait for a download there: %w", errNoAnswer)
