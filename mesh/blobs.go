@@ -242,7 +242,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		chains:        newChainRegistry(cfg.ID),
 		linkLimits:    newLinkLimits(cfg.ZoneRate),
 
-		relatives: cfg.Relatives, scratch: cfg.Scratch, alwaysDeltas: cfg.AlwaysDeltas, deltas: newDeltaCache(), rebuilds: newRebuildPool(),
+		relatives: cfg.Relatives, scratch: meterScratch(cfg.Scratch), alwaysDeltas: cfg.AlwaysDeltas, deltas: newDeltaCache(), rebuilds: newRebuildPool(),
 
 		buffers: &sync.Pool{New: func() any { return new([copyBufferSize]byte) }},
 

@@ -113,6 +113,10 @@ func (in *deltaInbox) read(p []byte) (int, senderStatus, error) {
 		switch {
 		case in.isClosed:
 			return 0, 0, fs.ErrClosed
+		case in.keepAlives != seen:
+			status := in.status
+			in.status = 0
+			return 0, status, nil
 		case in.next < in.end:
 			journal, off, n := in.journal, in.next, min(int64(len(p)), in.end-in.next)
 			in.next += n
@@ -127,10 +131,6 @@ func (in *deltaInbox) read(p []byte) (int, senderStatus, error) {
 			n := copy(p, in.unsaved)
 			in.unsaved = in.unsaved[n:]
 			return n, 0, nil
-		case in.keepAlives != seen:
-			status := in.status
-			in.status = 0
-			return 0, status, nil
 		case in.err != nil:
 			return 0, 0, in.err
 		}

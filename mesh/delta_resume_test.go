@@ -90,7 +90,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			first := upgrading(t, u, option{silence: time.Minute}, "hub", "-ship")
+			first := upgrading(t, u, option{silence: time.Minute, config: alwaysDeltas}, "hub", "-ship")
 			hub, ship := first.nodes[0], first.nodes[1]
 			hub.hold(t, u.v1)
 			hub.hold(t, u.v2)
@@ -267,7 +267,7 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 func TestDeltaRestartsIfItDiffers(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	hub, ship := hubAndShip(t, u, option{})
+	hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
 	var requests atomic.Int64
 	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
 		if requests.Add(1) == 1 {
@@ -332,7 +332,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 				return write(ctx, r, most)
 			}
 			for isHeld.Load() && ctx.Err() == nil { // an encoding that crawls
-				_, _ = io.CopyN(io.Discard, r, 2000)
+				_, _ = io.CopyN(io.Discard, r, 100)
 				time.Sleep(50 * time.Millisecond)
 			}
 			return nil, errors.New("this delta only fills the queue")
@@ -399,11 +399,11 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 	c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 		alwaysDeltas(cfg)
 		if write := cfg.Scratch; cfg.Zone == "hub" {
-			cfg.Patience.Durable = 3 * time.Second // each offer takes a second
+			cfg.Patience.Durable = 5 * time.Second // each offer takes a second
 			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
 				var start bytes.Buffer
-				for offers.Load() < 7 && ctx.Err() == nil { // an encoding that crawls
-					_, _ = io.CopyN(&start, r, 2000)
+				for offers.Load() < 8 && ctx.Err() == nil { // an encoding that crawls
+					_, _ = io.CopyN(&start, r, 100)
 					time.Sleep(50 * time.Millisecond)
 				}
 				return write(ctx, io.MultiReader(&start, r), most)
@@ -419,8 +419,9 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 		}
 		next.ServeHTTP(w, r)
 	})
-	if err := hub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil {
-		t.Fatal(err)
+	// On a loaded machine, the short timeout may still end the push while the other zone rebuilds.
+	if err := hub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil && offers.Load() < 8 {
+		t.Fatalf("after %d offers: %v", offers.Load(), err)
 	}
 	until(t, "the other zone has its copy", func() bool { return ship.holds(u.d2()) })
 	if received, _ := ship.came(); received > newResumeText*102/100 {

@@ -87,6 +87,16 @@ func meterProgress(ctx context.Context, r io.Reader) io.Reader {
 	return r
 }
 
+// meterScratch returns a NewScratch whose writes count as progress, or nil if write is nil.
+func meterScratch(write NewScratch) NewScratch {
+	if write == nil {
+		return nil
+	}
+	return func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
+		return write(ctx, meterProgress(ctx, r), most)
+	}
+}
+
 type meteredReader struct {
 	r     io.Reader
 	meter *progressMeter

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -131,6 +132,7 @@ type sideFile struct {
 	nextStep int64      // size at which the next sync and check for room are due
 	err      error      // why nothing can be appended
 	closed   bool
+	buf      []byte // reused by appendBlocks
 }
 
 // sideFileOffset returns where the payload byte at off is in the file.
@@ -209,7 +211,10 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	if err := f.createIfMissing(); err != nil {
 		return err
 	}
-	blocks, sum := make([]byte, 0, len(p)+(len(p)/sidePayloadSize+2)*crc32.Size), f.lastSum
+	blocks, sum := slices.Grow(f.buf[:0], len(p)+(len(p)/sidePayloadSize+2)*crc32.Size), f.lastSum
+	if f.isJournal { // temporary side files are too many to keep a buffer each
+		f.buf = blocks
+	}
 	for used := int(size % sidePayloadSize); len(p) > 0; used = 0 {
 		n := min(len(p), sidePayloadSize-used)
 		sum = crc32.Update(sum, crc32.IEEETable, p[:n])
