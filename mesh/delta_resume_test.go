@@ -46,18 +46,20 @@ func asReleasedNode(r *http.Request) {
 	}
 }
 
-// diskAfterCrash returns a copy of p's unfinished downloads, as a kill of p would leave them, with
-// the journal's path.
+// diskAfterCrash returns a data directory with p's journal, as a kill of p would leave it, and the
+// journal's path there.
 func diskAfterCrash(t *testing.T, p *peer) (dir, journal string) {
-	dir = t.TempDir()
-	if err := os.CopyFS(filepath.Join(dir, "fills"), os.DirFS(filepath.Join(p.dir, "fills"))); err != nil {
-		t.Fatal(err)
-	}
-	journals, err := filepath.Glob(filepath.Join(dir, "fills", "*-journal"))
+	journals, err := filepath.Glob(filepath.Join(p.dir, "fills", "*-journal"))
 	if err != nil || len(journals) != 1 {
 		t.Fatalf("journals %q, %v", journals, err)
 	}
-	return dir, journals[0]
+	dir = t.TempDir()
+	journal = filepath.Join(dir, "fills", filepath.Base(journals[0]))
+	saved, err := os.ReadFile(journals[0])
+	if err := errors.Join(err, os.Mkdir(filepath.Dir(journal), 0o700), os.WriteFile(journal, saved, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return dir, journal
 }
 
 func journalSize(p *peer) int64 {
