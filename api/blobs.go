@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -59,11 +61,11 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	// A delta bypasses Mirror.Open and its check of the blob's origin. So a mirrored blob gets no
 	// bases unless it passes the check for a base itself.
 	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.Mirror.HasHere(r.Context(), repo, d) })
-	readable := func(base digest.Digest) bool { return allowsDelta() && s.repoHasBlobLocally(r.Context(), repo, base) }
+	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
 	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
 		return nil
 	}
-	content, _, err := s.openWithSizeCheck(r.Context(), d, link.Size, open)
+	content, _, err := s.openWithSizeCheck(oci.WithRequestRepository(r.Context(), repo), d, link.Size, open)
 	if err != nil {
 		return err
 	}
@@ -95,10 +97,22 @@ func (s *server) openWithSizeCheck(ctx context.Context, d digest.Digest, wantSiz
 	return open(ctx, d)
 }
 
-// repoHasBlobLocally reports whether this node's metadata shows the blob in repo. It decides which
-// blobs may serve as delta bases. A client that may pull one blob of a repository may pull all of
-// them, so a delta within the repository reveals nothing new. A blob that exists only in other
-// repositories is treated as unknown.
+// mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob
+// base with the same credentials. Only then does a delta from it reveal nothing new. Any other blob
+// is treated as unknown.
+func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Digest) bool {
+	if s.repoHasBlobLocally(r.Context(), repo, base) {
+		return true
+	}
+	const maxRepositories = 32 // if none of these is readable, the delta does without the base
+	others, err := s.Catalog.Linking(base, "", maxRepositories)
+	return err == nil && slices.ContainsFunc(others, func(other string) bool {
+		// Access to a mirrored repository may also depend on its upstream, which is not asked here.
+		return !s.isMirrored(other) && (s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil)
+	})
+}
+
+// repoHasBlobLocally reports whether this node's metadata shows the blob in repo.
 func (s *server) repoHasBlobLocally(ctx context.Context, repo string, d digest.Digest) bool {
 	if s.isMirrored(repo) {
 		return s.Mirror.HasHere(ctx, repo, d)

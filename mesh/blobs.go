@@ -205,6 +205,7 @@ type Blobs struct {
 	inbound        inboundTransfers
 
 	relatives    Relatives
+	recentLayers recentLayers
 	scratch      NewScratch
 	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 	deltas       deltaCache

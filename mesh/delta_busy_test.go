@@ -1,6 +1,7 @@
 package mesh_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"io"
@@ -130,7 +131,7 @@ func TestBusySender(t *testing.T) {
 func TestDeltaExpansionLimit(t *testing.T) {
 	t.Parallel()
 	text := []byte(hex.EncodeToString(bytesOf(100, 3<<19)))
-	u := upgrade{packed(t, text), packed(t, append(text, make([]byte, 40<<20)...))}
+	u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}
 	_, ship := hubAndShip(t, u, option{})
 	ship.mustRead(t, u.v2)
 	if got := ship.results(); got != "not_worth_it 1" {

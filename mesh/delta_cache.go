@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"crypto/sha256"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,10 +49,11 @@ type cachedDelta struct {
 	wasCancelled  atomic.Bool   // the encoding ended because this node stops
 
 	// deltaCache.mu guards the fields below.
-	failure  string // the delta result that says why encoding failed, or ""
-	done     bool
-	users    int
-	lastUsed time.Time
+	failure   string // the delta result that says why encoding failed, or ""
+	done      bool
+	selection [sha256.Size]byte // hash of the joinedBase; zero until that is selected
+	users     int
+	lastUsed  time.Time
 }
 
 func newDeltaCache() deltaCache {
@@ -71,15 +73,32 @@ func (c *deltaCache) acquire(q blobRequest) (*cachedDelta, string) {
 	for _, m := range c.entries {
 		switch {
 		case m.blob != q.digest || m.format != q.format || !m.base.isSubsetOf(q.bases):
+		case m.format != deltaFormat1 && len(m.base.digests()) < len(q.bases): // a further base may give a smaller delta
 		case m.failure == "":
 			m.users++
 			m.lastUsed = time.Now()
 			return m, deltaReused
-		case refused == "" && m.failure != deltaNotWorthIt: // deltaNotWorthIt applies only to this base
+		case refused == "" && m.failure == deltaUnknownEncoder: // other failures apply only to this base
 			refused = m.failure
 		}
 	}
 	return nil, refused
+}
+
+// acquireTwin records that m is made from base. It returns a complete delta that was made from the
+// same base, which the caller must release, or nil. Sites offer different candidates, depending on
+// what else they hold, but mostly lead to the same selection.
+func (c *deltaCache) acquireTwin(m *cachedDelta, base joinedBase) *cachedDelta {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m.selection = sha256.Sum256(base.marshal())
+	for _, twin := range c.entries {
+		if twin.done && twin.failure == "" && twin.blob == m.blob && twin.format == m.format && twin.selection == m.selection {
+			twin.users++
+			return twin
+		}
+	}
+	return nil
 }
 
 // removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds c.mu.
@@ -200,7 +219,7 @@ func (c *deltaCache) markDone(m *cachedDelta, failure string) {
 	default:
 		close(m.recipeChecked)
 	}
-	if failure != "" && failure != deltaUnknownEncoder && failure != deltaNotWorthIt {
+	if failure != "" && failure != deltaUnknownEncoder && failure != deltaNotWorthIt && failure != deltaNoBase {
 		delete(c.entries, m.deltaKey)
 	}
 	c.freeIfUseless(m)

@@ -1,11 +1,14 @@
 package mesh
 
 import (
+	"io"
 	"net/http"
 	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // deltaFormat is the version of a delta's records and of their content. A receiver offers all
@@ -51,6 +54,9 @@ func parseDeltaFormat(name string) (deltaFormat, bool) {
 	return deltaFormat1, name == deltaFormat1.String()
 }
 
+// uncompress returns the stream of a layer that deltas of this format refer to.
+func (f deltaFormat) uncompress(layer io.Reader) (io.ReadCloser, error) { return recode.Text(layer) }
+
 // maxJoinedBases returns how many layers may form the base of one delta.
 func (f deltaFormat) maxJoinedBases() int {
 	if f == deltaFormat1 {
@@ -59,8 +65,9 @@ func (f deltaFormat) maxJoinedBases() int {
 	return maxBases
 }
 
-// baseList names the layers whose uncompressed streams, in this order, form the base of a delta. It
-// is the value of the Delta-Base header: quoted digests, separated by commas. As a string, it can be
+// baseList names the layers from which the base of a delta is made. In deltaFormat2 these are the
+// candidates, and the record recBases says which parts of them the sender chose. A baseList is the
+// value of the Delta-Base header: quoted digests, separated by commas. As a string, it can be
 // compared and stored.
 type baseList string
 

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -114,4 +115,19 @@ func parseDeltaResponse(h http.Header, isDelta bool, bases []digest.Digest) (del
 		return deltaResponse{}, fmt.Errorf("the answer is a delta %.40q from %.80q", h.Get("IM"), resp.base)
 	}
 	return resp, nil
+}
+
+// repositoryHintHeader carries oci.RequestRepository to a node that may download the blob for the
+// requester.
+const repositoryHintHeader = "Flotilla-Repository"
+
+func setRepositoryHint(ctx context.Context, h http.Header) {
+	if repo := oci.RequestRepository(ctx); repo != "" {
+		h.Set(repositoryHintHeader, repo)
+	}
+}
+
+// withRepositoryHint returns the context of r, with the repository of setRepositoryHint.
+func withRepositoryHint(r *http.Request) context.Context {
+	return oci.WithRequestRepository(r.Context(), r.Header.Get(repositoryHintHeader))
 }

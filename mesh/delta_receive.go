@@ -278,10 +278,14 @@ func (r *rebuildReader) openDecoder() error {
 	if err != nil {
 		return noDeltaError{deltaUnknownEncoder, err}
 	}
+	base, err := r.records.readBases(r.format, r.from)
+	if err != nil {
+		return err
+	}
 	if err := r.acquireSlot(); err != nil {
 		return err
 	}
-	if r.base, err = r.dl.b.decompressBases(r.ctx, r.from, r.format, r.size); err != nil {
+	if r.base, err = r.dl.b.decompressBases(r.ctx, base, r.format, r.size); err != nil {
 		return err
 	}
 	r.lastProgressAt = r.computeTime + time.Since(r.computeStart)

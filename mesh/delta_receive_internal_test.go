@@ -49,7 +49,7 @@ func sealed(t testing.TB, base, text []byte) (layer, records []byte) {
 		err = (&recordWriter{w: &out}).writeRecord(recRecipe, []byte(recipe.String()))
 	}
 	if err == nil {
-		err = encodeRecords(&out, bytes.NewReader(layer), int64(len(layer)), recipe, delta.NewIndex(base))
+		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, bytes.NewReader(layer), int64(len(layer)), recipe, delta.NewIndex(base))
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -8,6 +9,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // minDeltaBlobSize is the size of the smallest layer that is sent as a delta.
@@ -64,7 +67,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 		return nil, 0, deltaTooSmall
 	}
 	if !s.basesLoaded {
-		s.basesLoaded, s.bases = true, b.findBasesInZone(ctx, dl.digest, s.repo)
+		s.basesLoaded, s.bases = true, b.findBasesInZone(ctx, dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
 	}
 	dl.moveResumedBasesFirst(ctx)
 	if len(s.bases) == 0 {

@@ -68,6 +68,9 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 	if len(bases) == 0 {
 		return nil, deltaNoBase
 	}
+	if q.format != deltaFormat1 { // selectBases chooses among them later
+		return b.startDelta(ctx, q, size, bases)
+	}
 	select {
 	case b.deltas.selectSlot <- struct{}{}:
 		defer func() { <-b.deltas.selectSlot }()
@@ -154,8 +157,8 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 	b.deltas.markDone(m, failure)
 }
 
-// writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, decompresses the
-// base, and writes the delta to m's spool.
+// writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, selects and
+// decompresses the base, and writes the delta to m's spool.
 func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from []deltaBase) (err error) {
 	ctx = withProgressMeter(ctx, &b.deltas.progress)
 	file, _, err := b.local.Open(ctx, m.blob)
@@ -188,7 +191,25 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	baseFile, err := b.decompressBases(ctx, from, m.format, size)
+	if _, err := blob.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	base, err := b.selectBases(ctx, blob, size, m.format, from)
+	if err != nil {
+		return err
+	}
+	if twin := b.deltas.acquireTwin(m, base); twin != nil {
+		defer b.deltas.release(twin)
+		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
+	}
+	gate := &costGate{to: out, ctx: ctx, scratch: b.scratch, blobSize: size}
+	defer gate.discard()
+	if m.format != deltaFormat1 {
+		if err := (&recordWriter{w: gate}).writeRecord(recBases, base.marshal()); err != nil {
+			return err
+		}
+	}
+	baseFile, err := b.decompressBases(ctx, base, m.format, size)
 	if err != nil {
 		return err
 	}
@@ -196,12 +217,12 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	if _, err := blob.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	return b.encodeDelta(out, blob, size, recipe, baseFile)
+	return b.encodeDelta(gate, blob, size, recipe, baseFile)
 }
 
 // encodeDelta writes the delta from the uncompressed base in baseFile to blob. It maps the file into
 // memory, and turns a fault from an unreadable page into an error instead of a crash.
-func (b *Blobs) encodeDelta(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, baseFile Scratch) (err error) {
+func (b *Blobs) encodeDelta(to *costGate, blob io.Reader, size int64, recipe recode.Recipe, baseFile Scratch) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if fault := recover(); fault != nil {
@@ -285,6 +306,9 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 	var err error
 	if resp.hasPreamble {
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
+	}
+	if err == nil && start == 0 && q.format != deltaFormat1 && q.off > size/maxExcessDivisor {
+		err = b.awaitShorterDelta(r.Context(), keepAlives, m, size-q.off)
 	}
 	for err == nil {
 		var n int

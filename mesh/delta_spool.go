@@ -171,6 +171,23 @@ func (s *spool) copyAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
+// spoolReader reads a spool that is no longer written, from offset on.
+type spoolReader struct {
+	spool  *spool
+	offset int64
+}
+
+func (r *spoolReader) Read(p []byte) (int, error) {
+	r.spool.mu.Lock()
+	defer r.spool.mu.Unlock()
+	if r.offset >= r.spool.size {
+		return 0, io.EOF
+	}
+	n, err := r.spool.copyAt(p[:min(int64(len(p)), r.spool.size-r.offset)], r.offset)
+	r.offset += int64(n)
+	return n, err
+}
+
 // close deletes the spool's files, and ends it for all readers.
 func (s *spool) close() {
 	s.mu.Lock()

@@ -23,6 +23,7 @@ const (
 	recDelta                // delta of the uncompressed stream, see delta.Index.NewWriter
 	recKeepAlive            // the sender is still encoding; not a part of the delta, see keepAliveWriter
 	recEnd                  // last record: empty on success, else the delta result that says why it was aborted
+	recBases                // second record of deltaFormat2: the parts of layers that form the base, see joinedBase
 	recKinds
 )
 
@@ -37,10 +38,12 @@ const (
 	// maxPieces limits the number of pieces in a blob.
 	maxPieces = 1024
 
-	// After savingsCheckAfter uncompressed bytes and a quarter of the blob, encoding is aborted if
-	// the delta exceeds maxDeltaPercent of the blob bytes so far.
-	savingsCheckAfter = 8 << 20
-	maxDeltaPercent   = 70
+	// maxReadAhead is more than the bytes of a blob that the sender reads before it has passed their
+	// content to the delta encoder.
+	maxReadAhead = 256 << 10
+	// expandReadAhead is added for a recipe that opens archives, which looks ahead at each level of
+	// nesting.
+	expandReadAhead = 3 << 20
 )
 
 // pieceSize returns the size of the pieces into which a blob of the given size is divided. Each
@@ -56,7 +59,6 @@ type recordWriter struct {
 	layout    []byte
 	checksums []byte
 	buf       []byte
-	written   int64
 }
 
 // writeRecord writes b as one record of the given kind, or as several if it exceeds maxRecordSize.
@@ -68,7 +70,6 @@ func (w *recordWriter) writeRecord(kind byte, b []byte) error {
 		if _, err := w.w.Write(w.buf); err != nil {
 			return err
 		}
-		w.written += int64(len(w.buf))
 		b = b[n:]
 	}
 	return nil
@@ -87,26 +88,28 @@ func (w *recordWriter) flushPending() error {
 	return errors.Join(errs[:]...)
 }
 
-// frameWriter writes each frame from the delta encoder as a record. It aborts a delta that saves too
-// little.
+// frameWriter writes each frame from the delta encoder as a record, and tells the gate what the frame
+// is worth.
 type frameWriter struct {
 	*recordWriter
-	blob           *pieceHasher
-	uncompressed   int64 // uncompressed bytes that the frames so far cover
-	savingsChecked bool
+	gate       *costGate
+	blob       *pieceHasher
+	readAhead  int64
+	hashedThen int64 // blob bytes that had been read at the previous frame
 }
 
 func (f *frameWriter) Write(p []byte) (int, error) {
-	if err := errors.Join(f.flushPending(), f.writeRecord(recDelta, p)); err != nil {
+	// The receiver's compressor lags behind its input, so only the previous frames count, and of
+	// these only whole pieces.
+	piece := int64(f.blob.pieceSize)
+	rebuildable := max(0, f.hashedThen-f.readAhead) / piece * piece
+	f.hashedThen = f.blob.hashed
+	payload := len(f.checksums) + len(f.layout) + len(p)
+	if err := f.gate.announce(int64(payload+4*(payload/maxRecordSize+3)), rebuildable); err != nil {
 		return 0, err
 	}
-	f.uncompressed += delta.FrameSize
-	if f.savingsChecked || f.uncompressed < savingsCheckAfter || f.blob.hashed < f.blob.blobSize/4 {
-		return len(p), nil
-	}
-	f.savingsChecked = true
-	if f.written*100 > f.blob.hashed*maxDeltaPercent {
-		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("%d bytes for the first %d of the layer", f.written, f.blob.hashed)}
+	if err := errors.Join(f.flushPending(), f.writeRecord(recDelta, p)); err != nil {
+		return 0, err
 	}
 	return len(p), nil
 }
@@ -162,29 +165,58 @@ func (h *pieceHasher) finishPiece() {
 // delta at a time, so a gzip bomb would block all others.
 type expansionLimit struct {
 	w         io.Writer
-	remaining int64 // bytes
+	remaining int64 // as delta.Work counts it
 }
 
 func (l *expansionLimit) Write(p []byte) (int, error) {
-	if l.remaining -= int64(len(p)); l.remaining < 0 {
+	if l.remaining -= delta.Work(p); l.remaining < 0 {
 		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("the layer expands to more than %d times its size", maxExpansionRatio)}
 	}
 	return l.w.Write(p)
 }
 
-// encodeRecords writes all records that follow the recipe, for the delta from the base in baseIndex
-// to blob.
-func encodeRecords(to io.Writer, blob io.Reader, size int64, recipe recode.Recipe, baseIndex *delta.Index) error {
+// encodeRecords writes all records that follow the recipe and the bases, for the delta from the base
+// in baseIndex to blob.
+func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recipe, baseIndex *delta.Index) error {
 	p := &recordWriter{w: to}
 	hasher := newPieceHasher(p, size)
-	uncompressed := baseIndex.NewWriter(&frameWriter{recordWriter: p, blob: hasher})
+	frames := &frameWriter{recordWriter: p, gate: to, blob: hasher, readAhead: maxReadAhead}
+	if recipe.Expand {
+		frames.readAhead += expandReadAhead
+	}
+	uncompressed := baseIndex.NewWriter(frames)
 	if err := recipe.Split(io.TeeReader(blob, hasher), &expansionLimit{uncompressed, maxExpansionRatio * size}, layoutWriter{p}); err != nil {
 		return err
 	}
 	if hasher.finishPiece(); hasher.hashed != size {
 		return fmt.Errorf("the blob has %d bytes instead of %d", hasher.hashed, size)
 	}
-	return errors.Join(uncompressed.Close(), p.flushPending(), p.writeRecord(recEnd, nil))
+	if err := errors.Join(uncompressed.Close(), p.flushPending()); err != nil {
+		return err
+	}
+	if err := p.writeRecord(recEnd, nil); err != nil {
+		return err
+	}
+	return to.flush()
+}
+
+// copyRecords copies the complete records in from, one per Write.
+func copyRecords(to io.Writer, from io.Reader) error {
+	record := make([]byte, 4+maxRecordSize)
+	for {
+		if _, err := io.ReadFull(from, record[:4]); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		n := 4 + min(int(binary.BigEndian.Uint32(record)&0xffffff), maxRecordSize)
+		if _, err := io.ReadFull(from, record[4:n]); err != nil {
+			return unexpectedIfEOF(err)
+		}
+		if _, err := to.Write(record[:n]); err != nil {
+			return err
+		}
+	}
 }
 
 // errMalformedDelta means that a delta's records violate the format.
@@ -250,6 +282,19 @@ func (r *recordReader) readRecipe() (string, error) {
 		}
 	}
 	return r.queues[recRecipe].String(), nil
+}
+
+// readBases returns the base of a delta in the given format, whose header named the layers from.
+func (r *recordReader) readBases(format deltaFormat, from []deltaBase) (joinedBase, error) {
+	if format == deltaFormat1 {
+		return joinedBase{parts: []basePart{{deltaBase: from[0]}}}, nil
+	}
+	payload := make([]byte, maxRecordSize)
+	n, err := r.streamOf(recBases).Read(payload)
+	if err != nil {
+		return joinedBase{}, unexpectedIfEOF(err)
+	}
+	return parseJoinedBase(payload[:n], from)
 }
 
 // streamOf returns a reader for the payloads of one record kind.

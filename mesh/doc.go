@@ -24,7 +24,11 @@
 //	download_upstream.go   an upstream as the last source; Import
 //
 //	delta_request.go       decides whether a download requests a delta
-//	delta_bases.go         finds, selects and decompresses bases in the zone
+//	delta_bases.go         finds the layers that a zone can offer as bases
+//	delta_recent.go        the layers that a zone fetched lately, as bases of last resort
+//	delta_select.go        chooses among the offered bases, by content
+//	delta_join.go          decompresses and verifies the parts of layers that form a base
+//	delta_gate.go          keeps a delta from costing more than its blob
 //	delta_headers.go       HTTP headers and results of a delta transfer
 //	delta_format.go        negotiates the format of a delta, and names its bases
 //	delta_wire.go          the record format of a delta's body
@@ -142,10 +146,10 @@
 // # Deltas
 //
 // A new version of a layer crosses a slow link as a delta between the uncompressed layers. Only the
-// download that crosses the link is involved. It offers earlier versions that its zone holds as
-// bases, and the sender responds with a delta from one of them, or with the blob. The receiver
-// rebuilds the blob's exact bytes, which the store writes, verifies and lets other nodes follow like
-// any other body.
+// download that crosses the link is involved. It offers layers that its zone holds as bases,
+// and the sender responds with a delta from the parts that resemble the blob, or with the blob. The
+// receiver rebuilds the blob's exact bytes, which the store writes, verifies and lets other nodes
+// follow like any other body.
 //
 //	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
 //	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)

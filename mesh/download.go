@@ -79,6 +79,9 @@ func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, 
 		dl.unregister()
 		return nil, 0, err
 	}
+	if dl.storesCopy {
+		dl.b.recentLayers.add(recentLayer{dl.digest, size, time.Now()})
+	}
 	return dl.throttleIfRepair(ctx, body), size, nil
 }
 

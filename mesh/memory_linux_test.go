@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 // anonymous returns how much memory this process has beside files.
@@ -40,10 +42,11 @@ func growth(t *testing.T, f func()) int64 {
 	return anonymous(t) - before
 }
 
-// largeUpgrade returns layers long enough for all that is bounded to reach its bound: the index
-// of the old text is complete from 8 MiB on, and a frame of the difference has nothing but new
-// bytes. FLOTILLA_LAYER_MIB makes them longer: 1024 takes some minutes.
-func largeUpgrade(t *testing.T) upgrade {
+// largeUpgrade returns three layers, and a fourth that is a new version of them, squashed. They are
+// long enough for all that is bounded to reach its bound: the index of the old text is complete from
+// 8 MiB on, and a frame of the difference has nothing but new bytes.
+// FLOTILLA_LAYER_MIB makes them longer: 1024 takes some minutes.
+func largeUpgrade(t *testing.T) (parts [][]byte, squashed []byte) {
 	mib, _ := strconv.Atoi(os.Getenv("FLOTILLA_LAYER_MIB"))
 	old := bytesOf(5, max(mib, 14)<<20)
 	hex.Encode(old[8<<20:], bytesOf(6, 2<<20))
@@ -52,7 +55,10 @@ func largeUpgrade(t *testing.T) upgrade {
 		copy(renewed[at:], bytesOf(uint64(at>>20), 20_000))
 	}
 	copy(renewed[4<<20:], bytesOf(7, 4<<20))
-	return upgrade{packed(t, old), packed(t, renewed)}
+	for _, part := range [][]byte{old[:2<<20], old[2<<20 : 11<<20], old[11<<20:]} {
+		parts = append(parts, packed(t, part))
+	}
+	return parts, packed(t, renewed)
 }
 
 // TestMemoryOfDeltas: a node grows by no more than it may while it sends a difference, or makes a
@@ -62,16 +68,20 @@ func TestMemoryOfDeltas(t *testing.T) {
 		t.Skip("the race detector takes memory itself")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // each has buffers of its own
-	u := largeUpgrade(t)
-	c := upgrading(t, u, option{}, "hub", "-ship")
+	parts, squashed := largeUpgrade(t)
+	u, bases := upgrade{parts[1], squashed}, digestsOf(parts)
+	known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): bases}}
+	c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
 	hub, ship := c.nodes[0], c.nodes[1]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	ship.hold(t, u.v1)
+	hub.hold(t, squashed)
+	for _, part := range parts {
+		hub.hold(t, part)
+		ship.hold(t, part)
+	}
 
 	// The sender first, for one who keeps nothing.
-	send := func(d, from digest.Digest) {
-		resp := c.askDelta(ship, hub, d, from)
+	send := func(d digest.Digest, from ...digest.Digest) {
+		resp := c.askDeltaInFormat2(ship, hub, d, from, 0)
 		defer resp.Body.Close()
 		n, err := io.Copy(io.Discard, resp.Body)
 		if err != nil || resp.StatusCode != http.StatusIMUsed || n < 4<<20 {
@@ -80,7 +90,7 @@ func TestMemoryOfDeltas(t *testing.T) {
 	}
 	var sender, again int64
 	sender = growth(t, func() {
-		send(u.d2(), u.d1())
+		send(u.d2(), bases...)
 		again = -anonymous(t)
 		send(u.d1(), u.d2())
 		again += anonymous(t)

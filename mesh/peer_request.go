@@ -150,6 +150,7 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	}
 	if q.mayFill {
 		req.Header.Set(mayFillHeader, "1")
+		setRepositoryHint(ctx, req.Header)
 	}
 	if q.isRepair {
 		req.Header.Set(repairHeader, string(q.cause))

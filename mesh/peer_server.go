@@ -24,6 +24,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/{digest}":        b.serveBlob, // also matches HEAD
 		"PUT /blobs/{digest}":        b.serveCopy,
 		"POST /blobs/holdings":       b.serveHoldings,
+		"GET /blobs/recent":          b.serveRecentLayers,
 		"POST /blobs/{digest}/line":  b.serveChainStep,
 		"POST /blobs/{digest}/check": b.serveSizeCheck,
 		"PATCH /blobs/staged/{id}":   b.serveStageStream,
@@ -71,7 +72,7 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		b.unthrottle(q.digest)
 	}
 	stopKeepAlive := b.startKeepAlive(w, q)
-	f, size, err := b.openForPeer(r.Context(), q)
+	f, size, err := b.openForPeer(withRepositoryHint(r), q)
 	stopKeepAlive()
 	if err != nil {
 		return err

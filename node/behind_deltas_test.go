@@ -341,6 +341,65 @@ func TestDeltaRights(t *testing.T) {
 	}
 }
 
+// TestDeltaRightsOfSeveralBases: access rules apply to each base. A layer of another repository counts
+// only if the client may pull it from there, and naming any other changes nothing in the answer.
+func TestDeltaRightsOfSeveralBases(t *testing.T) {
+	t.Parallel()
+	head := newCluster(t, 1)
+	const part = 200 << 10
+	squashed := make([]byte, 3*part)
+	rand.Read(squashed)
+	pack := func(text []byte) image {
+		var layer bytes.Buffer
+		z := gzip.NewWriter(&layer)
+		_, _ = z.Write([]byte(hex.EncodeToString(text))) // to memory
+		_ = z.Close()
+		return imageOf(layer.Bytes())
+	}
+	var bases []digest.Digest
+	for i, repo := range []string{"apps/till", "apps/scale", "office/pay"} {
+		img := pack(squashed[i*part:][:part])
+		head.push(0, repo, "v1", img)
+		bases = append(bases, img.layer())
+	}
+	target := pack(squashed)
+	head.push(0, "apps/till", "v2", target)
+	password := head.accounts()
+	ask := func(account string, bases ...digest.Digest) (named string, size int) {
+		t.Helper()
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+head.nodes[0].Addr()+"/v2/apps/till/blobs/"+target.layer().String(), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header = http.Header{"A-Im": {"flotilla-delta-1"}, "Flotilla-A-Im": {"flotilla-delta-2"}, "Flotilla-Least": {"0"}}
+		for _, base := range bases {
+			r.Header.Add("If-None-Match", `"`+base.String()+`"`)
+		}
+		r.SetBasicAuth(account, password)
+		r.Close = true
+		resp, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		if err != nil || resp.StatusCode != http.StatusIMUsed {
+			t.Fatalf("%s: %v", resp.Status, err)
+		}
+		return resp.Header.Get("Delta-Base"), len(body)
+	}
+	// The administrator's delta comes first, so that it is in the cache.
+	if named, size := ask("ann", bases...); size > part/10 {
+		t.Errorf("the administrator gets %d bytes, from %s", size, named)
+	}
+	want := fmt.Sprintf("%q,%q", bases[0], bases[1])
+	for _, third := range []digest.Digest{bases[2], digest.FromString("none")} {
+		if named, size := ask("shop", bases[0], bases[1], third); named != want || size < part || size > part*3/2 {
+			t.Errorf("with %s, the shop gets %d bytes, from %s", third, size, named)
+		}
+	}
+}
+
 // TestBehindUnknownLink: after its start a node knows nothing of the link to the upstream. The
 // layer begins to come as it is; once the link turns out to be thin, the difference does the
 // rest.

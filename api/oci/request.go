@@ -20,6 +20,20 @@ func RequestID(ctx context.Context) string {
 	return id
 }
 
+type repositoryKey struct{}
+
+// WithRequestRepository returns a context with the repository for which a blob is fetched. It is
+// only a hint of where to look for earlier versions of the blob, and grants no access.
+func WithRequestRepository(ctx context.Context, repo string) context.Context {
+	return context.WithValue(ctx, repositoryKey{}, repo)
+}
+
+// RequestRepository returns the repository in ctx, or "" if there is none.
+func RequestRepository(ctx context.Context) string {
+	repo, _ := ctx.Value(repositoryKey{}).(string)
+	return repo
+}
+
 // PassedHeader is sent to an upstream. It lists the meshes that the request has passed through, in
 // order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"

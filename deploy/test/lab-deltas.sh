@@ -8,6 +8,7 @@
 #   upgrade8     eight nodes of a site at once
 #   upgrade10    ten sites at once
 #   upgradefast  links of more and more Mbit/s, UPGRADE_LINKS: is a difference taken where it is quicker?
+#   shapes       the same upgrade in squashed, split, moved and other images, see lab-shapes.sh
 #
 # UPGRADE_PAIRS and UPGRADE_BUILDERS choose some for upgrade2, and the first pair is that of upgradefast.
 
@@ -45,14 +46,14 @@ while text := sys.stdin.buffer.read(1 << 20):
 out.write(z.flush() + struct.pack("<LL", crc, size & 0xffffffff))
 '
 
-# push_layer REPOSITORY TAG FILE: an image of one layer, at the seed.
+# push_layer REPOSITORY TAG FILE...: an image of these layers, at the seed.
 push_layer() {
-  local repository=$1 layer config url type=application/vnd.oci.image
+  local repository=$1 file layers='' config url type=application/vnd.oci.image
   rm -f "$work/ends"
-  layer=$(put "$3" "$type.layer.v1.tar+gzip")
+  for file in "${@:3}"; do layers+=,$(put "$file" "$type.layer.v1.tar+gzip"); done
   printf '{"architecture":"amd64","os":"linux","config":{"Labels":{"of":"%s:%s"}},"rootfs":{"type":"layers","diff_ids":[]}}' "$1" "$2" >"$work/config"
   config=$(put "$work/config" "$type.config.v1+json")
-  printf '{"schemaVersion":2,"mediaType":"%s","config":%s,"layers":[%s]}' "$type.manifest.v1+json" "$config" "$layer" >"$work/manifest"
+  printf '{"schemaVersion":2,"mediaType":"%s","config":%s,"layers":[%s]}' "$type.manifest.v1+json" "$config" "${layers#,}" >"$work/manifest"
   while read -r url; do on h0 curl -sSf -X PUT -H 'Content-Length: 0' "$url"; done <"$work/ends"
   on h0 curl -sSf -T "$work/manifest" -H "Content-Type: $type.manifest.v1+json" -o /dev/null "http://127.0.0.1:5000/v2/$1/manifests/$2"
 }
@@ -247,7 +248,7 @@ upgradefast() {
 # deltas_measure [RUN...]: the runs that are named, else all.
 deltas_measure() {
   local run fault=- rate=1000 sites thin=1000 verdict='' heads=()
-  for run in upgrade2 upgradecut upgrade8 upgrade10 upgradefast; do
+  for run in upgrade2 upgradecut upgrade8 upgrade10 upgradefast shapes; do
     (($# == 0)) || [[ " $* " == *" $run "* ]] || continue
     "$run"
   done

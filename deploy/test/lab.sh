@@ -18,6 +18,8 @@ source "$(dirname "$0")/pairs.sh"
 source "$(dirname "$0")/lab-deltas.sh"
 # shellcheck source=deploy/test/lab-uploads.sh
 source "$(dirname "$0")/lab-uploads.sh"
+# shellcheck source=deploy/test/lab-shapes.sh
+source "$(dirname "$0")/lab-shapes.sh"
 # shellcheck source=deploy/test/shops.sh
 source "$(dirname "$0")/shops.sh"
 

@@ -10,7 +10,9 @@
 //	model.go         the context-mixing model that predicts each byte
 //	writer.go        encodes a target as a delta
 //	reader.go        applies a delta to a base
-//	sketch.go        estimates which base is most similar to a target
+//	sketch.go        compares the beginnings of a target and a base
+//	sample.go        finds the content of a whole target in possible bases
+//	select.go        chooses the bases, and the parts of them, that a delta uses
 //
 // The package does I/O only through the readers and writers that it is given, and starts
 // no goroutines.

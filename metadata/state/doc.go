@@ -32,6 +32,7 @@
 //	query_wanted.go         blobs that some member must hold
 //	query_images.go         images that contain a blob, and blobs of an image
 //	query_delta_bases.go    layers that are probably earlier versions of another
+//	query_delta_bases_other.go  other layers that may resemble it
 //	query_expiry.go         candidates for expiry
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions

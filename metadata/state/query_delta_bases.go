@@ -21,7 +21,8 @@ import (
 // the candidates, so a wrong guess only costs time.
 
 const (
-	maxSearchRepos  = 3     // repositories searched, among those that contain the layer
+	maxSearchRepos  = 8     // repositories searched, among those that contain the layer
+	closestImages   = 4     // related images whose layers are all returned, however poorly they rank
 	maxImageTags    = 16    // tags read per image
 	maxHistoryScan  = 5_000 // history records scanned, counting those of other repositories
 	maxUntaggedScan = 256   // untagged manifests scanned when the history yields nothing
@@ -31,24 +32,34 @@ const (
 )
 
 // Relatives returns up to n layers that are probably earlier versions of d, most likely first. A
-// larger n searches further back. repo is the repository that d is being pushed to, or "".
-func (s *State) Relatives(d digest.Digest, repo string, n int) ([]digest.Digest, error) {
+// larger n searches further back. repo, which is searched first, is the repository of the push or
+// pull, or "".
+func (s *State) Relatives(d digest.Digest, repo string, n int) (found []digest.Digest, err error) {
+	err = s.searchBases(d, repo, n, func(k *baseSearch) error {
+		found = k.bestCandidates(n)
+		return nil
+	})
+	return found, err
+}
+
+// searchBases searches a snapshot for earlier versions of d, and calls use while the snapshot is open.
+func (s *State) searchBases(d digest.Digest, repo string, n int, use func(*baseSearch) error) error {
 	id, ok := parseDigest(string(d))
 	if !ok {
-		return nil, oci.ErrDigestInvalid
+		return oci.ErrDigestInvalid
 	}
 	db, err := s.acquireDB()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer s.mu.RUnlock()
 	snap := db.NewSnapshot()
 	defer snap.Close()
 	k := newBaseSearch(snap, d, n)
 	if err := k.run(id, repo); err != nil {
-		return nil, err
+		return err
 	}
-	return k.bestCandidates(n), nil
+	return use(k)
 }
 
 // manifestLocation identifies a manifest by repository and digest.
@@ -74,6 +85,8 @@ type baseSearch struct {
 	readBudget int // number of manifests that may still be read
 	depth      int // number of images taken from each list of related images
 	seen       map[manifestLocation]bool
+	targets    []targetImage // the layer's image in each repository that was searched
+	images     int           // number of images that were compared with these
 	candidates []baseCandidate
 }
 
@@ -85,23 +98,25 @@ func newBaseSearch(r pebble.Reader, layer digest.Digest, n int) *baseSearch {
 // baseCandidate is a layer that may serve as a delta base.
 type baseCandidate struct {
 	digest       digest.Digest
+	size         int64
 	rank         int // result of rankLayer; 0 is best
 	sharedLayers int // number of layers that its image shares with the target image
+	image        int // position of its image in the order of discovery
+	imageRank    int // best rank of a layer of its image
 }
 
-// run collects candidates for the layer id from each repository that contains it, or from repo if
-// none does.
+// run collects candidates for the layer id from repo, and from the repositories that contain it.
 func (k *baseSearch) run(id rawDigest, repo string) error {
 	own, err := k.findTargetImages(id, repo)
 	if err != nil {
 		return err
 	}
-	if len(own) == 0 && repo != "" {
-		own = []manifestLocation{{repo: repo}}
+	if repo != "" && (len(own) == 0 || own[0].repo != repo) {
+		own = slices.Insert(own, 0, manifestLocation{repo: repo})
 	}
 	total := k.readBudget
 	for i, p := range own {
-		k.readBudget = total / (len(own) - i) // split the remaining budget evenly among the repositories
+		k.readBudget = total / min(len(own)-i, 3) // the first repositories get the largest shares
 		total -= k.readBudget
 		if err := k.searchAround(p); err != nil {
 			return err
@@ -149,6 +164,7 @@ func (k *baseSearch) searchAround(p manifestLocation) error {
 	if err != nil {
 		return err
 	}
+	k.targets = append(k.targets, im)
 	if err := k.collectFromLists(im, im, k.imagesReplacedByTag, k.earlierVersionImages, k.recentlyTaggedImages, k.adjacentTagImages); err != nil {
 		return err
 	}
@@ -297,10 +313,18 @@ func (k *baseSearch) addCandidateLayers(im targetImage, doc manifestJSON) {
 			shared++
 		}
 	}
+	first, best := len(k.candidates), rankUnusable
 	for i, l := range doc.Layers {
-		if !has(l.Digest) && l.Digest != k.layer {
-			k.candidates = append(k.candidates, baseCandidate{l.Digest, im.rankLayer(l, i, len(doc.Layers)), shared})
+		if rank := im.rankLayer(l, i, len(doc.Layers)); rank < rankUnusable && !has(l.Digest) && l.Digest != k.layer {
+			k.candidates = append(k.candidates, baseCandidate{digest: l.Digest, size: l.Size, rank: rank, sharedLayers: shared, image: k.images})
+			best = min(best, rank)
 		}
+	}
+	for i := first; i < len(k.candidates); i++ {
+		k.candidates[i].imageRank = best
+	}
+	if best < rankUnusable {
+		k.images++
 	}
 }
 
@@ -316,7 +340,10 @@ func (im targetImage) matchesPlatform(p *v1.Platform) bool {
 	return p.OS == own.OS && p.Architecture == own.Architecture && p.Variant == own.Variant
 }
 
-// rankLayer rates layer l of another image as a base, from 0 (best) to 3 (unusable), by its size and
+// rankUnusable is the rank of a layer that is not a candidate.
+const rankUnusable = 4
+
+// rankLayer rates layer l of another image as a base, from 0 (best) to rankUnusable, by its size and
 // by its index among that image's layerCount layers.
 func (im targetImage) rankLayer(l v1.Descriptor, index, layerCount int) int {
 	if im.layerIndex < 0 {
@@ -334,20 +361,43 @@ func (im targetImage) rankLayer(l v1.Descriptor, index, layerCount int) int {
 		return 1
 	case samePosition:
 		return 2
+	case im.isLargeEnough(l): // layers may have been squashed or split
+		return 3
 	}
-	return 3
+	return rankUnusable
 }
 
-// bestCandidates returns up to n distinct candidates, best first. Ties keep the order of discovery.
+// isLargeEnough reports whether l could hold a useful part of the layer for which bases are sought.
+func (im targetImage) isLargeEnough(l v1.Descriptor) bool {
+	return l.Size >= min(smallLayerSize, im.layers[im.layerIndex].Size/8)
+}
+
+// bestCandidates returns up to n distinct candidates: the layers of the closest images, and the best
+// ranked of the others. They are ordered by image, most similar first, because a zone holds whole
+// images, and a delta may need several layers of one.
 func (k *baseSearch) bestCandidates(n int) []digest.Digest {
-	slices.SortStableFunc(k.candidates, func(a, b baseCandidate) int {
-		return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(b.sharedLayers, a.sharedLayers))
-	})
-	all := []digest.Digest{}
-	for _, f := range k.candidates {
-		if f.rank < 3 && len(all) < n && !slices.Contains(all, f.digest) {
-			all = append(all, f.digest)
+	byImage := func(a, b baseCandidate) int {
+		return cmp.Or(cmp.Compare(a.imageRank, b.imageRank), cmp.Compare(b.sharedLayers, a.sharedLayers),
+			cmp.Compare(a.image, b.image), cmp.Compare(a.rank, b.rank), cmp.Compare(b.size, a.size))
+	}
+	priority := func(c baseCandidate) int {
+		if c.image < closestImages {
+			return min(c.rank, 1)
 		}
+		return 2 * c.rank
+	}
+	slices.SortStableFunc(k.candidates, func(a, b baseCandidate) int { return cmp.Or(cmp.Compare(priority(a), priority(b)), byImage(a, b)) })
+	var best []baseCandidate
+	taken := map[digest.Digest]bool{}
+	for _, c := range k.candidates {
+		if len(best) < n && !taken[c.digest] {
+			best, taken[c.digest] = append(best, c), true
+		}
+	}
+	slices.SortStableFunc(best, byImage)
+	all := make([]digest.Digest, len(best))
+	for i, c := range best {
+		all[i] = c.digest
 	}
 	return all
 }

@@ -176,6 +176,47 @@ func TestRelatives(t *testing.T) {
 	}
 }
 
+func TestDeltaBases(t *testing.T) {
+	deleted := built(t, "a", "v1", "old:500000")
+	manyRepos := []any{built(t, "z", "v1", "old")}
+	for _, repo := range strings.Fields("a b c d e f g h i j z") {
+		manyRepos = append(manyRepos, built(t, repo, "v2", "new"))
+	}
+	for _, tt := range []struct {
+		name, repo string
+		ops        []any
+		want       string // earlier; nearby; foreign
+	}{
+		{"on top of the old layer", "", []any{built(t, "a", "v1", "base:9000", "old"), built(t, "a", "v2", "base:9000", "old", "new", "top:5000")}, "; base old top; "},
+		{"squashed", "", []any{built(t, "a", "v1", "base:900", "old:200", "tiny:9", "top:300"), built(t, "a", "v2", "new:1400")}, "base top old; ; "},
+		{"the middle of a split layer", "", []any{built(t, "a", "v1", "old:3000"), built(t, "a", "v2", "base", "new", "top")}, "old; base top; "},
+		{"a new repository", "b", []any{built(t, "a", "v1", "base", "old"), built(t, "c", "v1", "top"), built(t, "b", "v1", "base", "new")}, "; base; old"},
+		{"a push to a new repository", "b", []any{built(t, "a", "v1", "base:500000", "old:500000"), &wire.Link{Repo: "b", Digest: sha("base"), Size: 500000}}, "; base; base old"},
+		{"a push of a layer that another repository has", "b", []any{built(t, "a", "v1", "new"), built(t, "b", "v1", "old")}, "old; ; "},
+		{"the repository of the request", "z", manyRepos, "old; ; "},
+		{"a deleted manifest", "a", []any{
+			&wire.Link{Repo: "a", Digest: sha("old"), Size: 500000}, &wire.Link{Repo: "a", Digest: sha("new"), Size: 500000},
+			deleted, built(t, "a", "v2", "new:500000"), &wire.Unmanifest{Repo: "a", Digest: deleted.Digest},
+		}, "; old; "},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			r := mesh(t, 6)
+			for i, op := range tt.ops {
+				r.must(command(i, op))
+			}
+			found, err := r.DeltaBases(digest.FromString("new"), tt.repo, 256)
+			must(t, err)
+			got := fmt.Sprintf("%s; %s; %s", found.Earlier, found.Nearby, found.Foreign)
+			for _, name := range []string{"base", "old", "top"} {
+				got = strings.ReplaceAll(got, digest.FromString(name).String(), name)
+			}
+			if got = strings.NewReplacer("[", "", "]", "").Replace(got); got != tt.want {
+				t.Errorf("found %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
 // TestRelativesReadsLittle: among 10,000 tags, and where a layer is in many repositories.
 func TestRelativesReadsLittle(t *testing.T) {
 	r := mesh(t, 6)
@@ -202,6 +243,11 @@ func TestRelativesReadsLittle(t *testing.T) {
 		}
 		if reads.manifests == 0 || reads.manifests > 24 {
 			t.Errorf("%s: %d manifests read", tt.layer, reads.manifests)
+		}
+		all, err := k.collectAllKinds(16)
+		must(t, err)
+		if reads.manifests > 32 || tt.want != "" && len(all.Foreign) == 0 {
+			t.Errorf("%s: %d manifests read for %d layers of other repositories", tt.layer, reads.manifests, len(all.Foreign))
 		}
 	}
 }

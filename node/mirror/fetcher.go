@@ -282,7 +282,7 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 func (m *Mirror) importBlob(ctx context.Context, j *fetchJob) error {
 	const tries = 3
 	for try := 1; ; try++ {
-		err := m.blobs.Import(ctx, j.Digest, j.Resume, j.markStarted)
+		err := m.blobs.Import(oci.WithRequestRepository(ctx, j.Repo), j.Digest, j.Resume, j.markStarted)
 		if err == nil {
 			m.recordDownload(ctx, j)
 		}

@@ -154,5 +154,5 @@ func (w *worker) cacheBlob(ctx context.Context, repo string, d digest.Digest) er
 		}
 		_ = f.Close()
 	}
-	return w.cfg.Blobs.Fetch(ctx, d)
+	return w.cfg.Blobs.Fetch(oci.WithRequestRepository(ctx, repo), d)
 }

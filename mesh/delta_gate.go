@@ -1,0 +1,118 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+)
+
+const (
+	// maxExcessDivisor limits what a delta and the rest of its blob may cost beyond the blob: one
+	// hundredth of it. As much again is left for headers and for a sample of the link's speed.
+	maxExcessDivisor = 100
+	// maxHeldBytes limits the records that a costGate holds back.
+	maxHeldBytes = maxDeltaCacheBytes / 4
+)
+
+// costGate keeps a delta from costing more than its blob. If a delta is aborted, the receiver
+// fetches the blob from the last piece that it could rebuild. So the gate passes records on only
+// while they are no longer than those pieces, plus a tolerance. It holds the others back until later
+// savings make up for them, and aborts the delta only when the rest of the blob has become shorter.
+//
+// It takes exactly one record per Write.
+type costGate struct {
+	to       io.Writer
+	ctx      context.Context // context of the encoding, for writes to held
+	scratch  NewScratch
+	blobSize int64
+
+	sent        int64  // bytes passed on
+	rebuildable int64  // bytes of the blob that the receiver can rebuild from these
+	held        *spool // nil if nothing is held back
+}
+
+func (g *costGate) heldBytes() int64 {
+	if g.held == nil {
+		return 0
+	}
+	return g.held.length()
+}
+
+func (g *costGate) canAfford(n, rebuildable int64) bool {
+	return g.sent+g.heldBytes()+n <= rebuildable+g.blobSize/maxExcessDivisor
+}
+
+// Write implements io.Writer.
+func (g *costGate) Write(record []byte) (int, error) {
+	n := int64(len(record))
+	if g.held == nil && g.canAfford(n, g.rebuildable) {
+		g.sent += n
+		return g.to.Write(record)
+	}
+	if g.heldBytes()+n > min(g.blobSize-g.rebuildable, maxHeldBytes) {
+		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("the delta has over %d bytes for a layer of %d", g.sent+g.heldBytes(), g.blobSize)}
+	}
+	if g.held == nil {
+		g.held = newSpool(g.scratch)
+	}
+	return spoolWriter{g.ctx, g.held}.Write(record)
+}
+
+// announce says that the next records, of at most n bytes, let the receiver rebuild so many bytes of
+// the blob. If that pays for everything held back, the gate opens for them.
+func (g *costGate) announce(n, rebuildable int64) error {
+	if !g.canAfford(n, rebuildable) {
+		return nil
+	}
+	g.rebuildable = rebuildable
+	return g.flush()
+}
+
+// flush passes on the records that are held back. After the last record that is always right,
+// because Write has checked that they are shorter than the rest of the blob.
+func (g *costGate) flush() error {
+	if g.held == nil {
+		return nil
+	}
+	defer g.discard()
+	g.sent += g.held.length()
+	return copyRecords(g.to, &spoolReader{spool: g.held})
+}
+
+// discard deletes the records that are held back.
+func (g *costGate) discard() {
+	if g.held != nil {
+		g.held.close()
+		g.held = nil
+	}
+}
+
+// awaitShorterDelta is for a receiver that has much of the blob already, and lacks only remaining
+// bytes. A delta covers the whole blob, so only its final length shows whether it is the cheaper one.
+// If it is not, awaitShorterDelta aborts the response's delta and returns io.EOF.
+func (b *Blobs) awaitShorterDelta(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, remaining int64) error {
+	var err error
+	for err != io.EOF && m.spool.length() <= remaining {
+		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
+		if err != nil && err != io.EOF && !errors.Is(err, errNoDataYet) {
+			return err
+		}
+		if err := keepAlives.sendIfDue(!m.hasLeftQueue.Load(), false); err != nil {
+			return err
+		}
+	}
+	failure := b.deltas.failureOf(m)
+	switch {
+	case m.wasCancelled.Load(): // this node stops, and another one may have the delta
+		return io.EOF
+	case m.spool.length() > remaining:
+		failure = deltaNotWorthIt
+	case failure == "":
+		return nil
+	}
+	if err := keepAlives.records.writeRecord(recEnd, []byte(failure)); err != nil {
+		return err
+	}
+	return io.EOF
+}

@@ -1,0 +1,182 @@
+package mesh
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
+)
+
+// bytesScratch is a Scratch in memory.
+type bytesScratch struct {
+	*bytes.Reader
+	content []byte
+}
+
+func (s bytesScratch) Map() ([]byte, error) { return s.content, nil }
+func (bytesScratch) Close() error           { return nil }
+
+func memoryScratch(_ context.Context, r io.Reader, _ int64) (Scratch, error) {
+	content, err := io.ReadAll(r)
+	return bytesScratch{bytes.NewReader(content), content}, err
+}
+
+// randomPair returns a base and a target of the given size. The target has stretches that are
+// unchanged, that are new, and that cost far more in a delta than in gzip.
+func randomPair(seed uint64, size int) (base, target []byte) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	noise := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
+	kinds := 2 + random.IntN(2)
+	for len(target) < size {
+		part := make([]byte, 100_000+random.IntN(size/4))
+		_, _ = noise.Read(part)
+		switch random.IntN(kinds) {
+		case 0: // new
+		case 1: // repetitive, and matched approximately by a noisy base
+			old := slices.Clone(part)
+			for i := range part {
+				if part[i] = old[i%4096]; i > 4096 && i%4096 > 64 && i%4096 < 2000 {
+					continue
+				}
+				old[i] = part[i]
+			}
+			base = append(base, old...)
+		case 2: // unchanged
+			base = append(base, part...)
+		}
+		target = append(target, part...)
+	}
+	return base, target
+}
+
+// TestDeltaNeverCostsMore: whether a delta is completed or aborted, its bytes and the rest of the layer
+// are at most 1.02 times the layer. FLOTILLA_DELTA_SEEDS tries more pairs.
+func TestDeltaNeverCostsMore(t *testing.T) {
+	t.Parallel()
+	seeds, _ := strconv.Atoi(os.Getenv("FLOTILLA_DELTA_SEEDS"))
+	for seed := range uint64(max(seeds, 3)) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			base, target := randomPair(seed, 1<<20<<(seed%3*3/2+seed/3%2))
+			var layer bytes.Buffer
+			z := gzip.NewWriter(&layer)
+			if _, err := z.Write(target); err != nil || z.Close() != nil {
+				t.Fatal(err)
+			}
+			size := int64(layer.Len())
+			recipe, err := recode.Recognise(bytes.NewReader(layer.Bytes()), size)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var log bytes.Buffer
+			gate := &costGate{to: &log, ctx: t.Context(), scratch: memoryScratch, blobSize: size}
+			defer gate.discard()
+			sendErr := encodeRecords(gate, &layer, size, recipe, delta.NewIndex(base))
+			if declined, ok := errors.AsType[noDeltaError](sendErr); sendErr != nil && (!ok || declined.reason != deltaNotWorthIt) {
+				t.Fatal(sendErr)
+			}
+
+			received := int64(log.Len())
+			records := newRecordReader(&log)
+			out := pieceVerifier{size: size, checksums: records.streamOf(recChecksums)}
+			w := recipe.NewWriter(&out, records.streamOf(recLayout))
+			_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), records.streamOf(recDelta)))
+			if out.verified < gate.rebuildable {
+				t.Errorf("the sender counts on %d bytes of the layer, and the receiver has %d", gate.rebuildable, out.verified)
+			}
+			if err = errors.Join(err, w.Close()); (err == nil) != (sendErr == nil) {
+				t.Fatalf("sender: %v; receiver: %v", sendErr, err)
+			}
+			cost := received + size - out.verified
+			t.Logf("a layer of %d bytes cost %d: %v", size, cost, sendErr)
+			if cost*100 > size*102 {
+				t.Errorf("a layer of %d bytes cost %d", size, cost)
+			}
+		})
+	}
+}
+
+// TestCostGate: with any sequence of cheap and dear frames the bound holds, and a delta is aborted
+// only if that is cheaper than completing it.
+func TestCostGate(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(300) {
+		random := rand.New(rand.NewPCG(seed, 1))
+		const frames, perFrame = 40, 1000
+		var out bytes.Buffer
+		gate := &costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: frames * perFrame}
+		costs, total, ratio := make([]int, frames), 0, 0
+		for i := range costs {
+			if i == 0 || random.IntN(8) == 0 {
+				ratio = []int{1, 50, 99, 101, 130, 300}[random.IntN(6)]
+			}
+			costs[i] = perFrame * ratio / 100
+			total += costs[i]
+		}
+		var err error
+		for i := 0; i < frames && err == nil; i++ {
+			if err = gate.announce(int64(costs[i]), int64(i*perFrame)); err == nil {
+				err = (&recordWriter{w: gate}).writeRecord(recDelta, make([]byte, costs[i]-4))
+			}
+		}
+		cost := 0
+		if err == nil {
+			if err := gate.flush(); err != nil || out.Len() != total {
+				t.Fatalf("seed %d: %d of %d bytes were sent: %v", seed, out.Len(), total, err)
+			}
+			cost = total
+		} else {
+			whole := 0
+			for left := out.Len(); left > 0; whole++ {
+				left -= costs[whole]
+			}
+			cost = out.Len() + (frames-max(whole-1, 0))*perFrame
+		}
+		if cost*100 > frames*perFrame*101 || err != nil && total < cost {
+			t.Errorf("seed %d: a delta of %d bytes cost %d: %v", seed, total, cost, err)
+		}
+		gate.discard()
+	}
+}
+
+func FuzzJoinedBase(f *testing.F) {
+	allowed := []deltaBase{{digest: digest.FromString("a")}, {digest: digest.FromString("b")}}
+	ranges := []delta.Range{{Start: 0, End: 7}, {Start: 900, End: 1 << 33}}
+	f.Add(joinedBase{5, []basePart{{allowed[1], ranges}, {allowed[0], ranges}}}.marshal())
+	f.Add(joinedBase{0, []basePart{{allowed[0], ranges}, {allowed[0], ranges}}}.marshal())
+	f.Add(joinedBase{0, []basePart{{deltaBase{digest: digest.FromString("withheld")}, ranges}}}.marshal())
+	f.Add(joinedBase{1 << 40, []basePart{{allowed[0], ranges}}}.marshal())
+	f.Add([]byte{0})
+	f.Fuzz(func(t *testing.T, record []byte) {
+		base, err := parseJoinedBase(record, allowed)
+		if err != nil {
+			return
+		}
+		if base.zeros > delta.FrameSize || len(base.parts) == 0 || len(base.parts) > 1 && base.parts[0].digest == base.parts[1].digest {
+			t.Fatalf("accepted %v", base)
+		}
+		for _, part := range base.parts {
+			end := int64(0)
+			for _, r := range part.ranges {
+				if r.Start < end || r.End <= r.Start {
+					t.Fatalf("accepted the ranges %v", part.ranges)
+				}
+				end = r.End
+			}
+			if end == 0 || !slices.Contains(allowed, part.deltaBase) {
+				t.Fatalf("accepted %v", part)
+			}
+		}
+	})
+}

@@ -1,0 +1,235 @@
+package mesh
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"math"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+)
+
+// maxExpansionRatio limits the base of a delta, and the work for its uncompressed target, to this
+// multiple of the target's compressed size.
+const maxExpansionRatio = 20
+
+// joinedBase describes the base of a delta: a run of zeros, followed by parts of layers. In
+// deltaFormat1 it is always one whole layer.
+type joinedBase struct {
+	zeros int64
+	parts []basePart
+}
+
+// basePart is a part of a layer's uncompressed stream.
+type basePart struct {
+	deltaBase
+	ranges []delta.Range // ascending; nil for the whole stream
+}
+
+// marshal returns the payload of a recBases record. All numbers are uvarints: the zeros, and then for
+// each part the length of its digest, the digest, the number of ranges, and for each range the
+// distance from the previous one and the length.
+func (j joinedBase) marshal() []byte {
+	b := binary.AppendUvarint(nil, uint64(j.zeros))
+	for _, p := range j.parts {
+		b = append(binary.AppendUvarint(b, uint64(len(p.digest))), p.digest...)
+		b = binary.AppendUvarint(b, uint64(len(p.ranges)))
+		end := int64(0)
+		for _, r := range p.ranges {
+			b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Start-end)), uint64(r.End-r.Start))
+			end = r.End
+		}
+	}
+	return b
+}
+
+// parseJoinedBase parses the result of marshal. Each layer must be one of allowed, and may occur once.
+func parseJoinedBase(b []byte, allowed []deltaBase) (j joinedBase, err error) {
+	isValid := true
+	next := func(least, most uint64) int64 {
+		n, k := binary.Uvarint(b)
+		if k <= 0 || n < least || n > most {
+			b, isValid = nil, false
+			return 0
+		}
+		b = b[k:]
+		return int64(n)
+	}
+	const maxOffset = math.MaxInt64 / (4 * delta.MaxRanges) // no sum can overflow
+	allowed = slices.Clone(allowed)
+	for j.zeros = next(0, delta.FrameSize); len(b) > 0; {
+		n := next(1, uint64(len(b)))
+		d := digest.Digest(b[:min(n, int64(len(b)))])
+		b = b[len(d):]
+		i := slices.IndexFunc(allowed, func(from deltaBase) bool { return from.digest == d })
+		if i < 0 {
+			return joinedBase{}, fmt.Errorf("%w: the base %.80q was not offered", errMalformedDelta, d)
+		}
+		part, end := basePart{deltaBase: allowed[i]}, int64(0)
+		allowed = slices.Delete(allowed, i, i+1)
+		for range next(1, delta.MaxRanges) {
+			start := end + next(0, maxOffset)
+			end = start + next(1, maxOffset)
+			part.ranges = append(part.ranges, delta.Range{Start: start, End: end})
+		}
+		j.parts = append(j.parts, part)
+	}
+	if !isValid || len(j.parts) == 0 {
+		return joinedBase{}, fmt.Errorf("%w: its list of bases is invalid", errMalformedDelta)
+	}
+	return j, nil
+}
+
+// decompressBases writes the base of a delta to a temporary file. size is that of the target blob. If
+// a layer does not match its digest, it reports the damage and fails.
+func (b *Blobs) decompressBases(ctx context.Context, base joinedBase, format deltaFormat, size int64) (Scratch, error) {
+	streams := []io.Reader{bytes.NewReader(make([]byte, base.zeros))}
+	for _, part := range base.parts {
+		r := &basePartReader{b: b, ctx: ctx, basePart: part, format: format}
+		r.skipped = expansionLimit{io.Discard, 2 * searchAllowance(maxExpansionRatio*size, 1)} // no sender searches further
+		defer r.close()
+		streams = append(streams, r)
+	}
+	file, err := b.scratch(ctx, io.MultiReader(streams...), maxExpansionRatio*size)
+	if errors.Is(err, oci.ErrSizeInvalid) {
+		return nil, noDeltaError{deltaNotWorthIt, err}
+	}
+	return file, err
+}
+
+// basePartReader reads a basePart. It opens the layer on the first Read, and returns io.EOF only if
+// the whole layer matches its digest.
+type basePartReader struct {
+	b   *Blobs
+	ctx context.Context
+	basePart
+	format  deltaFormat
+	skipped expansionLimit // takes the bytes between the ranges
+
+	closeLayer   func() // nil unless the layer is open
+	sum          hash.Hash
+	compressed   io.Reader // the layer; what is read of it goes to sum
+	uncompressed io.ReadCloser
+	offset       int64 // in uncompressed
+}
+
+// Read implements io.Reader. It must not be called again after an error.
+func (r *basePartReader) Read(p []byte) (n int, err error) {
+	if r.closeLayer == nil {
+		if err := r.open(); err != nil {
+			return 0, err
+		}
+		uncompressed, err := r.format.uncompress(r.compressed)
+		if err != nil {
+			return 0, r.verifyAndClose(unexpectedIfEOF(err))
+		}
+		r.uncompressed = uncompressed
+	}
+	if r.ranges == nil {
+		n, err = r.uncompressed.Read(p)
+	} else {
+		n, err = r.readRange(p)
+	}
+	if err != nil {
+		err = r.verifyAndClose(err)
+	}
+	return n, err
+}
+
+func (r *basePartReader) open() error {
+	f, err := r.b.openBase(r.ctx, r.deltaBase)
+	if errors.Is(err, oci.ErrBlobUnknown) {
+		return noDeltaError{deltaNoBase, err} // the base was deleted since it was located
+	}
+	if err != nil {
+		return fmt.Errorf("open base: %w", err)
+	}
+	stopClosing := context.AfterFunc(r.ctx, func() { _ = f.Close() })
+	r.closeLayer = func() {
+		if stopClosing() {
+			_ = f.Close()
+		}
+	}
+	r.sum = r.digest.Algorithm().Hash()
+	r.compressed = io.TeeReader(meterProgress(r.ctx, f), r.sum)
+	return nil
+}
+
+// readRange reads from the first of r.ranges, and removes that when it is complete.
+func (r *basePartReader) readRange(p []byte) (int, error) {
+	if len(r.ranges) == 0 {
+		return 0, io.EOF
+	}
+	current := r.ranges[0]
+	var n int
+	var err error
+	if r.offset < current.Start {
+		_, err = io.CopyN(&r.skipped, r.uncompressed, current.Start-r.offset)
+		r.offset = current.Start
+	}
+	if err == nil {
+		n, err = r.uncompressed.Read(p[:min(int64(len(p)), current.End-r.offset)])
+	}
+	if r.offset += int64(n); r.offset == current.End {
+		r.ranges = r.ranges[1:]
+		return n, nil
+	}
+	if err == io.EOF {
+		err = fmt.Errorf("%w: a base ends before byte %d", errMalformedDelta, current.End)
+	}
+	return n, err
+}
+
+// verifyAndClose reads the rest of the layer, and returns readErr unless the layer is damaged.
+func (r *basePartReader) verifyAndClose(readErr error) error {
+	defer r.close()
+	r.closeDecompressor() // it must have stopped reading the layer
+	if _, err := io.Copy(io.Discard, r.compressed); err != nil {
+		return fmt.Errorf("read base: %w", err)
+	}
+	if digest.NewDigest(r.digest.Algorithm(), r.sum) != r.digest {
+		r.b.reportDamagedBase(r.ctx, r.deltaBase)
+		return errors.New("the base is damaged")
+	}
+	return readErr
+}
+
+func (r *basePartReader) closeDecompressor() {
+	if r.uncompressed != nil {
+		_ = r.uncompressed.Close()
+		r.uncompressed = nil
+	}
+}
+
+func (r *basePartReader) close() {
+	r.closeDecompressor()
+	if r.closeLayer != nil {
+		r.closeLayer()
+		r.closeLayer = nil
+	}
+}
+
+// reportDamagedBase has the disk verify a damaged local base. For a base on another node, it marks
+// that node as a suspect.
+func (b *Blobs) reportDamagedBase(ctx context.Context, from deltaBase) {
+	if from.node != b.id {
+		b.markSuspect(from.node, from.digest, "it sent wrong bytes")
+		return
+	}
+	if disk, ok := b.local.(blobVerifier); ok {
+		b.tasks.start(ctx, func(ctx context.Context) { _ = disk.Check(ctx, from.digest) }) // the disk logs and quarantines a damaged blob itself
+	}
+}
+
+// blobVerifier is a Local that can verify a stored blob, and quarantines it if it is damaged.
+type blobVerifier interface {
+	Check(ctx context.Context, d digest.Digest) error
+}

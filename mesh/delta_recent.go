@@ -1,0 +1,105 @@
+package mesh
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// maxRecentLayers is how many layers a node remembers.
+	maxRecentLayers = 64
+	// maxRecentLayerScan limits the stored blobs that a node examines once after its start, to find
+	// the layers that it used last.
+	maxRecentLayerScan = 10_000
+)
+
+// recentLayer is a layer that a node fetched or used lately.
+type recentLayer struct {
+	Digest digest.Digest `json:"digest"`
+	Size   int64         `json:"size"`
+	Used   time.Time     `json:"used"`
+}
+
+// recentLayers lists a node's latest layers. They are the delta bases of last resort, for a layer of
+// which the metadata knows no earlier version. A listed layer may be gone. The zero value is ready to
+// use.
+type recentLayers struct {
+	scanOnce sync.Once
+
+	mu     sync.Mutex
+	layers []recentLayer // newest first
+}
+
+func (r *recentLayers) add(l recentLayer) {
+	if l.Size < minDeltaBlobSize {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.layers = slices.DeleteFunc(r.layers, func(old recentLayer) bool { return old.Digest == l.Digest })
+	at, _ := slices.BinarySearchFunc(r.layers, l, newestFirst)
+	r.layers = slices.Insert(r.layers, at, l)
+	r.layers = r.layers[:min(len(r.layers), maxRecentLayers)]
+}
+
+func newestFirst(a, b recentLayer) int { return b.Used.Compare(a.Used) }
+
+// list returns the layers. The first call adds those that local had before the node started.
+func (r *recentLayers) list(ctx context.Context, local Local) []recentLayer {
+	r.scanOnce.Do(func() {
+		left := maxRecentLayerScan
+		_ = local.Walk(context.WithoutCancel(ctx), "", func(d digest.Digest, size int64, used time.Time) bool { // an incomplete list is still useful
+			r.add(recentLayer{d, size, used})
+			left--
+			return left > 0
+		})
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.layers)
+}
+
+// serveRecentLayers answers GET /blobs/recent.
+func (b *Blobs) serveRecentLayers(w http.ResponseWriter, r *http.Request) error {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(b.recentLayers.list(r.Context(), b.local)) // a write error means that the peer has gone
+	return nil
+}
+
+// recentLayersInZone returns up to maxRecentLayers layers that this zone fetched lately. Those of
+// about the given size come first, unless that is 0, and otherwise the newest.
+func (b *Blobs) recentLayersInZone(ctx context.Context, size int64) (ds []digest.Digest) {
+	all := b.recentLayers.list(ctx, b.local)
+	var mu sync.Mutex
+	b.forEachZonePeer(ctx, func(ctx context.Context, node string) {
+		var layers []recentLayer
+		if b.callPeerJSON(ctx, b.timeouts.Answer, node, "/blobs/recent", nil, &layers) != nil {
+			return // older nodes lack the route
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, layers[:min(len(layers), maxRecentLayers)]...)
+	})
+	sizeClass := func(l recentLayer) int {
+		if larger, smaller := max(l.Size, size), min(l.Size, size); larger <= smaller+smaller/4 {
+			return 0
+		}
+		return 1
+	}
+	slices.SortFunc(all, func(a, b recentLayer) int { return cmp.Or(sizeClass(a)-sizeClass(b), newestFirst(a, b)) })
+	for _, l := range all {
+		if _, err := oci.ParseDigest(string(l.Digest)); err == nil && len(ds) < maxRecentLayers && !slices.Contains(ds, l.Digest) {
+			ds = append(ds, l.Digest)
+		}
+	}
+	return ds
+}
