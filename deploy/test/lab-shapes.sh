@@ -75,7 +75,8 @@ make_shape_files() {
   ! cmp -s "$out/ssl.1" "$out/ssl.2" || die "Debian has no update of ${packages[ssl]} at present"
   unpacked "$tree/shell" '' p bash
   shape_tar "$tree/shell" . | shape_layer shell
-  unpacked "$tree/all.2/new" '' p coreutils
+  mkdir "$tree/all.2/new"
+  cp "$out/model.2" "$tree/all.2/new"
   # shellcheck disable=SC2046 # a list
   set -- $(find "$tree/all.2" -mindepth 1 -maxdepth 1 ! -name new -printf './%f\n' | sort)
   shape_tar "$tree/all.2" ./new "$@" | shape_layer newfirst
