@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures pulls of another registry's images through a mirror: a mesh of one, beside the reference registry in proxy mode, in
 # front of the same fake. Then the same where the link to that registry is slow, beside pulls without a mirror. Each image is
-# pulled twice, at first cold, by 1 client and by 8 that begin at the same instant. Times are those of the last client.
+# pulled cold and then warm, by 1 client and by 8 that begin at the same instant. Times are those of the last client.
 # ROUNDS (5) is the number of rounds after one that does not count. ZOT names a binary of zot with the sync extension, to
 # measure that too.
 set -euo pipefail
@@ -76,9 +76,18 @@ pull() {
 # sent NAME: bytes of blobs that have left a fake.
 sent() { curl -sf "http://${told[$1]}/$host" | jq .Bytes; }
 
-# sample SYSTEM NAME ROUND CLIENTS: a cold and a warm pull. Each number of clients has a platform of its own.
+# pull_five_times CLIENTS REPOSITORY TAG: prints the medians of five pulls. When 8 clients share the cores, the order in which
+# the kernel runs them changes the time to the first byte by a factor of two.
+pull_five_times() {
+  local i column
+  for ((i = 0; i < 5; i++)); do pull "$@"; done >"$work/five"
+  for column in 1 2; do cut -d ' ' -f "$column" "$work/five" | sort -n | sed -n 3p; done | paste -s -d ' '
+}
+
+# sample SYSTEM NAME ROUND CLIENTS: a cold pull and warm ones. Each number of clients has a platform of its own.
 sample() {
   local repository tag=amd64 state before
+  local -A pull_for=([cold]=pull [warm]=pull_five_times)
   case $1 in
   direct) repository=${url[$2]}/v2/image$3 ;;
   reference) repository=http://${reference[$2]}/v2/image$3 ;;
@@ -88,7 +97,7 @@ sample() {
   (($4 == 1)) || tag=arm64
   for state in cold warm; do
     before=$(sent "$2")
-    pull "$4" "$repository" "$tag" >"$work/pulled"
+    "${pull_for[$state]}" "$4" "$repository" "$tag" >"$work/pulled"
     (($3 == 0)) || say "$1 $3 $4 $state $(<"$work/pulled") $(($(sent "$2") - before))" >>"$work/$2.samples"
     [[ $1 != direct ]] || break
   done
