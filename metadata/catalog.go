@@ -56,11 +56,12 @@ type Catalog struct {
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
 	resync      atomic.Pointer[resyncMarker] // non-nil during a resync
 
-	readOnly     readOnlyState
-	shutDownRaft func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft
-	raftShutdown chan struct{}      // closed by shutDownRaft
-	failOnce     sync.Once          // guards the call of Config.Fatal
-	failed       chan error         // capacity 1; receives the failure of a store, for Open
+	readOnly       readOnlyState
+	shutDownRaft   func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft
+	raftShutdown   chan struct{}      // closed by shutDownRaft
+	shutdownFields sync.Map           // for failOnShutdown: the index of ShutdownCh in each reflect.Type of future
+	failOnce       sync.Once          // guards the call of Config.Fatal
+	failed         chan error         // capacity 1; receives the failure of a store, for Open
 
 	voteDurations voteDurations
 	electionDelay *electionDelay

@@ -12,7 +12,7 @@ import (
 // takes a context, so both run on a separate goroutine, which ends with Raft's shutdown at the latest.
 func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) error {
 	answer := make(chan error, 1)
-	c.futures.Go(func() { answer <- failOnShutdown(call(), c.raftShutdown).Error() })
+	c.futures.Go(func() { answer <- c.failOnShutdown(call()).Error() })
 	select {
 	case err := <-answer:
 		return err
@@ -21,15 +21,22 @@ func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) erro
 	}
 }
 
-// failOnShutdown makes f fail with raft.ErrRaftShutdown once shutdown is closed. Raft never completes
+// failOnShutdown makes f fail with raft.ErrRaftShutdown once c.raftShutdown is closed. Raft never completes
 // the futures that are queued when it shuts down, or that it queues afterwards. Its future types have
 // the exported field ShutdownCh for this, but are unexported themselves, and Raft leaves the field nil
 // in the futures that it returns. Only Error reads the field, so the caller must be the only one to wait.
-func failOnShutdown(f raft.Future, shutdown chan struct{}) raft.Future {
-	if future := reflect.Indirect(reflect.ValueOf(f)); future.Kind() == reflect.Struct {
-		if field := future.FieldByName("ShutdownCh"); field.CanSet() {
-			field.Set(reflect.ValueOf(shutdown))
-		}
+func (c *Catalog) failOnShutdown(f raft.Future) raft.Future {
+	future := reflect.Indirect(reflect.ValueOf(f))
+	if future.Kind() != reflect.Struct {
+		return f
+	}
+	cached, ok := c.shutdownFields.Load(future.Type())
+	if !ok { // the search through embedded structs would cost a twentieth of every write
+		field, _ := future.Type().FieldByName("ShutdownCh")
+		cached, _ = c.shutdownFields.LoadOrStore(future.Type(), field.Index)
+	}
+	if index := cached.([]int); index != nil {
+		future.FieldByIndex(index).Set(reflect.ValueOf(c.raftShutdown))
 	}
 	return f
 }

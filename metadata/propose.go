@@ -199,7 +199,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 	var f raft.ApplyFuture
 	err = c.awaitFuture(ctx, func() raft.Future {
 		f = c.raft.Apply(data, enqueueTimeout)
-		_ = failOnShutdown(f, c.raftShutdown).Error() // only wait here; awaitFuture reads the error
+		_ = c.failOnShutdown(f).Error() // only wait here; awaitFuture reads the error
 		if c.pendingProposals.Add(-1) == 0 {
 			wake(c.barrierDue)
 		}

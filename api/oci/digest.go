@@ -1,8 +1,9 @@
 package oci
 
 import (
-	_ "crypto/sha256" // go-digest supports only registered hash functions
-	_ "crypto/sha512"
+	"crypto/sha256"
+	_ "crypto/sha512" // go-digest supports only registered hash functions
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -11,6 +12,9 @@ import (
 // anything else. The result is safe to use in a file path or a database key.
 func ParseDigest(s string) (digest.Digest, error) {
 	d := digest.Digest(s)
+	if isSHA256Digest(s) {
+		return d, nil
+	}
 	if err := d.Validate(); err != nil {
 		// Validate's messages are suitable for clients. It accepts every registered algorithm, so
 		// the algorithm is checked separately below.
@@ -20,6 +24,12 @@ func ParseDigest(s string) (digest.Digest, error) {
 		return "", err
 	}
 	return d, nil
+}
+
+// isSHA256Digest recognises the usual digest without the regular expression of Digest.Validate.
+func isSHA256Digest(s string) bool {
+	hex, ok := strings.CutPrefix(s, "sha256:")
+	return ok && len(hex) == 2*sha256.Size && strings.Trim(hex, "0123456789abcdef") == ""
 }
 
 // ParseAlgorithm parses the name of a digest algorithm. An empty name means sha256. It returns

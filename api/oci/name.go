@@ -1,7 +1,6 @@
 package oci
 
 import (
-	"regexp"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -11,19 +10,12 @@ import (
 // 255 characters for host and name together.
 const maxNameLength = 255
 
-// These are the name and tag grammars from distribution-spec, "Pulling manifests", anchored at both
-// ends.
-var (
-	nameGrammar = regexp.MustCompile(`^[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*(?:/[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*)*$`)
-	tagGrammar  = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}$`)
-)
-
 // CheckName returns ErrNameInvalid unless name is a valid repository name.
 func CheckName(name string) error {
 	if len(name) > maxNameLength {
 		return ErrNameInvalid.Because("the repository name is longer than %d characters", maxNameLength)
 	}
-	if !nameGrammar.MatchString(name) {
+	if !matchesNameGrammar(name) {
 		return ErrNameInvalid.Because("invalid repository name %q: use lower-case letters and digits, separated by . _ __ - or /", name)
 	}
 	return nil
@@ -31,10 +23,37 @@ func CheckName(name string) error {
 
 // CheckTag returns ErrTagInvalid unless tag is a valid tag.
 func CheckTag(tag string) error {
-	if !tagGrammar.MatchString(tag) {
+	if !matchesTagGrammar(tag) {
 		return ErrTagInvalid.Because("invalid tag %.128q: use up to 128 letters, digits, _ . and -, not starting with . or -", tag)
 	}
 	return nil
+}
+
+// matchesNameGrammar implements the grammar of distribution-spec, "Pulling manifests": lower-case
+// letters and digits, joined by "/", ".", "_", "__" or any number of dashes. Every request is
+// checked, and the specification's regular expression would cost a twentieth of a small one.
+func matchesNameGrammar(name string) bool {
+	start := 0 // of the separator that ends at i
+	for i := range len(name) {
+		if c := name[i]; (c < 'a' || c > 'z') && (c < '0' || c > '9') {
+			continue
+		}
+		switch separator := name[start:i]; {
+		case separator == "":
+		case start == 0:
+			return false
+		case separator != "/" && separator != "." && separator != "_" && separator != "__" && strings.Trim(separator, "-") != "":
+			return false
+		}
+		start = i + 1
+	}
+	return name != "" && start == len(name)
+}
+
+// matchesTagGrammar implements the grammar for tags of the same section.
+func matchesTagGrammar(tag string) bool {
+	return tag != "" && len(tag) <= maxTagLength && tag[0] != '.' && tag[0] != '-' &&
+		!strings.ContainsFunc(tag, func(r rune) bool { return !isNameRune(r) && (r < 'A' || r > 'Z') })
 }
 
 // Reference is a tag or a digest, as it follows /manifests/ in a request. Exactly one field is set.
