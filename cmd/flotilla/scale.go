@@ -107,7 +107,7 @@ func (s *scaleDown) run(ctx context.Context) error {
 				fmt.Fprintf(s.out, "no member is beyond the first %d\n", s.nodes)
 				return nil
 			}
-			err = s.step(ctx, status)
+			err = s.removeNextMember(ctx, status)
 		}
 		switch code := client.StatusCode(err); {
 		case ctx.Err() != nil:
@@ -132,9 +132,9 @@ func (s *scaleDown) run(ctx context.Context) error {
 	}
 }
 
-// step takes the next surplus member out of the mesh, or waits for its drain. It returns the reason if
+// removeNextMember takes the next surplus member out of the mesh, or waits for its drain. It returns the reason if
 // there is no progress. Members that are down come first, because a drain may wait for them.
-func (s *scaleDown) step(ctx context.Context, status admin.Status) error {
+func (s *scaleDown) removeNextMember(ctx context.Context, status admin.Status) error {
 	ctx, cancel := context.WithTimeout(ctx, scaleRequestTimeout)
 	defer cancel()
 	if i := slices.IndexFunc(s.surplus, func(m admin.MemberStatus) bool { return m.State != "down" && s.mustStay[m.ID] }); i >= 0 {

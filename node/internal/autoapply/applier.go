@@ -217,7 +217,7 @@ func (a *Applier) poll(ctx context.Context) {
 	}
 	if err != nil {
 		a.document = nil
-		a.report(err)
+		a.publishResult(err)
 		return
 	}
 	if !bytes.Equal(document, a.document) {
@@ -235,7 +235,7 @@ func (a *Applier) poll(ctx context.Context) {
 			a.compared = ""
 		}
 		if ctx.Err() == nil {
-			a.report(err)
+			a.publishResult(err)
 		}
 	}
 	// While the mesh is unavailable, an attempt ends before it hashes a password. With a full disk it does not.
@@ -273,10 +273,10 @@ func (a *Applier) describeMesh() string {
 	return fmt.Sprint(etag, version)
 }
 
-// report publishes the result of an attempt. A node that has joined an existing mesh refuses clients
+// publishResult publishes the result of an attempt. A node that has joined an existing mesh refuses clients
 // only until the mesh has answered, because an upgrade may need that node before the mesh can accept
 // the document.
-func (a *Applier) report(err error) {
+func (a *Applier) publishResult(err error) {
 	if !IsTemporary(err) {
 		a.isWaiting.Store(false)
 	}
@@ -343,7 +343,7 @@ func (a *Applier) reconcile(ctx context.Context) error {
 		a.isWaiting.Store(false) // the replica is current, and has a document
 		a.rememberVersion(h, version, !isForgotten && version != a.seen.Version)
 		a.resealOnce(ctx, d, h)
-		return a.compare(ctx, d, h.isCurrent(version))
+		return a.updateDifference(ctx, d, h.isCurrent(version))
 	case h.isCurrent(version):
 		return a.applyDeferredSection(ctx, d, h, version)
 	}
@@ -365,7 +365,7 @@ func (a *Applier) applyDeferredSection(ctx context.Context, d settings.Document,
 	if refusal != nil && !isDeferrable(refusal) {
 		return refusal
 	}
-	if err := a.compare(ctx, selectSections(d, false), true); refusal == nil {
+	if err := a.updateDifference(ctx, selectSections(d, false), true); refusal == nil {
 		return err
 	}
 	a.resealOnce(ctx, d, h)
@@ -434,9 +434,9 @@ func (a *Applier) resealOnce(ctx context.Context, d settings.Document, h history
 	a.hasResealed = a.hasResealed || err == nil
 }
 
-// compare sets Status.Difference by a dry run. The changes go only to the log, because every account
+// updateDifference sets Status.Difference by a dry run. The changes go only to the log, because every account
 // may read the status.
-func (a *Applier) compare(ctx context.Context, d settings.Document, isCurrent bool) error {
+func (a *Applier) updateDifference(ctx context.Context, d settings.Document, isCurrent bool) error {
 	changes, _, err := d.Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, DryRun: true})
 	if IsTemporary(err) {
 		return errors.Join(errNotCompared, err)

@@ -154,7 +154,7 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 	if err := s.collectPromises(ctx, promiseRequest{ID: id, Epoch: epoch, Absent: v.absentMembers()}, v.nodes); err != nil {
 		return err
 	}
-	if err := s.cfg.Records.schedule(Plan{ID: id, Epoch: epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
+	if err := s.cfg.Records.storePlan(Plan{ID: id, Epoch: epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
 		return err
 	}
 	s.cfg.Restart()

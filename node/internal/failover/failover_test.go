@@ -64,17 +64,17 @@ func TestIDActsOnce(t *testing.T) {
 	}
 	mustPromise := func(id, node string, want bool) {
 		t.Helper()
-		if got, err := open().promise(promiseRequest{ID: id, Epoch: 1}, node); got != want || err != nil {
+		if got, err := open().recordPromise(promiseRequest{ID: id, Epoch: 1}, node); got != want || err != nil {
 			t.Fatalf("promise of %s to %s: %t, %v", id, node, got, err)
 		}
 	}
 	mustPromise("first", "a", true)
 	mustPromise("first", "a", true)
 	mustPromise("first", "b", false)
-	if err := open().schedule(Plan{ID: "first", Epoch: 1}, "a"); err != nil {
+	if err := open().storePlan(Plan{ID: "first", Epoch: 1}, "a"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := open().promise(promiseRequest{ID: "second", Epoch: 1}, "b"); err == nil {
+	if _, err := open().recordPromise(promiseRequest{ID: "second", Epoch: 1}, "b"); err == nil {
 		t.Fatal("a node with a plan gives a promise")
 	}
 	if plan := open().Plan(); plan == nil || plan.ID != "first" {
@@ -115,14 +115,14 @@ func TestAnotherID(t *testing.T) {
 		{"once the first takes part", "b", promiseRequest{ID: "2", Epoch: 1, Absent: []string{"c"}}, true},
 		{"in the next epoch", "c", promiseRequest{ID: "3", Epoch: 2, Absent: []string{"a", "b"}}, true},
 	} {
-		if got, err := r.promise(row.req, row.candidate); got != row.want || got != (err == nil) {
+		if got, err := r.recordPromise(row.req, row.candidate); got != row.want || got != (err == nil) {
 			t.Errorf("%s: %t, %v", row.name, got, err)
 		}
 	}
 	if err := r.giveUp("3", "a"); err != nil || !r.isOpenTo("3", "c") {
 		t.Errorf("a node that gives up forgets its promise: %v", err)
 	}
-	if r.schedule(Plan{ID: "1", Epoch: 1}, "a") == nil {
+	if r.storePlan(Plan{ID: "1", Epoch: 1}, "a") == nil {
 		t.Error("a candidate goes ahead after its promise to another")
 	}
 }

@@ -60,7 +60,7 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 	if json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxPromiseSize)).Decode(&req) != nil || req.ID == "" {
 		return answer, oci.ErrDenied.Because("invalid recovery request")
 	}
-	answer.IsPromised, err = s.cfg.Records.promise(req, caller)
+	answer.IsPromised, err = s.cfg.Records.recordPromise(req, caller)
 	return answer, err
 }
 
@@ -70,7 +70,7 @@ func (s *Service) fetchStates(ctx context.Context, peers []gossip.Peer) (states 
 	all, errs := make([]nodeState, len(peers)), make([]error, len(peers))
 	var requests sync.WaitGroup
 	for i, p := range peers {
-		requests.Go(func() { errs[i] = s.call(ctx, http.MethodGet, p.ID, nil, &all[i]) })
+		requests.Go(func() { errs[i] = s.callMember(ctx, http.MethodGet, p.ID, nil, &all[i]) })
 	}
 	requests.Wait()
 	for i, p := range peers {
@@ -91,9 +91,9 @@ func (s *Service) collectPromises(ctx context.Context, req promiseRequest, nodes
 		var answer promiseResponse
 		var err error
 		if n.ID == s.cfg.ID {
-			answer.IsPromised, err = s.cfg.Records.promise(req, n.ID)
+			answer.IsPromised, err = s.cfg.Records.recordPromise(req, n.ID)
 		} else {
-			err = s.call(ctx, http.MethodPost, n.ID, req, &answer)
+			err = s.callMember(ctx, http.MethodPost, n.ID, req, &answer)
 		}
 		if err != nil {
 			return fmt.Errorf("%s gives no promise: %w", n.Name, err)
@@ -105,7 +105,7 @@ func (s *Service) collectPromises(ctx context.Context, req promiseRequest, nodes
 	return nil
 }
 
-func (s *Service) call(ctx context.Context, method, node string, in, out any) error {
+func (s *Service) callMember(ctx context.Context, method, node string, in, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return peer.Call(ctx, s.cfg.Client, peer.Request{Method: method, Node: node, Path: Path, JSON: in, Join: true}, out)

@@ -79,7 +79,7 @@ func (r *Records) Finish(id string) error {
 func (r *Records) giveUp(id, self string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.allows(id, self) {
+	if !r.isOpenToLocked(id, self) {
 		return nil
 	}
 	return r.save(record{ID: id}, nil)
@@ -100,15 +100,15 @@ func (r *Records) DropPlan() error {
 func (r *Records) isOpenTo(id, node string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.allows(id, node)
+	return r.isOpenToLocked(id, node)
 }
 
-// promise durably lets only node act on req.ID. It returns false if the ID is used up or promised to
+// recordPromise durably lets only node act on req.ID. It returns false if the ID is used up or promised to
 // another node, and an error if node may ask again later.
-func (r *Records) promise(req promiseRequest, node string) (bool, error) {
+func (r *Records) recordPromise(req promiseRequest, node string) (bool, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.allows(req.ID, node) {
+	if !r.isOpenToLocked(req.ID, node) {
 		return false, nil
 	}
 	if r.file.Plan != nil {
@@ -122,8 +122,8 @@ func (r *Records) promise(req promiseRequest, node string) (bool, error) {
 	return true, r.save(record{ID: req.ID, PromisedTo: node, Epoch: req.Epoch}, nil)
 }
 
-// schedule stores the plan of the node self, unless that node has given a promise since the one to itself.
-func (r *Records) schedule(plan Plan, self string) error {
+// storePlan stores the plan of the node self, unless that node has given a promise since the one to itself.
+func (r *Records) storePlan(plan Plan, self string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	own := record{ID: plan.ID, PromisedTo: self, Epoch: plan.Epoch}
@@ -141,8 +141,8 @@ func (r *Records) lastRecord() record {
 	return r.file.IDs[len(r.file.IDs)-1]
 }
 
-// allows is isOpenTo for a caller that holds r.mu.
-func (r *Records) allows(id, node string) bool {
+// isOpenToLocked is isOpenTo for a caller that holds r.mu.
+func (r *Records) isOpenToLocked(id, node string) bool {
 	return !slices.ContainsFunc(r.file.IDs, func(o record) bool { return o.ID == id && o.PromisedTo != node })
 }
 
