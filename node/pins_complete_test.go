@@ -18,7 +18,7 @@ func (c *cluster) awaitPinReason(why string) {
 	c.t.Helper()
 	c.await("the reason "+why, func() error {
 		if got := c.pinStatus(0); got.Holds || !strings.Contains(got.Why, why) {
-			return fmt.Errorf("%+v", got)
+			return fmt.Errorf("%v: complete is %v, and the reason is %q", got, got.Holds, got.Why)
 		}
 		return nil
 	})
@@ -77,6 +77,7 @@ func TestIncompletePinIsReported(t *testing.T) {
 	s := c.outside(0, registrytest.DockerHub, func(u *Upstream) { u.CheckAfter = time.Millisecond })
 	repo := s.Host + "/library/app"
 	s.Image("library/app", "amd64", []int{1000}, "v1")
+	s.Image("library/tool", "arm64", []int{2000}, "v1")
 	for _, row := range []struct {
 		pin   Pin
 		fault registrytest.Fault
@@ -86,7 +87,8 @@ func TestIncompletePinIsReported(t *testing.T) {
 		{Pin{Repo: repo, Tag: "v*"}, registrytest.Fault{Status: http.StatusForbidden, On: []string{"tags"}}, "cannot list the tags of " + repo + " at the upstream: " + s.Host},
 		{Pin{Repo: repo, Tag: "w*"}, registrytest.Fault{}, "no image matches, here or at the upstream"},
 		{Pin{Repo: s.Host + "/**"}, registrytest.Fault{}, "pin each repository by its name"},
-		{Pin{Repo: repo, Tag: "v1"}, registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}}, "could not copy blobs"},
+		// A check that was running when its pin was removed may have fetched app:v1 by now.
+		{Pin{Repo: s.Host + "/library/tool", Tag: "v1"}, registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}}, "could not copy blobs"},
 	} {
 		s.Break(row.fault)
 		row.pin.Zone = defaultZone
