@@ -149,13 +149,13 @@ case_old_volume() {
   summarize "flotilla-3 joined again with the volume that it had before it was drained: $load_summary"
 }
 
-# case_recovery loses the volumes of two of the three voters at once.
+# case_recovery loses the volumes of two of the three voters at once. With a fourth node, a vote could move
+# to it after the voters were listed, and the quorum would survive.
 case_recovery() {
-  local nodes=3 mesh voters uids=() i
-  [[ ! -e $work/installed ]] || nodes=$(kubectl get statefulset flotilla -o 'jsonpath={.spec.replicas}')
-  need_release "$nodes"
+  local mesh voters uids=() i
+  need_release 3
   push_artifact "$(server)"
-  await_healthy "$nodes"
+  await_healthy 3
   mesh=$(query_status .cluster.id)
   mapfile -t voters < <(list_voters | sort | head -n 2)
   for i in 0 1; do uids[i]=$(pod_uid "${voters[i]}"); done
@@ -164,7 +164,7 @@ case_recovery() {
   eventually 60 check_confirmed "$(server)"
   upgrade_release --set recover=first
   for i in 0 1; do await_new_pod "${voters[i]}" "${uids[i]}"; done
-  await_healthy "$nodes"
+  await_healthy 3
   equal "$(query_status .cluster.id)" "$mesh"
   push_artifact "$(server)"
   check_confirmed "$(server)"
