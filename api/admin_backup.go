@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // bestEffortArchive is an optional interface of Archive, for meshes and backups that lack something.
@@ -62,6 +63,10 @@ func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
 // push, so a restored image is as durable as a pushed one. They exist because the registry API
 // accepts no operator token.
 
+// maxRestoreStepTime is how long one of these steps counts as advancing. It is generous, because a
+// large blob may cross a slow link, and a copy that stalls fails by itself.
+const maxRestoreStepTime = 6 * time.Hour
+
 // requireRestorableRepository allows administrators, unless the repository is mirrored and refuses
 // pushes.
 func (s *server) requireRestorableRepository(h handler) handler {
@@ -71,6 +76,7 @@ func (s *server) requireRestorableRepository(h handler) handler {
 				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: sync or pull it again, or set the upstream offline to restore it", repo).Wrap(err)
 			}
 		}
+		progress.BeginWait(r.Context(), "storing the copies", maxRestoreStepTime)
 		return h(w, r)
 	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // handler writes a response, or returns an error for wrapEndpoint to send.
@@ -171,6 +172,11 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 
 		w.Header().Set("X-Request-Id", id)
 		w.Header().Set("Flotilla-Node", s.Node)
+		finishReports := func(bool) {}
+		if strings.HasPrefix(r.URL.Path, "/flotilla/v1/") { // below w, so that logs and metrics have the real status
+			w.ResponseWriter, r, finishReports = progress.ServeWithBody(rw, r, w.body.isComplete.Load)
+			defer finishReports(false) // after a panic
+		}
 		err := s.dispatch(w, r, handlers)
 		failedAfterHeader := err != nil && w.status != 0
 		switch {
@@ -183,6 +189,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		if err == nil {
 			err = w.err // a streaming error that cut the body short
 		}
+		finishReports(!failedAfterHeader)
 		w.prepareFinalFlush()
 
 		status := w.status

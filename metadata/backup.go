@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -71,6 +72,7 @@ func (c *Catalog) StateHash(ctx context.Context) (index uint64, hash string, err
 }
 
 func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err error) {
+	progress.BeginWait(ctx, "measuring the metadata", progress.MaxWait)
 	b, err := c.snaps.createBackup() // read a checkpoint, so that hashing blocks nothing
 	if err != nil {
 		return 0, "", err
@@ -81,7 +83,9 @@ func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err
 		return 0, "", err
 	}
 	sum := sha256.New()
-	for err == nil {
+	progress.Begin(ctx, "hashing the metadata")
+	for done := int64(0); err == nil; done += 1 << 20 {
+		progress.Set(ctx, done, b.Size)
 		if err = ctx.Err(); err == nil {
 			_, err = io.CopyN(sum, b, 1<<20)
 		}

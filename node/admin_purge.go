@@ -7,13 +7,17 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // purgePath is the peer route that makes a member delete all unreferenced blobs, however recent they
 // are.
 const purgePath = "/node/purge"
 
-// purgeTimeout limits a purge on all members. It is below the minute that the command waits.
+// purgeTimeout limits a purge on all members for a client that cannot see its progress. It is below
+// the minute that such a client waits.
 const purgeTimeout = 45 * time.Second
 
 // DropUnneeded implements api.Dropper.
@@ -28,8 +32,12 @@ func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 // purgeBlobsOnAllMembers deletes the unreferenced blobs of the mesh. It returns the bytes freed, and the
 // names of the members that failed.
 func (n *Node) purgeBlobsOnAllMembers(ctx context.Context) (bytes int64, unfinished []string) {
-	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
+	if !progress.IsWatched(ctx) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, purgeTimeout)
+		defer cancel()
+	}
+	progress.Begin(ctx, "deleting unused blobs")
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, m := range n.catalog.Members() {
@@ -55,12 +63,14 @@ func (n *Node) purgeBlobsOnMember(ctx context.Context, id string) (freed int64, 
 	if id == n.id() {
 		return n.blobs.Purge(ctx, n.catalog.Fence)
 	}
-	err = callMember(ctx, n.memberClient, http.MethodPost, id, purgePath, nil, &freed)
+	err = peer.Call(ctx, n.memberClient, peer.Request{Node: id, Path: purgePath, IsLong: true}, &freed)
 	return freed, err
 }
 
 // servePurge handles purgePath and responds with the bytes freed.
 func (n *Node) servePurge(w http.ResponseWriter, r *http.Request) {
+	w, r, finish := progress.Serve(w, r)
+	defer finish(true)
 	freed, err := n.purgeBlobsOnMember(r.Context(), n.id())
 	if err != nil {
 		writePeerError(w, err)

@@ -22,12 +22,13 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/admin", "api/auth", "api/oci", "api/settings", "api/web", "metadata"},
+		"api":          {"api/progress", "api/admin", "api/auth", "api/oci", "api/settings", "api/web", "metadata"},
 		"api/admin":    {"api/oci", "api/sitelist"},
 		"api/auth":     {"api/admin", "api/oci", "api/settings", "api/textfile"},
-		"api/client":   {"api/admin", "api/auth"},
+		"api/client":   {"api/progress", "api/admin", "api/auth"},
 		"api/oci":      {},
-		"api/peer":     {"api/oci"},
+		"api/peer":     {"api/progress", "api/oci"},
+		"api/progress": {},
 		"api/settings": {"api/oci", "api/textfile"},
 		"api/sitelist": {"api/oci"},
 		"api/textfile": {},
@@ -57,8 +58,9 @@ var (
 		"cmd/upstreams":    {"api/oci", "mesh/upstream/registrytest"},
 
 		"deploy/test/meshbench": {},
+		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
 
-		"mesh":                       {"api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring"},
+		"mesh":                       {"api/progress", "api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring"},
 		"mesh/arith":                 {},
 		"mesh/delta":                 {"mesh/arith"},
 		"mesh/gossip":                {"mesh/ring", "node/durable", "node/loglimit", "node/backoff"},
@@ -68,11 +70,12 @@ var (
 		"mesh/upstream":              {"api/oci"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":       {"api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff"},
+		"metadata":       {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff"},
 		"metadata/state": {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
 		"metadata/wire":  {},
 
 		"node": {
+			"api/progress",
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
 			"node/internal/broken", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
@@ -84,10 +87,10 @@ var (
 		"node/disk":               {"api/oci", "node/durable"},
 		"node/durable":            {},
 		"node/filelock":           {},
-		"node/internal/backup":    {"api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
+		"node/internal/backup":    {"api/progress", "api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
 		"node/internal/broken":    {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
-		"node/internal/prefetch":  {"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
+		"node/internal/prefetch":  {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/edge":      {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},

@@ -19,8 +19,8 @@ const (
 )
 
 // Backup returns a tar archive of the metadata, and optionally of the blobs. The caller
-// closes it. The metadata is the last entry, so an archive without it is incomplete. Only
-// ctx bounds the transfer.
+// closes it. The metadata is the last entry, so an archive without it is incomplete. The
+// transfer may take as long as it advances.
 func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
 	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: switchQuery("blobs", withBlobs)})
 }
@@ -38,7 +38,7 @@ func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.
 }
 
 // Restore loads an archive from Backup into a mesh that has no repositories. It replaces
-// the accounts too, so the client's own may stop working. Only ctx bounds the transfer.
+// the accounts too, so the client's own may stop working. The transfer may take as long as it advances.
 func (c *Client) Restore(ctx context.Context, archive io.Reader) (admin.Restored, error) {
 	return c.restore(ctx, archive, false)
 }
@@ -74,17 +74,17 @@ func (c *Client) ExistingTags(ctx context.Context, repo string) (all []admin.Exi
 	}
 }
 
-// RestoreBlob stores content as the blob d of repo. Only ctx bounds the transfer.
+// RestoreBlob stores content as the blob d of repo. The transfer may take as long as it advances.
 func (c *Client) RestoreBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error {
 	query := url.Values{"repo": {repo}, "digest": {d.String()}}
-	return c.callWithoutTimeout(ctx, request{method: http.MethodPut, path: restorePath + "/blob", query: query, body: io.NopCloser(content)})
+	return c.callTransfer(ctx, request{method: http.MethodPut, path: restorePath + "/blob", query: query, body: io.NopCloser(content)})
 }
 
 // RelinkBlob is like RestoreBlob, with the bytes that the mesh still has. It fails if no
 // reachable member has them.
 func (c *Client) RelinkBlob(ctx context.Context, repo string, d digest.Digest) error {
 	query := url.Values{"repo": {repo}, "digest": {d.String()}}
-	return c.callWithoutTimeout(ctx, request{method: http.MethodPost, path: restorePath + "/blob", query: query})
+	return c.callTransfer(ctx, request{method: http.MethodPost, path: restorePath + "/blob", query: query})
 }
 
 // RestoredManifest is a manifest for RestoreManifest.
@@ -104,14 +104,14 @@ func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredMan
 	if m.Overwrite {
 		query.Set("overwrite", "")
 	}
-	return c.callWithoutTimeout(ctx, request{
+	return c.callTransfer(ctx, request{
 		method: http.MethodPut, path: restorePath + "/manifest", query: query, body: bytes.NewReader(m.Body), contentType: m.MediaType,
 	})
 }
 
-// callWithoutTimeout sends a request that may wait for blobs to be copied, and whose response
+// callTransfer sends a request that may wait for blobs to be copied, and whose response
 // has no body.
-func (c *Client) callWithoutTimeout(ctx context.Context, r request) error {
+func (c *Client) callTransfer(ctx context.Context, r request) error {
 	body, err := c.callStream(ctx, r)
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"net/http"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -14,6 +15,7 @@ const brokenPath = apiPrefix + "/broken"
 // checks every image, so it takes long in a large mesh.
 func (c *Client) BrokenImages(ctx context.Context, pattern string) (admin.BrokenList, error) {
 	all := admin.BrokenList{Images: []admin.BrokenImage{}}
+	defer c.reportProgress(Progress{})
 	for after := ""; ; {
 		query := nonEmptyQuery(map[string]string{"repo": pattern, "after": after})
 		page, err := callJSON[admin.BrokenList](ctx, c, request{method: http.MethodGet, path: brokenPath, query: query})
@@ -24,6 +26,8 @@ func (c *Client) BrokenImages(ctx context.Context, pattern string) (admin.Broken
 		if after = page.Next; err != nil || after == "" {
 			return all, err
 		}
+		repo, _, _ := strings.Cut(after, "@")
+		c.reportProgress(Progress{Step: "checking the images of " + repo})
 	}
 }
 

@@ -8,17 +8,24 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 const (
 	apiPrefix      = "/flotilla/v1"
 	defaultTimeout = time.Minute
+
+	// These factors stretch Config.Timeout for callStream. A restore pauses its upload while a blob is
+	// copied to other zones.
+	backupTimeoutFactor, restoreTimeoutFactor = 10, 60
 
 	// maxResponseSize bounds a buffered response, because the server may not be a flotilla node.
 	maxResponseSize = 16 << 20
@@ -46,8 +53,14 @@ type Config struct {
 	// HTTPClient sends the requests. The default is http.DefaultClient.
 	HTTPClient Doer
 
-	// Timeout bounds each request, except for backup and restore. The default is one minute.
+	// Timeout is how long the node may show no progress on a request. The default is one minute. A
+	// node of an earlier release reports none, and no node does during an upload. Until the
+	// first report, a backup therefore allows ten times as long, and a restore sixty times.
 	Timeout time.Duration
+
+	// OnProgress, if set, is called about once a second while the node works on a long request, and
+	// with the zero Progress when that ends.
+	OnProgress func(Progress)
 
 	// OnWarning, if set, receives the warning of a successful response, such as that the
 	// node is disconnected and its data may be stale. The text is safe to print.
@@ -57,6 +70,9 @@ type Config struct {
 	// can add advice in terms of its own flags or settings.
 	WrapError func(error) error
 }
+
+// Progress says how far a long request is.
+type Progress = progress.Report
 
 // Doer sends HTTP requests. *http.Client implements it.
 type Doer interface {
@@ -111,11 +127,9 @@ func (c *Client) callNoResult(ctx context.Context, r request) error {
 	return err
 }
 
-// callBytes sends a request and reads the whole response within Config.Timeout.
+// callBytes sends a request and reads the whole response.
 func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
-	defer cancel()
-	body, err := c.callStream(ctx, r)
+	body, err := c.openResponse(ctx, r, c.config.Timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -127,9 +141,19 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 	return b, err
 }
 
-// callStream sends a request with credentials and returns the body of a 2xx response, which
-// the caller closes. It has no timeout of its own.
+// callStream is for transfers, which a node of an earlier release may work on silently for minutes.
+// It returns the body of a 2xx response, which the caller closes.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
+	factor := time.Duration(backupTimeoutFactor)
+	if strings.HasPrefix(r.path, restorePath) {
+		factor = restoreTimeoutFactor
+	}
+	return c.openResponse(ctx, r, factor*min(c.config.Timeout, math.MaxInt64/factor))
+}
+
+// openResponse sends a request with credentials and returns the body of a 2xx response. unframedTimeout
+// replaces Config.Timeout until the node reports progress.
+func (c *Client) openResponse(ctx context.Context, r request, unframedTimeout time.Duration) (io.ReadCloser, error) {
 	req, err := c.newHTTPRequest(ctx, r)
 	if err != nil {
 		return nil, err
@@ -138,9 +162,9 @@ func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, erro
 	if err != nil {
 		return nil, c.config.WrapError(err)
 	}
-	resp, err := c.send(req)
+	resp, err := progress.Do(c.send, req, progress.Options{Timeout: c.config.Timeout, UnframedTimeout: unframedTimeout, OnReport: c.reportProgress})
 	if err != nil {
-		return nil, err
+		return nil, c.explainStall(err)
 	}
 	if resp.StatusCode/100 != 2 {
 		defer resp.Body.Close()
@@ -154,6 +178,22 @@ func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, erro
 		c.config.OnWarning(text)
 	}
 	return resp.Body, nil
+}
+
+// reportProgress calls Config.OnProgress with a text that is safe to print.
+func (c *Client) reportProgress(p Progress) {
+	if c.config.OnProgress != nil {
+		p.Step, p.Done = quoteIfUnprintable(p.Step), max(p.Done, 0)
+		c.config.OnProgress(p)
+	}
+}
+
+// explainStall adds the server's URL to a progress.StallError, and returns other errors unchanged.
+func (c *Client) explainStall(err error) error {
+	if errors.As(err, new(progress.StallError)) {
+		return c.config.WrapError(fmt.Errorf("%s: %w", displayURL(c.config.Server), err))
+	}
+	return err
 }
 
 // newHTTPRequest builds the HTTP request, without credentials other than those in the URL.
@@ -202,10 +242,14 @@ func parseWarning(h http.Header) (string, bool) {
 	if !ok || err != nil {
 		return "", false
 	}
+	return quoteIfUnprintable(text), true
+}
+
+func quoteIfUnprintable(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		text = strconv.Quote(text)
+		return strconv.Quote(text)
 	}
-	return text, true
+	return text
 }
 
 // nonEmptyQuery builds a query from the parameters that have a value.

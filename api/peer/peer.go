@@ -25,8 +25,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // DefaultMaxResponse is the default of Request.MaxResponse. It also bounds the body of an
@@ -67,6 +69,10 @@ type Request struct {
 	// out to be closed.
 	Idempotent bool
 
+	// IsLong marks a request whose handler uses progress.Serve. It may take as long as the peer's
+	// work advances, which counts as progress of the caller's context too.
+	IsLong bool
+
 	// Join marks a request from a node that is not a member yet. A 403 is then the peer's
 	// decision about that node, and is returned as the error that the peer sent.
 	Join bool
@@ -79,7 +85,7 @@ func Open(ctx context.Context, client *http.Client, req Request) (io.ReadCloser,
 	if err != nil {
 		return nil, fmt.Errorf("make request for node %s: %w", req.Node, err)
 	}
-	resp, err := client.Do(httpReq)
+	resp, err := req.send(client, httpReq)
 	if err != nil {
 		return nil, fmt.Errorf("%w from node %s: %w", ErrNoResponse, req.Node, err)
 	}
@@ -128,6 +134,20 @@ func StatusCode(err error) int {
 		return status.code
 	}
 	return 0
+}
+
+// stallTimeout is how long a peer may show no progress on a long request. It is below the minute that
+// a command waits, so that the command learns which peer has failed.
+const stallTimeout = 45 * time.Second
+
+func (r Request) send(client *http.Client, req *http.Request) (*http.Response, error) {
+	if !r.IsLong {
+		return client.Do(req)
+	}
+	return progress.Do(client.Do, req, progress.Options{
+		Timeout:  stallTimeout,
+		OnReport: func(report progress.Report) { progress.Set(req.Context(), report.Done, report.Total) },
+	})
 }
 
 func (r Request) build(ctx context.Context) (*http.Request, error) {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
@@ -194,7 +195,13 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
 
 func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
 	if o.verify {
-		damaged, err := dir.RemoveDamaged(ctx)
+		bar := progress.On(os.Stderr)
+		damaged, err := dir.RemoveDamaged(ctx, func(blobs, bytes int64) {
+			if bar.Due() {
+				bar.Show(0, 0, fmt.Sprintf("verified %s, %s", pluralize(blobs, "blob"), formatSize(bytes)))
+			}
+		})
+		bar.End()
 		for _, d := range damaged {
 			o.warnings.print(fmt.Sprintf("the directory's copy of %s was damaged, and was deleted; it is fetched again if the mesh still has it", d))
 		}

@@ -11,6 +11,7 @@
 //	user_*.go             switching from root to the node's user
 //	remote.go             connection flags and credentials; builds the API client
 //	remote_hints.go       advice that is added to connection errors
+//	remote_progress.go    progress that a node reports for a long request
 //	remote_warnings.go    warnings that a node sends with a response
 //
 //	serve.go              serve, with every flag of a node

@@ -91,7 +91,7 @@ func (r *remote) client() *client.Client { return client.New(r.clientConfig()) }
 func (r *remote) clientConfig() client.Config {
 	config := client.Config{
 		Server: withScheme(r.server), AllowPlaintext: r.plaintext,
-		HTTPClient: r, OnWarning: r.warnings.printFirstFromNode, WrapError: r.addHint,
+		HTTPClient: r, OnWarning: r.warnings.printFirstFromNode, WrapError: r.addHint, OnProgress: newProgressPrinter(os.Stderr),
 	}
 	u, err := url.Parse(config.Server)
 	switch hasAccount := err == nil && u.User != nil; {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
@@ -83,6 +84,9 @@ func New(cfg Config) *Archiver {
 	return a
 }
 
+// snapshotStep is the first step of a backup. It reads all metadata, to learn its size.
+const snapshotStep = "taking a snapshot of the metadata"
+
 // archiveWriter is one running backup.
 type archiveWriter struct {
 	cfg          Config
@@ -96,6 +100,7 @@ type archiveWriter struct {
 // Backup writes the metadata as it is when the backup begins, and with withBlobs the blobs that it
 // references. A blob that cannot be read fails the backup, unless it has lost its last reference since.
 func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) error {
+	progress.BeginWait(ctx, snapshotStep, progress.MaxWait)
 	snapshot, err := a.cfg.Catalog.Backup(ctx)
 	if err != nil {
 		return err
@@ -109,6 +114,7 @@ func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) erro
 // both. known has a line "DIGEST SIZE" for each blob to omit, in the order of the digests.
 func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs, allowsStale bool, known io.Reader) (err error) {
 	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), isBestEffort: true}
+	progress.BeginWait(ctx, snapshotStep, progress.MaxWait)
 	if aw.snapshot, err = a.cfg.Catalog.Backup(ctx); err != nil && ctx.Err() == nil {
 		if !allowsStale {
 			return oci.ErrUnavailable.Because("no leader confirmed the metadata, so this node's accounts may be out of date: a backup without a leader needs the mesh's secret, not an account").Wrap(err)
@@ -132,10 +138,12 @@ func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs,
 // that the alert for old backups fires while none succeeds.
 func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs bool) error {
 	if withBlobs {
+		progress.Begin(ctx, "reading the blobs")
 		if err := w.writeBlobs(ctx); err != nil {
 			return fmt.Errorf("back up blobs: %w", err)
 		}
 	}
+	progress.Begin(ctx, "reading the metadata")
 	if err := w.writeReportAndMetadata(); err != nil {
 		return fmt.Errorf("back up metadata: %w", err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
@@ -118,6 +119,7 @@ func (w *archiveWriter) listBlobs(ctx context.Context) blobLister {
 func (w *archiveWriter) writeBlobs(ctx context.Context) error {
 	position := -1
 	for blob, err := range allBlobs(w.listBlobs(ctx)) {
+		progress.SetDigest(ctx, blob.Digest)
 		switch position++; {
 		case err != nil:
 		case position < len(w.isKnown) && w.isKnown[position]:

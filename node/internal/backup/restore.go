@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -58,7 +59,8 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 			if err := a.renewIfDue(ctx, &pending); err != nil {
 				return nil, err
 			}
-			entry := &lastEntryReader{archive: archive, remaining: header.Size}
+			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
+			entry := &lastEntryReader{archive: archive, source: r, remaining: header.Size}
 			if restored.Opened, err = a.restoreMetadata(ctx, entry, pending.usedSince); err != nil {
 				return nil, err
 			}
@@ -125,10 +127,14 @@ func (a *Archiver) renewIfDue(ctx context.Context, pending *pendingBlobs) error 
 	return nil
 }
 
+// maxPadding is how many bytes behind the end of an archive are read. tar programs pad to 10 KiB.
+const maxPadding = 1 << 20
+
 // lastEntryReader reads the entry that must end the archive. It withholds the entry's final bytes
 // if anything follows, so that the catalog, which verifies the whole entry first, rejects it.
 type lastEntryReader struct {
 	archive   *tar.Reader
+	source    io.Reader // what archive reads
 	remaining int64
 	hasFailed atomic.Bool // atomic, because another goroutine reads the entry to forward it to the leader
 }
@@ -139,6 +145,9 @@ func (l *lastEntryReader) Read(p []byte) (int, error) {
 	if l.remaining -= int64(n); n > 0 && l.remaining == 0 {
 		if _, end := l.archive.Next(); end != io.EOF {
 			n, err = 0, oci.ErrUnsupported.Because("the metadata is not the last entry of the archive, or the archive ends early").Wrap(end)
+		} else {
+			// Reports of progress begin once the request has been read to its end. tar stops before that.
+			_, _ = io.CopyN(io.Discard, l.source, maxPadding)
 		}
 	}
 	if err != nil && err != io.EOF {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -210,12 +211,14 @@ func (c *pinCheck) queryDownloads(ctx context.Context) error {
 
 // countLinkedBlobs reads all linked blobs of the mesh, and counts the pinned ones.
 func (c *pinCheck) countLinkedBlobs(ctx context.Context) error {
+	progress.Begin(ctx, "counting the pinned blobs")
 	for after := digest.Digest(""); len(c.pins) > 0; {
 		page, err := c.cfg.Catalog.Wanted(after, blobsPerPage)
 		if err = cmp.Or(err, ctx.Err()); err != nil || len(page) == 0 {
 			return err
 		}
 		after = page[len(page)-1].Digest
+		progress.SetDigest(ctx, after)
 		if err := c.countBlobPage(ctx, page); err != nil {
 			return err
 		}

@@ -141,7 +141,7 @@ func TestDamagedBlobs(t *testing.T) {
 	}
 
 	must(0, os.WriteFile(blobPath(d.path, digest.FromString("first")), []byte("FIRST"), 0o600))
-	if removed := must(d.RemoveDamaged(t.Context())); len(removed) != 1 || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+	if removed := must(d.RemoveDamaged(t.Context(), func(_, _ int64) {})); len(removed) != 1 || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
 		t.Errorf("removed %v", removed)
 	}
 	d.wantBlobs("second")

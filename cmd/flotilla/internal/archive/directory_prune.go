@@ -74,9 +74,12 @@ func (d *Directory) deleteSnapshots(names []string) error {
 }
 
 // RemoveDamaged reads all blobs, and deletes and returns those that do not match their digest. The
-// next backup fetches them again, if the mesh still has them.
-func (d *Directory) RemoveDamaged(ctx context.Context) (damaged []digest.Digest, err error) {
-	err = d.walkBlobs(func(blob digest.Digest, _ int64) error {
+// next backup fetches them again, if the mesh still has them. onProgress gets what has been read so far.
+func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, bytes int64)) (damaged []digest.Digest, err error) {
+	var blobs, bytes int64
+	err = d.walkBlobs(func(blob digest.Digest, size int64) error {
+		onProgress(blobs, bytes)
+		blobs, bytes = blobs+1, bytes+size
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -1,0 +1,81 @@
+package progress
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// MaxWait is the limit for a step of BeginWait whose time grows with the size of the metadata.
+const MaxWait = 30 * time.Minute
+
+// Report says how far a request is.
+type Report struct {
+	Step  string `json:"step,omitempty"`  // what the server is doing, for the user
+	Done  int64  `json:"done,omitempty"`  // in a unit of the step's choice
+	Total int64  `json:"total,omitempty"` // 0 if unknown
+}
+
+// tracker holds the progress of one request.
+type tracker struct {
+	mu          sync.Mutex
+	report      Report
+	hasAdvanced bool      // since the last call of take
+	waitsUntil  time.Time // the step counts as advancing until then
+}
+
+type trackerKey struct{}
+
+// update changes the tracker of ctx, if it has one, and notes that the work has advanced.
+func update(ctx context.Context, change func(*tracker)) {
+	t, ok := ctx.Value(trackerKey{}).(*tracker)
+	if !ok {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	change(t)
+	t.hasAdvanced = true
+}
+
+// take returns the current report, and whether the work has advanced since the last call.
+func (t *tracker) take() (_ Report, hasAdvanced bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	hasAdvanced, t.hasAdvanced = t.hasAdvanced || time.Now().Before(t.waitsUntil), false
+	return t.report, hasAdvanced
+}
+
+// IsWatched reports whether the client of ctx receives reports, and so waits as long as they come.
+func IsWatched(ctx context.Context) bool { return ctx.Value(trackerKey{}) != nil }
+
+// Begin starts a step, such as "checking the blobs of node2". Like the other functions, it does nothing
+// unless IsWatched.
+func Begin(ctx context.Context, step string) { BeginWait(ctx, step, 0) }
+
+// BeginWait starts a step that cannot call Set. It counts as advancing for at most limit.
+func BeginWait(ctx context.Context, step string, limit time.Duration) {
+	update(ctx, func(t *tracker) { t.report, t.waitsUntil = Report{Step: step}, time.Now().Add(limit) })
+}
+
+// Set records that the current step has advanced. done never falls within a step, so parallel workers
+// may each report their own.
+func Set(ctx context.Context, done, total int64) {
+	update(ctx, func(t *tracker) {
+		t.report.Done, t.report.Total = max(t.report.Done, done), max(t.report.Total, total)
+	})
+}
+
+// SetDigest is Set for a scan in digest order that has reached d, which may be "". Digests are
+// uniformly distributed, so their first digits tell the share that is done.
+func SetDigest(ctx context.Context, d digest.Digest) {
+	const prefix, digits = len("sha256:"), 4
+	var done int64
+	if len(d) >= prefix+digits {
+		done, _ = strconv.ParseInt(string(d[prefix:prefix+digits]), 16, 64) // 0 for a malformed digest
+	}
+	Set(ctx, done, 1<<(4*digits))
+}
