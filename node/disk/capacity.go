@@ -72,10 +72,11 @@ func (s *Store) recountTempFiles() {
 // since this call. The caller holds the blob's lock until it has called that function.
 func (s *Store) trackBlobFile(path string) (done func()) {
 	if s.cfg.Capacity <= 0 {
-		return func() {}
+		return func() { s.sizes.forget(path) }
 	}
 	before := allocatedSize(path)
 	return func() {
+		s.sizes.forget(path)
 		growth := allocatedSize(path) - before
 		s.budget.mu.Lock()
 		defer s.budget.mu.Unlock()

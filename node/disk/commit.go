@@ -137,3 +137,13 @@ func (l *digestLocks) lock(d digest.Digest) (unlock func()) {
 		}
 	}
 }
+
+// wait returns once any holder of d's lock at the time of the call has released it.
+func (l *digestLocks) wait(d digest.Digest) {
+	l.mu.Lock()
+	isInUse := l.inUse[d] != nil
+	l.mu.Unlock()
+	if isInUse {
+		l.lock(d)()
+	}
+}

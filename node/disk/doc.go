@@ -17,6 +17,7 @@
 //	upload_state.go  persistence and expiry of upload sessions
 //	upload_move.go   hands an unused session over to another node
 //	staged.go        blobs whose bytes arrive before their digest
+//	upload_lazy.go   sessions of the previous process that are read on demand
 //	fill.go          downloads from a Sender, one per blob
 //	fill_reader.go   readers of a download that is still running
 //	fill_resume.go   resumes interrupted downloads
@@ -25,6 +26,7 @@
 //	scratch.go       unlinked temporary files
 //
 //	walk.go          lists the stored blobs
+//	shard_sizes.go   the size of all blobs, cached by directory
 //	blob_reader.go   reads a stored blob, and reports read errors
 //	remove.go        time of last use, and removal of unused blobs
 //	clock.go         keeps times of use in order while the system clock is behind

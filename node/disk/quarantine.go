@@ -63,6 +63,7 @@ func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err e
 	if err := s.sys.rename(s.cfg.Dir, path, target); err != nil {
 		s.log.Warn("cannot keep a damaged file", "digest", d, "error", err)
 		if isReadOnly(err) {
+			s.hasUnusableNames.Store(true)
 			s.hidden.Store(path, true)
 			return true, nil
 		}

@@ -22,6 +22,9 @@ const (
 	// cursorSaveInterval is how often a scrub saves its position. A machine that loses power
 	// repeats at most this much.
 	cursorSaveInterval = 15 * time.Second
+	// minReadCharge is the least that a read counts against the scrub rate, in bytes, because even a
+	// small file costs a seek. The default rate then allows 32 files a second.
+	minReadCharge = largeBufferSize / 4
 )
 
 var (
@@ -65,6 +68,7 @@ type scrubber struct {
 	store   *Store
 	limiter *rate.Limiter
 	buf     []byte
+	credit  int // bytes that the limiter has granted and no read has used yet
 
 	cursor             digest.Digest   // all blobs up to this digest have been handled
 	cursorSavedAt      time.Time       // when cursor was last saved
@@ -173,8 +177,8 @@ func (c *scrubber) verifyBlob(ctx context.Context, d digest.Digest, quarantineUn
 	return oci.ErrUnavailable.Because("the stored copy is damaged").Wrap(err)
 }
 
-// verifyDigest hashes f from the start and compares the result with d. Every read is charged to the
-// rate limiter as a full buffer, because even a small file costs a seek.
+// verifyDigest hashes f from the start and compares the result with d. It takes a whole buffer from
+// the rate limiter at a time, so that small files share one wait.
 func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest) error {
 	h, err := newHash(d.Algorithm())
 	if err != nil {
@@ -184,10 +188,16 @@ func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest
 		return err
 	}
 	for {
-		if err := c.limiter.WaitN(ctx, len(c.buf)); err != nil {
+		err := ctx.Err()
+		if err == nil && c.credit <= 0 {
+			err = c.limiter.WaitN(ctx, len(c.buf))
+			c.credit += len(c.buf)
+		}
+		if err != nil {
 			return fmt.Errorf("%w: %w", errInterrupted, err)
 		}
 		n, err := io.ReadFull(c.store.sys.wrapReader(f), c.buf)
+		c.credit -= max(n, minReadCharge)
 		_, _ = h.Write(c.buf[:n])
 		c.store.stats.update(func(s *Stats) { s.BytesScrubbed += int64(n) })
 		if err == io.EOF || err == io.ErrUnexpectedEOF {

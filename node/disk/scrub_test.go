@@ -268,14 +268,14 @@ func TestScrubNotesItsWay(t *testing.T) {
 	})
 }
 
-// The rate holds, and a small file costs as much as a piece of a large one.
+// The rate holds, and a small file costs a quarter of a piece of a large one.
 func TestScrubRate(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		sizes  []int
 		pieces int
 	}{
-		{"small files", []int{1, 2, 3, 4, 5}, 5},
+		{"small files", []int{1, 2, 3, 4, 5, 6, 7, 8, 9}, 3},
 		{"a large file", []int{4*largeBufferSize + 1}, 5},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -129,21 +129,27 @@ type Store struct {
 	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
 	hidden      sync.Map    // set of paths, see isHidden
 
+	// hasUnusableNames is set once a file was hidden, or could not be opened or examined. A name in a
+	// directory then no longer proves that the blob is stored.
+	hasUnusableNames atomic.Bool
+
 	watchdog watchdog
 	suspects chan digest.Digest // blobs that had a read error, queued for verification
 
 	stop    context.CancelFunc // stops the watchdog and the goroutines in running
 	running sync.WaitGroup     // waits for verifySuspects and verifyRereads
 
-	failure atomic.Pointer[error] // the first disk failure; once it is set, all writes are refused
-	closed  atomic.Bool
-	budget  spaceBudget // keeps concurrent writers out of the reserve
-	buffers bufferPool
-	locks   digestLocks // held from a blob's rename until it is durable, and while its last use is updated
-	dirs    dirSyncer   // batches directory syncs
-	shards  sync.Map    // set of the shard directories that are known to be durable
-	uploads uploadTable // open and finished upload sessions
-	fills   fillTable   // running downloads
+	failure  atomic.Pointer[error] // the first disk failure; once it is set, all writes are refused
+	closed   atomic.Bool
+	budget   spaceBudget // keeps concurrent writers out of the reserve
+	buffers  bufferPool
+	locks    digestLocks     // held from a blob's rename until it is durable, and while its last use is updated
+	dirs     dirSyncer       // batches directory syncs
+	shards   sync.Map        // set of the shard directories that are known to be durable
+	sizes    shardSizes      // results of StoredBytes
+	uploads  uploadTable     // open and finished upload sessions
+	deferred deferredUploads // sessions that are not in uploads yet
+	fills    fillTable       // running downloads
 
 	shardsInUse  sync.RWMutex // a read lock keeps empty shard directories from being removed
 	quarantineMu sync.Mutex   // serializes trimQuarantine
@@ -285,12 +291,13 @@ func (s *Store) blobPath(d digest.Digest) (string, error) {
 
 // isHex reports whether s contains only lower-case hexadecimal digits.
 func isHex(s string) bool {
+	// A bit set needs no branch for each digit, which the processor could not predict for a hash.
+	const digits = uint64(1<<10-1) | uint64(1<<6-1)<<('a'-'0')
+	all := uint64(1)
 	for _, c := range []byte(s) {
-		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
-			return false
-		}
+		all &= digits >> (c - '0')
 	}
-	return true
+	return all == 1
 }
 
 func newHash(a digest.Algorithm) (hash.Hash, error) {
@@ -340,6 +347,7 @@ func (s *Store) openBlobFile(path string) (*os.File, fs.FileInfo, error) {
 	}
 	if err != nil {
 		// Running out of descriptors, or an I/O error, does not prove that the blob is absent.
+		s.hasUnusableNames.Store(true)
 		return nil, nil, oci.ErrUnavailable.Wrap(err)
 	}
 	info, err := f.Stat()

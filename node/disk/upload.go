@@ -135,6 +135,7 @@ func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error
 	if !isValidID(u.ID) {
 		return nil, oci.ErrUploadUnknown
 	}
+	s.loadDeferredUpload(u.ID)
 	timeout := time.NewTimer(s.cfg.SessionWait)
 	defer timeout.Stop()
 	for {

@@ -83,29 +83,22 @@ func (s *Store) loadUploads() error {
 	if err != nil {
 		return err
 	}
-	var finished []*upload
-	for _, e := range entries {
+	s.deferred.ids = map[string]bool{}
+	withoutData := 0
+	for i, e := range entries {
 		id, isState := strings.CutSuffix(e.Name(), stateFileSuffix)
 		if !isState || !isValidID(id) {
 			continue
 		}
-		up, err := s.loadUpload(id)
-		if err != nil {
-			s.log.Warn("upload lost with the last process", "id", id, "error", err)
-			_ = os.Remove(s.uploadsDir + e.Name())
-			continue
+		if hasData := i > 0 && entries[i-1].Name() == id; !hasData { // entries is sorted
+			if withoutData++; withoutData > maxEagerUploads {
+				s.deferred.ids[id] = true
+				continue
+			}
 		}
-		s.uploads.byID[id] = up
-		if up.isClosed() {
-			finished = append(finished, up)
-		} else {
-			s.uploads.addOpenCount(up, 1)
-		}
+		s.restoreUpload(id)
 	}
-	slices.SortFunc(finished, func(a, b *upload) int { return cmp.Or(a.lastUsed.Compare(b.lastUsed), cmp.Compare(a.id, b.id)) })
-	for _, up := range finished {
-		s.uploads.finishedIDs = append(s.uploads.finishedIDs, up.id)
-	}
+	s.uploads.sortFinished()
 	for _, e := range entries {
 		if isValidID(e.Name()) && s.uploads.byID[e.Name()] == nil {
 			_ = os.Remove(s.uploadsDir + e.Name())
@@ -114,7 +107,37 @@ func (s *Store) loadUploads() error {
 	return nil
 }
 
-// loadUpload restores one session. It truncates bytes written after the state was last saved,
+// restoreUpload adds a session of the previous process to the table, or removes its state file if that
+// is unusable.
+func (s *Store) restoreUpload(id string) {
+	up, err := s.loadUpload(id)
+	if err != nil {
+		s.log.Warn("upload lost with the last process", "id", id, "error", err)
+		_ = os.Remove(s.uploadsDir + id + stateFileSuffix)
+		return
+	}
+	s.uploads.mu.Lock()
+	defer s.uploads.mu.Unlock()
+	s.uploads.byID[id] = up
+	if up.isClosed() {
+		s.uploads.finishedIDs = append(s.uploads.finishedIDs, id)
+	} else {
+		s.uploads.addOpenCount(up, 1)
+	}
+}
+
+// sortFinished drops the expired sessions from finishedIDs, and puts the others in order of their last
+// use.
+func (u *uploadTable) sortFinished() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.finishedIDs = slices.DeleteFunc(u.finishedIDs, func(id string) bool { return u.byID[id] == nil })
+	slices.SortFunc(u.finishedIDs, func(a, b string) int {
+		return cmp.Or(u.byID[a].lastUsed.Compare(u.byID[b].lastUsed), cmp.Compare(a, b))
+	})
+}
+
+// loadUpload reads one session. It truncates bytes written after the state was last saved,
 // because the saved hash does not cover them.
 func (s *Store) loadUpload(id string) (*upload, error) {
 	name := s.uploadsDir + id
@@ -191,6 +214,7 @@ const emptyUploadTTL = 10 * time.Minute
 // minutes if they are empty. It also removes abandoned files. It returns the number of sessions
 // deleted.
 func (s *Store) Sweep(now time.Time) (expired int) {
+	s.loadDeferredUploads()
 	deadline := now.Add(-s.cfg.UploadTTL)
 	for _, up := range s.uploads.acquireExpired(deadline, now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))) {
 		s.deleteUpload(up)
@@ -218,6 +242,7 @@ func (s *Store) Sweep(now time.Time) (expired int) {
 // Receiving reports whether a client used an upload within the last d. Such a client may send more
 // data, or is about to push the manifest for a finished blob.
 func (s *Store) Receiving(d time.Duration) bool {
+	s.loadDeferredUploads()
 	since := time.Now().Add(-d)
 	s.uploads.mu.Lock()
 	defer s.uploads.mu.Unlock()
@@ -251,8 +276,10 @@ func (s *Store) removeStaleFiles(dir string, deadline time.Time, abandoned func(
 		return
 	}
 	for _, e := range entries {
-		info, err := e.Info()
-		if err == nil && info.ModTime().Before(deadline) && abandoned(e.Name()) {
+		if !abandoned(e.Name()) { // saves a stat for each of thousands of finished sessions
+			continue
+		}
+		if info, err := e.Info(); err == nil && info.ModTime().Before(deadline) {
 			_ = os.Remove(dir + e.Name())
 		}
 	}

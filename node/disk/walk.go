@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"iter"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +40,54 @@ func (s *Store) Walk(ctx context.Context, after digest.Digest, fn func(d digest.
 		}
 	}
 	return nil
+}
+
+// WalkDigests is like Walk, but reads only directories. That saves a system call for each blob, and
+// a disk read if its inode is not cached. Stat has the size and the last use.
+func (s *Store) WalkDigests(ctx context.Context, after digest.Digest, fn func(d digest.Digest) bool) error {
+	var shard string // the algorithm and the first two digits of the last digest
+	for d, err := range s.listDigests(after) {
+		if err == nil && (shard == "" || !strings.HasPrefix(string(d), shard)) {
+			shard = string(d[:len(d.Algorithm())+3])
+			err = s.syncShardOnce(d)
+		}
+		if err == nil {
+			s.locks.wait(d) // a running commit has not synced the name yet
+			err = cmp.Or(context.Cause(ctx), s.checkHealthy())
+		}
+		if err != nil {
+			return fmt.Errorf("walk blobs: %w", err)
+		}
+		if isStored := !s.hasUnusableNames.Load() || s.Has(d); isStored && !fn(d) {
+			return nil
+		}
+	}
+	return nil
+}
+
+// syncShardOnce makes the names durable that an earlier process left in the directory of d.
+func (s *Store) syncShardOnce(d digest.Digest) error {
+	s.shardsInUse.RLock() // the sync of a directory that was just removed would count as a disk failure
+	defer s.shardsInUse.RUnlock()
+	path, _ := s.blobPath(d) // listDigests yields only valid digests
+	dir := filepath.Dir(path)
+	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := ignoreReadOnly(s.dirs.syncOnce(dir)); err != nil {
+		return s.markFailed(err)
+	}
+	return nil
+}
+
+// Stat returns the size and the last use of d, if d is stored durably. It does not update the last
+// use.
+func (s *Store) Stat(d digest.Digest) (size int64, used time.Time, held bool) {
+	info, err := s.statDurable(d)
+	if err != nil {
+		return 0, used, false
+	}
+	return info.Size(), lastUse(info), true
 }
 
 // listDigests yields, in order, the digests of the files under blobs/ that sort after the given one.
@@ -72,28 +122,47 @@ func (s *Store) listDigests(after digest.Digest) iter.Seq2[digest.Digest, error]
 // listShardDigests yields the digests in one shard directory, and reports whether the iteration
 // should continue.
 func (s *Store) listShardDigests(alg digest.Algorithm, shard string, after digest.Digest, yield func(digest.Digest, error) bool) bool {
-	dir := filepath.Join(s.blobsDir, string(alg), shard)
-	files, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) { // the shard was removed concurrently
-		return true
-	}
+	ds, err := readShard(filepath.Join(s.blobsDir, string(alg), shard), alg)
 	if err != nil {
 		yield("", err)
 		return false
 	}
-	for _, f := range files {
-		d := digest.NewDigestFromEncoded(alg, f.Name())
-		if d <= after || !f.Type().IsRegular() {
-			continue
-		}
-		if path, err := s.blobPath(d); err != nil || path != filepath.Join(dir, f.Name()) {
-			continue // not a digest, or in the wrong shard
-		}
+	ds = slices.DeleteFunc(ds, func(d digest.Digest) bool { return d <= after })
+	slices.Sort(ds)
+	for _, d := range ds {
 		if !yield(d, nil) {
 			return false
 		}
 	}
 	return true
+}
+
+// readShard returns the digests of the regular files in a shard directory, in no order. It skips names
+// that are not digests or belong in another shard. A shard that was removed concurrently is empty.
+func readShard(dir string, alg digest.Algorithm) ([]digest.Digest, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, ignoreNotExist(err)
+	}
+	defer f.Close()
+	files, err := f.ReadDir(-1)
+	if err != nil {
+		return nil, ignoreNotExist(err)
+	}
+	ds, shard, nameLen := make([]digest.Digest, 0, len(files)), filepath.Base(dir), 2*alg.Size()
+	for _, file := range files {
+		if name := file.Name(); file.Type().IsRegular() && len(name) == nameLen && name[:2] == shard && isHex(name) {
+			ds = append(ds, digest.Digest(string(alg)+":"+name))
+		}
+	}
+	return ds, nil
+}
+
+func ignoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // Has reports whether d is stored durably. Unlike Touch, it does not update the last use.
@@ -123,6 +192,7 @@ func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
 	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isHidden(path)):
 		return nil, oci.ErrBlobUnknown
 	case err != nil:
+		s.hasUnusableNames.Store(true)
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
 	s.clock.observe(info.ModTime())
