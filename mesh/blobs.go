@@ -216,6 +216,7 @@ type Blobs struct {
 	buffers *sync.Pool
 
 	names              Names
+	lister             digestLister // the local store, or nil if it has only Walk
 	pins               Pins
 	cacheSize          int64
 	grace, settleDelay time.Duration
@@ -253,6 +254,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		repairLimiter: newRepairLimiter(cmp.Or(cfg.RepairRate, 64<<20)),
 		passSlot:      make(chan struct{}, 1), garbageListSlot: make(chan struct{}, 1), passDue: make(chan struct{}, 1),
 	}
+	b.lister, _ = cfg.Local.(digestLister)
 	b.tasks.start(context.Background(), b.watchMembership)
 	if store, ok := b.local.(evictingStore); ok && b.names != nil {
 		b.tasks.start(context.Background(), store.AttachEvictor(b.evictForRoom))

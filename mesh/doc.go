@@ -69,6 +69,8 @@
 //	reconcile.go           Reconcile: one pass over all blobs
 //	reconcile_scan.go      iterates over local and required blobs in digest order
 //	reconcile_decide.go    the decision table: keep, fetch, send or drop
+//	reconcile_queue.go     the most urgent repairs, in bounded memory
+//	reconcile_schedule.go  when repairs start: during the scan, after it, or in a resumed scan
 //	reconcile_repair.go    fetches or sends missing copies
 //	reconcile_evict.go     orders and evicts surplus copies
 //	reconcile_room.go      evicts at once when the disk runs out of room

@@ -60,22 +60,24 @@ type reconcilePass struct {
 
 	unapplied map[digest.Digest]bool // blobs that an eviction without a leader must keep; see unappliedLog
 
-	repairs        shortlist[repairTask] // blobs with the fewest copies first
-	surplus        shortlist[blobState]  // evictable copies, in the order of compareForEviction
-	lackingOwners  map[string]bool       // owners that lack a blob that this node holds
-	failedRequests map[string]int        // consecutive unanswered requests, by member
+	repairs        repairQueue
+	workers        repairWorkers
+	surplus        shortlist[blobState] // evictable copies, in the order of compareForEviction
+	lackingOwners  map[string]bool      // owners that lack a blob that this node holds
+	failedRequests map[string]int       // consecutive unanswered requests, by member
 
 	health             Health                       // the figures so far; guarded by b.health.mu while repairs run
 	repairStart        time.Time                    // when the repairs started
 	initialBytesToMove int64                        // bytes missing at repairStart
-	incoming           map[digest.Digest]repairTask // the repairs that copy a blob to this node
+	incoming           map[digest.Digest]repairTask // queued and running repairs that copy a blob to this node; guarded by b.health.mu
 }
 
 // Reconcile makes one pass over all local blobs and all blobs that the metadata requires:
 //
 //  1. It deletes garbage while it scans.
 //  2. If the cache is too large, it evicts surplus copies whose owners confirm theirs.
-//  3. It makes missing copies, at the repair rate and for at most Patience.Repair.
+//  3. It makes missing copies, at the repair rate and for at most Patience.Repair. If the scan is
+//     long, this begins while it runs.
 //
 // Unfinished work, or a membership change during the pass, makes another pass due.
 func (b *Blobs) Reconcile(ctx context.Context) error {
@@ -90,6 +92,13 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("reconcile: %w", err)
 	}
+	return p.run(ctx)
+}
+
+// run carries out the steps of Reconcile.
+func (p *reconcilePass) run(ctx context.Context) error {
+	b := p.b
+	defer p.workers.open(ctx)()
 	b.missingPins.beginPass()
 	for _, step := range []func(context.Context) error{p.scanBlobs, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
 		if err := step(ctx); errors.Is(err, errMembershipChanged) {
@@ -147,7 +156,7 @@ func (b *Blobs) newUnsyncedPass() (*reconcilePass, error) {
 	p := &reconcilePass{
 		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: b.useTime(),
 		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
-		repairs: shortlist[repairTask]{limit: maxShortlistLen, compare: repairTask.compare},
+		repairs: repairQueue{limit: maxQueuedRepairs},
 		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: compareForEviction},
 	}
 	p.health.Membership, p.health.Owns, p.health.Leaves = p.membership, p.ownsBlobs, self.Leaves
@@ -161,26 +170,14 @@ func (p *reconcilePass) refreshRing() bool {
 }
 
 // scanBlobs decides what to do with each blob. It deletes garbage at once, and queues repairs and
-// evictions until the scan is complete.
+// evictions.
 func (p *reconcilePass) scanBlobs(ctx context.Context) error {
-	for batch, err := range p.b.blobBatches(ctx) {
+	for batch, err := range p.b.blobBatches(ctx, "") {
 		if err == nil {
-			err = p.resolveRefStates(batch)
+			err = p.surveyBatch(ctx, batch)
 		}
 		if err != nil {
 			return err
-		}
-		if p.refreshRing() {
-			return errMembershipChanged
-		}
-		if err := p.findOwners(batch); err != nil {
-			return err
-		}
-		p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
-		p.findHolders(ctx, batch, p.shouldAskAllMembers, p.unaskedNodes, "")
-		p.findHolders(ctx, batch, p.shouldAskFormerOwners, p.formerOwners, "")
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
 		}
 		for i := range batch {
 			p.resetFutureUseTime(&batch[i])
@@ -190,10 +187,40 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 		if err := p.queueSurplus(batch); err != nil {
 			return err
 		}
+		if len(batch) == maxHoldingsDigests {
+			p.startEarlyRepairs()
+		}
+	}
+	if store := p.b.lister; store != nil { // the scan has not seen all sizes
+		bytes, err := store.StoredBytes(ctx)
+		if err != nil {
+			return err
+		}
+		p.health.HeldBytes = bytes
 	}
 	p.updateHealth(func(h *Health) { h.At = time.Now() })
 	p.b.missingPins.finishPass()
 	return nil
+}
+
+// surveyBatch finds out everything that the decisions about the blobs in batch depend on.
+func (p *reconcilePass) surveyBatch(ctx context.Context, batch []blobState) error {
+	if err := p.resolveRefStates(batch); err != nil {
+		return err
+	}
+	if p.refreshRing() {
+		return errMembershipChanged
+	}
+	if err := p.findOwners(batch); err != nil {
+		return err
+	}
+	if err := p.b.findMissingSizes(batch); err != nil {
+		return err
+	}
+	p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
+	p.findHolders(ctx, batch, p.shouldAskAllMembers, p.unaskedNodes, "")
+	p.findHolders(ctx, batch, p.shouldAskFormerOwners, p.formerOwners, "")
+	return context.Cause(ctx)
 }
 
 // resolveRefStates sets the refState of each blob in batch that is stored here although no link
@@ -258,7 +285,7 @@ func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState
 }
 
 // findOwners sets the owners of each blob in batch, including this zone's keepers if the blob is
-// pinned.
+// pinned. It examines the files that this node need not keep, because their sizes and ages matter.
 func (p *reconcilePass) findOwners(batch []blobState) error {
 	ds := make([]digest.Digest, len(batch))
 	for i, v := range batch {
@@ -279,6 +306,9 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 			v.owners = append(v.owners, slices.DeleteFunc(keepers, func(k ring.Node) bool { return containsNode(v.owners, k.ID) })...)
 		}
 		v.isOwner, v.isOwnedOnlyForPin = containsNode(v.owners, p.b.id), containsNode(v.owners[v.ringOwners:], p.b.id)
+		if !v.isOwner {
+			p.b.statCopy(v)
+		}
 		v.isSpare = v.held && !v.isOwner && p.ring.NeedsCopyOn(v.digest, self)
 	}
 	return nil
@@ -288,8 +318,10 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 // lost. That is the task of the first live owner or, if there is none, the next live node by rank.
 // v.owners must not yet include the keepers.
 func (p *reconcilePass) isReporterFor(v *blobState) bool {
-	if live := liveOwners(v); len(live) > 0 {
-		return live[0].ID == p.b.id
+	for i := range v.owners {
+		if !v.owners[i].Down {
+			return v.owners[i].ID == p.b.id
+		}
 	}
 	for _, n := range p.ring.Rank(v.digest) {
 		if !n.Down {
@@ -301,29 +333,19 @@ func (p *reconcilePass) isReporterFor(v *blobState) bool {
 
 // applyDecision deletes v if it is garbage, and otherwise queues any repair that it needs.
 func (p *reconcilePass) applyDecision(v *blobState) {
-	switch decideAction(p.gatherFacts(v)) {
-	case actionDrop:
-		if p.removeCopy(v, p.cutoff) {
-			p.health.Dropped++
-			p.b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
-		}
-	case actionFetch:
-		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin})
-	case actionSend:
-		to := v.ownersWithoutCopy()
-		if v.refState.isMirrorOnly() {
-			to = to[:1]
-		}
-		p.queueRepair(repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
+	action := decideAction(p.gatherFacts(v))
+	if action == actionDrop && p.removeCopy(v, p.cutoff) {
+		p.health.Dropped++
+		p.b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
 	}
-	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
-		p.queueRepair(repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
+	for _, r := range p.planRepairs(v, action) {
+		p.queueRepair(r)
 	}
 }
 
 // queueRepair adds r to the repairs, and its bytes to the health figures.
 func (p *reconcilePass) queueRepair(r repairTask) {
-	p.repairs.add(r)
+	p.repairs.push(r)
 	p.health.BytesToMove += r.bytesToMove()
 	if !r.forPin {
 		p.health.ShortBytes += r.bytesToMove()
@@ -401,8 +423,13 @@ func (p *reconcilePass) shouldAskAllMembers(v *blobState) bool {
 	return v.refState == refWanted && v.isOwner && !v.held || v.refState == refReferenced && v.held || v.refState.isMirrorOnly() && p.health.Leaves
 }
 
+// liveOwners returns the owners of v that are not down. The result may alias v.owners.
 func liveOwners(v *blobState) []ring.Node {
-	return slices.DeleteFunc(slices.Clone(v.owners), func(n ring.Node) bool { return n.Down })
+	isDown := func(n ring.Node) bool { return n.Down }
+	if !slices.ContainsFunc(v.owners, isDown) {
+		return v.owners
+	}
+	return slices.DeleteFunc(slices.Clone(v.owners), isDown)
 }
 
 // unaskedNodes returns the members that have not denied holding v. It includes those that seem down,

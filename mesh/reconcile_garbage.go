@@ -10,6 +10,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // Candidate is a copy that the next pass would delete as garbage.
@@ -42,7 +44,7 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	}
 	p.mayDelete = true // list what a pass will delete once the settle delay is over
 	list := []Candidate{}
-	for batch, err := range b.blobBatches(ctx) {
+	for batch, err := range b.blobBatches(ctx, "") {
 		if err == nil {
 			err = p.resolveRefStates(batch)
 		}
@@ -75,7 +77,7 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 	}
 	defer b.Wake() // a new pass updates Health
 	p := &reconcilePass{b: b}
-	for batch, err := range b.blobBatches(ctx) {
+	for batch, err := range b.blobBatches(ctx, "") {
 		if err == nil {
 			err = p.resolveRefStates(batch)
 		}
@@ -104,8 +106,11 @@ func (b *Blobs) GarbageOf(ctx context.Context, node string, n int) (list []Candi
 	if node == b.id {
 		return b.Garbage(ctx, n)
 	}
-	err = b.callPeerJSON(ctx, b.timeouts.Persist, node, fmt.Sprintf("/blobs/garbage?n=%d", n), nil, &list)
-	return list, err
+	err = peer.Call(ctx, b.client, peer.Request{
+		Method: http.MethodGet, Node: node, Path: fmt.Sprintf("/blobs/garbage?n=%d", n),
+		Idempotent: true, IsLong: true, MaxResponse: maxCallResponseSize,
+	}, &list)
+	return list, unavailableIfUnreadable(err)
 }
 
 func (b *Blobs) serveGarbage(w http.ResponseWriter, r *http.Request) error {
@@ -113,9 +118,12 @@ func (b *Blobs) serveGarbage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil || n < 0 {
 		return oci.ErrUnsupported.Because("n %.40q", r.URL.Query().Get("n"))
 	}
+	w, r, finish := progress.Serve(w, r)
+	defer finish(true)
 	list, err := b.Garbage(r.Context(), n)
 	if err != nil {
-		return err
+		writePeerError(w, err) // through w, because the response may have begun
+		return nil
 	}
 	return b.writeJSON(w, list)
 }

@@ -88,10 +88,12 @@ func TestShortlist(t *testing.T) {
 }
 
 func TestRepairOrder(t *testing.T) {
-	list := []repairTask{{copies: 0}, {copies: 2}, {copies: 1}, {copies: 3}}
-	slices.SortFunc(list, repairTask.compare)
+	q := repairQueue{limit: 4}
+	for _, copies := range []int{0, 2, 1, 3} {
+		q.push(repairTask{copies: copies})
+	}
 	var got []int
-	for _, r := range list {
+	for r, ok := q.pop(rankNoCopy); ok; r, ok = q.pop(rankNoCopy) {
 		got = append(got, r.copies)
 	}
 	if !slices.Equal(got, []int{1, 2, 3, 0}) {

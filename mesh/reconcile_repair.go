@@ -1,29 +1,19 @@
 package mesh
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
 	"net/http"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
-
-// maxConcurrentRepairs is how many blobs are repaired at once, which hides the latency of small
-// blobs.
-const maxConcurrentRepairs = 4
-
-// errRepairTimeUp cancels a pass's repairs after Patience.Repair.
-var errRepairTimeUp = errors.New("the next pass goes on")
 
 // repairTask is a blob that lacks a copy, either on this node or on some owners.
 type repairTask struct {
@@ -47,57 +37,22 @@ func (r repairTask) bytesToMove() int64 {
 	return max(r.size, 0) * int64(max(1, len(r.targets)))
 }
 
-// compare orders repairs by risk of loss: fewest copies first. Blobs without any copy come last,
-// because there is nothing to save and each costs a search.
-func (r repairTask) compare(o repairTask) int {
-	none := func(r repairTask) int { return min(1, r.copies) }
-	return cmp.Or(-cmp.Compare(none(r), none(o)), cmp.Compare(r.copies, o.copies))
-}
-
-// runRepairs makes the missing copies, for at most Patience.Repair. The limit lets the next pass see
-// the current state of the mesh, and free disk space if needed. Running downloads continue between
-// passes.
-func (p *reconcilePass) runRepairs(ctx context.Context) error {
-	list := p.repairs.sorted()
-	p.incoming = map[digest.Digest]repairTask{}
-	for _, r := range list {
-		if len(r.targets) == 0 {
-			p.incoming[r.digest] = r
+// planRepairs returns the repairs that v needs, given the action that was decided for it.
+func (p *reconcilePass) planRepairs(v *blobState, action reconcileAction) (tasks []repairTask) {
+	switch action {
+	case actionFetch:
+		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin})
+	case actionSend:
+		to := v.ownersWithoutCopy()
+		if v.refState.isMirrorOnly() {
+			to = to[:1]
 		}
+		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
 	}
-	if !p.repairs.truncated {
-		p.b.failures.retainOnly(p.incoming)
+	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
+		tasks = append(tasks, repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
 	}
-	arrived, _ := p.receivedRepairBytes()
-	p.repairStart, p.initialBytesToMove = time.Now(), p.health.BytesToMove-arrived
-	p.b.health.setRepairingPass(p)
-	defer p.b.health.setRepairingPass(nil)
-	repairCtx, cancel := context.WithTimeoutCause(ctx, p.b.timeouts.Repair, errRepairTimeUp)
-	defer cancel()
-	var working errgroup.Group
-	working.SetLimit(maxConcurrentRepairs)
-	defer func() {
-		_ = working.Wait() // the goroutines return no errors
-		if p.repairs.truncated && p.health.Repaired > 0 {
-			p.b.Wake() // more repairs remain than the list holds, and repairs are succeeding
-		}
-	}()
-	for _, r := range list {
-		switch {
-		case ctx.Err() != nil:
-			return context.Cause(ctx)
-		case p.refreshRing():
-			return errMembershipChanged
-		case repairCtx.Err() != nil:
-			p.b.Wake()
-			return nil
-		}
-		working.Go(func() error {
-			p.repairBlob(repairCtx, r)
-			return nil
-		})
-	}
-	return nil
+	return tasks
 }
 
 // shouldAskFormerOwners reports whether the pass needs to know if v's former owners still hold it,
@@ -130,8 +85,12 @@ func (p *reconcilePass) repairCause(v *blobState) Cause {
 // repairBlob makes the missing copies of one blob and updates the health figures. It skips a blob
 // that has lost its references since the scan.
 func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
+	if ctx.Err() != nil {
+		return
+	}
 	named, err := p.b.names.Referenced([]digest.Digest{r.digest})
 	if err != nil || !named[0] && !r.isUnreferenced {
+		p.updateRepairFigures(func(*Health) { delete(p.incoming, r.digest) })
 		return
 	}
 	if len(r.targets) > 0 {
@@ -146,7 +105,10 @@ func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 	if len(r.targets) == 0 {
 		p.b.failures.recordResult(r.digest, r.size, err)
 	}
-	p.updateHealth(func(h *Health) {
+	p.updateRepairFigures(func(h *Health) {
+		if err == nil || len(p.incoming) > maxQueuedRepairs { // an early failure stays, so that its reason is retained
+			delete(p.incoming, r.digest)
+		}
 		if !r.forPin {
 			h.ShortBytes -= r.bytesToMove()
 		}

@@ -135,7 +135,7 @@ func (b *Blobs) newRoomPass(ctx context.Context) (*reconcilePass, error) {
 // scanSurplus queues the surplus copies whose eviction may succeed, and returns their size. It asks no
 // other member.
 func (p *reconcilePass) scanSurplus(ctx context.Context) (bytes int64, err error) {
-	for batch, err := range p.b.blobBatches(ctx) {
+	for batch, err := range p.b.blobBatches(ctx, "") {
 		if err != nil {
 			return 0, err
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -19,6 +20,9 @@ type blobState struct {
 	size     int64     // -1 if unknown
 	held     bool      // this node has a durable copy
 	lastUsed time.Time // when the local copy was last used
+	// isUnexamined is set if the copy is known only by its name, so that size and lastUsed are unknown.
+	// That is enough for a copy that this node must keep, as nearly all are.
+	isUnexamined bool
 	refState
 	lost           bool
 	recentlyPushed bool // a push may be about to reference the blob
@@ -68,20 +72,77 @@ func (v *blobState) ranksBefore(a, b string) bool {
 	return cmp.Or(cmp.Compare(place(a), place(b)), cmp.Compare(a, b)) < 0
 }
 
-// blobBatches yields all blobs that are stored here or required by the metadata, in digest order, in
-// batches of up to maxHoldingsDigests. Only one batch is in memory, and its slice is reused. An
-// error ends the sequence.
-func (b *Blobs) blobBatches(ctx context.Context) iter.Seq2[[]blobState, error] {
+// digestLister is a Local that can list its blobs without examining each file. disk.Store implements
+// it.
+type digestLister interface {
+	// WalkDigests is like Local.Walk, without sizes and times.
+	WalkDigests(ctx context.Context, after digest.Digest, fn func(d digest.Digest) bool) error
+	// Stat returns what Local.Walk would report of d.
+	Stat(d digest.Digest) (size int64, used time.Time, held bool)
+	// StoredBytes returns the size of all blobs.
+	StoredBytes(ctx context.Context) (int64, error)
+}
+
+// sizeReader is a Names whose Wanted omits the sizes, because each costs a random read.
+type sizeReader interface {
+	// Sizes returns the size of each of ds, or 0 if it is not wanted.
+	Sizes(ds []digest.Digest) ([]int64, error)
+}
+
+// statCopy sets the size and the last use of an unexamined copy, or notes that it is gone.
+func (b *Blobs) statCopy(v *blobState) {
+	if v.isUnexamined {
+		v.size, v.lastUsed, v.held = b.lister.Stat(v.digest)
+		v.isUnexamined = false
+	}
+}
+
+// findMissingSizes sets the sizes of the blobs in batch that this node should hold but lacks.
+func (b *Blobs) findMissingSizes(batch []blobState) error {
+	names, ok := b.names.(sizeReader)
+	if !ok {
+		return nil
+	}
+	var missing []*blobState
+	var ds []digest.Digest
+	for i := range batch {
+		if v := &batch[i]; v.isOwner && !v.held {
+			missing, ds = append(missing, v), append(ds, v.digest)
+		}
+	}
+	if len(ds) == 0 {
+		return nil
+	}
+	sizes, err := names.Sizes(ds)
+	if err != nil {
+		return err
+	}
+	for i, v := range missing {
+		v.size = sizes[i]
+	}
+	return nil
+}
+
+// blobBatches yields all blobs behind after that are stored here or required by the metadata, in digest
+// order, in batches of up to maxHoldingsDigests. Only required copies may be unexamined. Only one batch
+// is in memory, and its slice is reused. An error ends the sequence.
+func (b *Blobs) blobBatches(ctx context.Context, after digest.Digest) iter.Seq2[[]blobState, error] {
 	return func(yield func([]blobState, error) bool) {
 		batch := make([]blobState, 0, maxHoldingsDigests)
-		for v, err := range mergeByDigest(b.heldBlobs(ctx), b.wantedBlobs(ctx)) {
+		for v, err := range mergeByDigest(b.heldBlobs(ctx, after), b.wantedBlobs(ctx, after)) {
 			if err != nil {
 				yield(nil, err)
 				return
 			}
+			if v.refState != refWanted {
+				if b.statCopy(&v); !v.held {
+					continue
+				}
+			}
 			if batch = append(batch, v); len(batch) < maxHoldingsDigests {
 				continue
 			}
+			progress.SetDigest(ctx, v.digest)
 			if !yield(batch, nil) {
 				return
 			}
@@ -94,13 +155,21 @@ func (b *Blobs) blobBatches(ctx context.Context) iter.Seq2[[]blobState, error] {
 }
 
 // heldBlobs yields the blobs that are stored durably on this node, in digest order.
-func (b *Blobs) heldBlobs(ctx context.Context) iter.Seq2[blobState, error] {
+func (b *Blobs) heldBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		more := true
-		err := b.local.Walk(ctx, "", func(d digest.Digest, size int64, used time.Time) bool {
-			more = yield(blobState{digest: d, size: size, held: true, lastUsed: used}, nil)
-			return more
-		})
+		var err error
+		if b.lister != nil {
+			err = b.lister.WalkDigests(ctx, after, func(d digest.Digest) bool {
+				more = yield(blobState{digest: d, held: true, isUnexamined: true}, nil)
+				return more
+			})
+		} else {
+			err = b.local.Walk(ctx, after, func(d digest.Digest, size int64, used time.Time) bool {
+				more = yield(blobState{digest: d, size: size, held: true, lastUsed: used}, nil)
+				return more
+			})
+		}
 		if err != nil && more {
 			yield(blobState{}, err)
 		}
@@ -108,9 +177,9 @@ func (b *Blobs) heldBlobs(ctx context.Context) iter.Seq2[blobState, error] {
 }
 
 // wantedBlobs yields the blobs that the metadata requires, in digest order.
-func (b *Blobs) wantedBlobs(ctx context.Context) iter.Seq2[blobState, error] {
+func (b *Blobs) wantedBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
-		for after := digest.Digest(""); ; {
+		for {
 			page, err := b.names.Wanted(after, maxHoldingsDigests)
 			if err == nil {
 				err = ctx.Err()
@@ -168,7 +237,7 @@ func mergeByDigest(held, wanted iter.Seq2[blobState, error]) iter.Seq2[blobState
 	}
 }
 
-// maxShortlistLen limits the repairs, and the evictions, that one pass queues.
+// maxShortlistLen limits the evictions that one pass queues.
 const maxShortlistLen = 50_000
 
 // shortlist keeps the limit smallest of the items added to it, in bounded memory.

@@ -188,7 +188,8 @@ func (p *reconcilePass) recordLackingOwners(v *blobState) {
 // countCopies returns how many of the given owners are known to hold v, and in how many zones they
 // are.
 func (p *reconcilePass) countCopies(v *blobState, owners []ring.Node) (copies, zones int) {
-	holders := slices.DeleteFunc(slices.Clone(owners), func(n ring.Node) bool {
+	holders := append(make([]ring.Node, 0, 8), owners...) // on the stack, because a pass calls this for most blobs
+	holders = slices.DeleteFunc(holders, func(n ring.Node) bool {
 		return !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
 	})
 	return len(holders), countZones(holders)

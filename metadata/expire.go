@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -148,18 +150,15 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet; nodes of an earlier version may be the reason")))
 	}
 	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
-	for from := []byte(nil); ; {
-		f, err := c.state.FindIdle(from, a, expireBatchSize, expireScanLimit)
-		if err != nil {
-			return expired.Links, wrapRead("links that no manifest needs", err)
-		}
-		if err := c.proposeExpiry(ctx, f.Found, a, &expired); err != nil {
-			return expired.Links, wrapWrite("drop links that no manifest needs", err)
-		}
-		if from = f.Next; from == nil {
-			return expired.Links, nil
-		}
+	var writeErr error
+	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
+		writeErr = c.proposeExpiry(ctx, page, a, &expired)
+		return writeErr
+	})
+	if writeErr != nil {
+		return expired.Links, wrapWrite("drop links that no manifest needs", writeErr)
 	}
+	return expired.Links, wrapRead("links that no manifest needs", err)
 }
 
 // Fence invalidates all uploads that were stored before the call and are not linked yet; they must
@@ -179,30 +178,8 @@ func (c *Catalog) Fence(ctx context.Context) error {
 // Expirable lists up to n links and manifests that Expire would delete at the time now, according to
 // the local replica. It changes nothing and works on any node.
 func (c *Catalog) Expirable(ctx context.Context, now time.Time, n int) ([]Candidate, error) {
-	ctx, leave, err := c.tasks.enter(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
-	var all []Candidate
-	a, err := c.expiryCutoffs(now)
-	if err != nil {
-		return nil, wrapRead("names that would expire", err)
-	}
-	for from := []byte(nil); len(all) < n; {
-		f, err := c.state.FindIdle(from, a, n-len(all), expireScanLimit)
-		if err == nil {
-			err = ctx.Err()
-		}
-		if err != nil {
-			return nil, wrapRead("names that would expire", err)
-		}
-		all = append(all, f.Found...)
-		if from = f.Next; from == nil {
-			break
-		}
-	}
-	return all, nil
+	all, _, err := c.PreviewExpiry(ctx, now, n)
+	return all, err
 }
 
 // Leftover summarizes the unreferenced links that are too recent to expire.
@@ -211,41 +188,66 @@ type Leftover struct {
 	Until time.Time // when the last of these links may expire
 }
 
-// maxLeftoverDigests limits the set that Leftover uses to avoid counting a blob twice.
-const maxLeftoverDigests = 100_000
-
 // Leftover summarizes the links that will expire within Timing.LinkAge unless they are used again.
 func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err error) {
+	_, l, err = c.PreviewExpiry(ctx, now, 0)
+	return l, err
+}
+
+// PreviewExpiry returns the results of Expirable, sorted by repository, and of Leftover from one scan.
+func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due []Candidate, later Leftover, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
-		return l, err
+		return nil, later, err
 	}
 	defer leave()
-	age := c.cfg.Timing.LinkAge
-	a, err := c.expiryCutoffs(now.Add(age))
-	a.Untagged = 0
-	counted := map[digest.Digest]bool{}
-	for from := []byte(nil); err == nil; {
-		var f state.Idle
-		if f, err = c.state.FindIdle(from, a, expireBatchSize, expireScanLimit); err != nil {
-			break
-		}
-		for _, link := range f.Found {
-			if expiresAt := link.Since.Add(age); expiresAt.After(now) && !counted[link.Digest] {
-				if l.Bytes += link.Size; len(counted) < maxLeftoverDigests {
-					counted[link.Digest] = true
+	a, err := c.expiryCutoffs(now)
+	if err != nil {
+		return nil, later, wrapRead("names that would expire", err)
+	}
+	if a.Links != 0 {
+		a.Links = now.UnixNano()
+	}
+	var counted digest.Digest // the links of one blob are found in a row
+	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
+		for _, found := range page {
+			expiresAt := found.Since.Add(c.cfg.Timing.LinkAge)
+			if found.Kind != CandidateLink || !expiresAt.After(now) {
+				if len(due) < n {
+					due = append(due, found)
 				}
-				if expiresAt.After(l.Until) {
-					l.Until = expiresAt
-				}
+				continue
+			}
+			if found.Digest != counted {
+				later.Bytes, counted = later.Bytes+found.Size, found.Digest
+			}
+			if expiresAt.After(later.Until) {
+				later.Until = expiresAt
 			}
 		}
-		if from = f.Next; from == nil {
-			break
-		}
-		err = ctx.Err()
+		return nil
+	})
+	if err != nil {
+		return nil, Leftover{}, wrapRead("names that would expire", err)
 	}
-	return l, wrapRead("links that no manifest needs", err)
+	slices.SortStableFunc(due, func(a, b Candidate) int { return cmp.Or(cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Kind, b.Kind)) })
+	return due, later, nil
+}
+
+// forEachIdlePage calls fn with all links and manifests that have expired by the cutoffs in a, at
+// most expireBatchSize at a time.
+func (c *Catalog) forEachIdlePage(ctx context.Context, a state.Ages, fn func([]Candidate) error) error {
+	progress.Begin(ctx, "searching the metadata for unused names")
+	for from := []byte(nil); ; {
+		f, err := c.state.FindIdle(from, a, expireBatchSize, expireScanLimit)
+		if err = cmp.Or(err, ctx.Err()); err == nil {
+			err = fn(f.Found)
+		}
+		if from = f.Next; from == nil || err != nil {
+			return err
+		}
+		progress.SetDigest(ctx, f.Position())
+	}
 }
 
 // SetPolicy sets the retention of untagged manifests. It must be 0 or at least Timing.LinkAge,

@@ -17,6 +17,12 @@ func (c *Catalog) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
 	return uses, wrapRead("uses of blobs", err)
 }
 
+// WantedUnsized is like Wanted, but every Size is -1, which saves a random read for each blob.
+func (c *Catalog) WantedUnsized(after digest.Digest, n int) ([]Want, error) {
+	all, err := c.state.WantedUnsized(after, n)
+	return all, wrapRead("wanted blobs", err)
+}
+
 // WaitApplied blocks until Applied reaches index, or ctx ends.
 func (c *Catalog) WaitApplied(ctx context.Context, index uint64) error {
 	return wrapRead("the log", c.state.WaitApplied(ctx, index))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
@@ -70,12 +71,7 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 	if err := n.catalog.Sync(ctx); err != nil {
 		return g, err
 	}
-	now := time.Now()
-	names, err := n.catalog.Expirable(ctx, now, limit+1)
-	if err != nil {
-		return g, err
-	}
-	later, err := n.catalog.Leftover(ctx, now)
+	names, later, err := n.catalog.PreviewExpiry(ctx, time.Now(), limit+1)
 	if err != nil {
 		return g, err
 	}
@@ -88,6 +84,7 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 		if len(g.Entries) > limit {
 			break
 		}
+		progress.Begin(ctx, "checking the blobs of "+m.Name)
 		copies, err := n.blobs.GarbageOf(ctx, m.ID, limit+1-len(g.Entries))
 		if err != nil {
 			g.Silent = append(g.Silent, m.Name)

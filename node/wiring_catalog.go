@@ -38,8 +38,9 @@ func (a catalogAdapter) Sync(ctx context.Context) (time.Time, error) {
 	return at, err
 }
 
+// Wanted omits the sizes. A pass asks Sizes for the few that it needs.
 func (a catalogAdapter) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
-	list, err := a.catalog.Wanted(after, n)
+	list, err := a.catalog.WantedUnsized(after, n)
 	if err != nil {
 		return nil, err
 	}
@@ -48,6 +49,15 @@ func (a catalogAdapter) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error
 		wanted[i] = mesh.Wanted(w)
 	}
 	return wanted, nil
+}
+
+func (a catalogAdapter) Sizes(ds []digest.Digest) ([]int64, error) {
+	uses, err := a.catalog.BlobUses(ds)
+	sizes := make([]int64, len(uses))
+	for i, use := range uses {
+		sizes[i] = use.Size
+	}
+	return sizes, err
 }
 
 func (a catalogAdapter) Referenced(ds []digest.Digest) ([]bool, error) {

@@ -41,6 +41,7 @@
 //	keys.go                 key layout, and how a backup restore treats each kind of key
 //	record.go               encoding of values
 //	db_read.go              point reads and prefix scans
+//	db_digests.go           scans the index by digest
 //	db_walk.go              scans across all repositories
 //	db_overlay.go           opens a database on a disk that takes no writes
 //	db_files.go             database directories, and pebble's logging

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"errors"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -31,12 +32,12 @@ type Ages struct{ Links, Untagged int64 }
 // Idle is one page of results from FindIdle.
 type Idle struct {
 	Found []Candidate
-	Keys  int    // number of keys scanned
+	Keys  int    // number of keys examined
 	Next  []byte // key to resume from; nil at the end
 }
 
-// FindIdle returns up to n expiry candidates. It starts at the key from and scans at most the given
-// number of keys.
+// FindIdle returns up to n expiry candidates: manifests by repository, and then links by digest. It
+// starts at the key from and examines at most the given number of keys.
 func (s *State) FindIdle(from []byte, a Ages, n, keys int) (f Idle, err error) {
 	db, err := s.acquireDB()
 	if err != nil {
@@ -45,23 +46,102 @@ func (s *State) FindIdle(from []byte, a Ages, n, keys int) (f Idle, err error) {
 	defer s.mu.RUnlock()
 	snap := db.NewSnapshot()
 	defer snap.Close()
-	kinds := string(kindLink)
-	if a.Untagged > 0 {
-		kinds += string(kindUntagged)
+	return findIdle(snap, from, a, n, keys)
+}
+
+// Position returns the digest at which the search for links resumes, or "" if that has not begun.
+func (f Idle) Position() digest.Digest {
+	if len(f.Next) == 0 || f.Next[0] != keyDigest {
+		return ""
 	}
-	err = walkRepos(snap, from, kinds, func(e repoEntry) (bool, error) {
-		if len(f.Found) == n || f.Keys == keys {
-			f.Next = bytes.Clone(e.key)
+	return formatDigest(f.Next[1 : 1+rawDigestLen(f.Next[1:])])
+}
+
+// idleSearch is the state of one call of FindIdle.
+type idleSearch struct {
+	Idle
+	r                 pebble.Reader
+	ages              Ages
+	maxFound, maxKeys int
+}
+
+// findIdle implements FindIdle on a reader that does not change.
+func findIdle(r pebble.Reader, from []byte, a Ages, n, keys int) (_ Idle, err error) {
+	s := &idleSearch{r: r, ages: a, maxFound: n, maxKeys: keys}
+	if a.Untagged > 0 && bytes.Compare(from, []byte{keyDigest}) < 0 {
+		err = s.searchManifests(from)
+	}
+	if a.Links > 0 && s.Next == nil && err == nil {
+		err = s.searchLinks(from)
+	}
+	return s.Idle, err
+}
+
+func (s *idleSearch) isFull() bool { return len(s.Found) == s.maxFound || s.Keys == s.maxKeys }
+
+func (s *idleSearch) addIfExpired(e repoEntry) error {
+	c, ok, err := expiryCandidate(s.r, e, s.ages)
+	if ok {
+		s.Found = append(s.Found, c)
+	}
+	return err
+}
+
+func (s *idleSearch) searchManifests(from []byte) error {
+	return walkRepos(s.r, from, string(kindUntagged), func(e repoEntry) (bool, error) {
+		if s.isFull() {
+			s.Next = bytes.Clone(e.key)
 			return false, nil
 		}
-		f.Keys++
-		c, ok, err := expiryCandidate(snap, e, a)
-		if ok {
-			f.Found = append(f.Found, c)
-		}
-		return true, err
+		s.Keys++
+		return true, s.addIfExpired(e)
 	})
-	return f, err
+}
+
+// searchLinks scans the index by digest, where the links of a blob are next to the manifests that
+// reference it. Only a link without such a manifest costs a random read, for its age.
+func (s *idleSearch) searchLinks(from []byte) error {
+	c, err := newDigestCursor(s.r, from)
+	if err != nil {
+		return err
+	}
+	var repos []string
+	for s.Next == nil && err == nil && c.nextDigest() {
+		if s.isFull() {
+			s.Next = bytes.Clone(c.it.Key())
+			break
+		}
+		// One repository more than the page can examine tells where the next page begins.
+		for repos = repos[:0]; len(repos) <= s.maxKeys-s.Keys && c.seekKind(kindLink, ""); c.step() {
+			repos = append(repos, string(c.rest()))
+		}
+		if len(repos) == 0 {
+			s.Keys++
+		}
+		err = s.examineLinks(c, repos)
+	}
+	return errors.Join(err, c.close())
+}
+
+// examineLinks adds the expired ones among the links of repos to the cursor's digest. repos is sorted.
+func (s *idleSearch) examineLinks(c *digestCursor, repos []string) error {
+	for _, repo := range repos {
+		if s.isFull() {
+			s.Next = linkIndexKey(rawDigest(c.digest()), repo)
+			return nil
+		}
+		if s.Keys++; c.seekKind(kindManifest, repo+"\x00") {
+			continue
+		}
+		d := rawDigest(c.digest())
+		_, err := get(s.r, repoKey(repo, kindLink, string(d)), func(v []byte) error {
+			return s.addIfExpired(repoEntry{repo: repo, kind: kindLink, digest: d, value: v})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // expiryCandidate returns e as a Candidate if it has expired by the cutoffs in a.

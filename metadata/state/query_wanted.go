@@ -14,9 +14,19 @@ import (
 
 // This file answers which blobs some member must hold, and which may be deleted.
 
-// Wanted lists up to n blobs that some member must hold, in key order after last. It costs two seeks
-// per digest, however many keys the digest has.
+// Wanted lists up to n blobs that some member must hold, in key order after last. Each size costs a
+// random read.
 func (s *State) Wanted(last digest.Digest, n int) (all []Want, err error) {
+	return s.readWanted(last, n, true)
+}
+
+// WantedUnsized is like Wanted, but every Size is -1. It reads sequentially, so it suits scans of all
+// blobs. BlobUses has the sizes.
+func (s *State) WantedUnsized(last digest.Digest, n int) ([]Want, error) {
+	return s.readWanted(last, n, false)
+}
+
+func (s *State) readWanted(last digest.Digest, n int, withSizes bool) ([]Want, error) {
 	db, err := s.acquireDB()
 	if err != nil {
 		return nil, err
@@ -24,11 +34,11 @@ func (s *State) Wanted(last digest.Digest, n int) (all []Want, err error) {
 	defer s.mu.RUnlock()
 	snap := db.NewSnapshot()
 	defer snap.Close()
-	return listWanted(snap, last, min(n, maxPageSize))
+	return listWanted(snap, last, min(n, maxPageSize), withSizes)
 }
 
 // listWanted implements Wanted on a reader that does not change, such as a snapshot.
-func listWanted(at pebble.Reader, last digest.Digest, n int) (all []Want, err error) {
+func listWanted(at pebble.Reader, last digest.Digest, n int, withSizes bool) (all []Want, err error) {
 	from := []byte{keyDigest}
 	if last != "" {
 		d, ok := parseDigest(string(last))
@@ -37,61 +47,49 @@ func listWanted(at pebble.Reader, last digest.Digest, n int) (all []Want, err er
 		}
 		from = prefixEnd(append(from, d...))
 	}
-	it, err := newPrefixIter(at, []byte{keyDigest})
+	c, err := newDigestCursor(at, from)
 	if err != nil {
 		return nil, err
 	}
-	for ok := it.SeekGE(from); ok && len(all) < n && err == nil; {
+	for len(all) < n && err == nil && c.nextDigest() {
 		var w Want
-		var is bool
-		if w, is, ok, err = readNextWant(at, it); is {
+		var isWanted bool
+		if w, isWanted, err = readWant(at, c, withSizes); isWanted {
 			all = append(all, w)
 		}
 	}
-	return all, errors.Join(err, it.Close())
+	return all, errors.Join(err, c.close())
 }
 
-// readNextWant returns the Want of the digest at the iterator, and advances to the next digest.
-// wanted reports whether the blob is linked or is a manifest's body, and more whether another digest
-// follows. It relies on the order of a digest's keys: 'l', 'm', 'p', 'x' (see keys.go).
-func readNextWant(r pebble.Reader, it *pebble.Iterator) (w Want, wanted, more bool, err error) {
-	key := it.Key()
-	end := 1 + rawDigestLen(key[1:])
-	if end == 1 || end == len(key) {
-		return w, false, false, ErrRecord
+// readWant returns the Want of the cursor's digest. isWanted reports whether the blob is linked or is
+// a manifest's body. It relies on the order of a digest's keys: 'l', 'm', 'p', 'x' (see keys.go).
+func readWant(r pebble.Reader, c *digestCursor, withSize bool) (w Want, isWanted bool, err error) {
+	size := int64(-1)
+	decodeSize := func(v []byte) error {
+		l, err := decodeLink(v)
+		size = l.size
+		return err
 	}
-	d := rawDigest(key[1:end])
-	w.Digest = formatDigest([]byte(d))
-	// at reports whether the iterator is at a key of d with this kind.
-	at := func(kind byte) bool { return more && bytes.HasPrefix(it.Key(), digestKey(d, kind, "")) }
-	more = true
-	if at(kindLink) {
-		wanted, err = get(r, repoKey(string(key[end+1:]), kindLink, string(d)), func(v []byte) error {
-			l, err := decodeLink(v)
-			w.Size = l.size
-			return err
-		})
+	if isWanted = c.seekKind(kindLink, ""); isWanted && withSize {
+		isWanted, err = get(r, repoKey(string(c.rest()), kindLink, string(c.digest())), decodeSize)
 	}
-	more = it.SeekGE(bodyBlobKey(d, ""))
-	if at(kindBodyBlob) {
-		v, readErr := it.ValueAndErr()
-		l, decodeErr := decodeLink(v)
-		if err = cmp.Or(err, readErr, decodeErr); err == nil {
-			w.Size, wanted = l.size, true
+	if err == nil && c.seekKind(kindBodyBlob, "") {
+		if isWanted = true; withSize {
+			v, readErr := c.it.ValueAndErr()
+			err = cmp.Or(readErr, decodeSize(v))
 		}
-		more = it.SeekGE(lostKey(d))
 	}
-	if at(kindLost) {
-		w.Lost = true
-		more = it.Next()
+	if !isWanted || err != nil {
+		return w, false, err
 	}
-	return w, wanted, more, err
+	return Want{Digest: formatDigest(c.digest()), Size: size, Lost: c.seekKind(kindLost, "")}, true, nil
 }
 
 // BlobUse tells whether some member must hold a blob, and since when.
 type BlobUse struct {
 	IsWanted bool      // a repository links the blob, or stores a manifest's body in it
 	IsLost   bool      // the blob is marked as lost
+	Size     int64     // in bytes
 	LinkedAt time.Time // log time of the latest push to the first of these repositories by name
 }
 
@@ -122,7 +120,7 @@ func readBlobUse(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse
 	seek := func(prefix []byte) bool { return it.SeekGE(prefix) && bytes.HasPrefix(it.Key(), prefix) }
 	decode := func(v []byte) error {
 		l, err := decodeLink(v)
-		use.IsWanted, use.LinkedAt = true, fromLogTime(l.lastUsed)
+		use.IsWanted, use.Size, use.LinkedAt = true, l.size, fromLogTime(l.lastUsed)
 		return err
 	}
 	if links := linkIndexKey(d, ""); seek(links) {

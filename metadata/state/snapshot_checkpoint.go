@@ -60,7 +60,7 @@ func (c *Checkpoint) Applied() (uint64, error) {
 
 // Wanted is like State.Wanted, but reads from the checkpoint.
 func (c *Checkpoint) Wanted(after digest.Digest, n int) ([]Want, error) {
-	return listWanted(c.db, after, min(n, maxPageSize))
+	return listWanted(c.db, after, min(n, maxPageSize), true)
 }
 
 // Close closes the checkpoint without deleting its files.

@@ -17,7 +17,7 @@ type Catalog interface {
 	Sync(ctx context.Context) error
 	Applied() uint64
 	WaitApplied(ctx context.Context, index uint64) error
-	Wanted(after digest.Digest, n int) ([]metadata.Want, error)
+	WantedUnsized(after digest.Digest, n int) ([]metadata.Want, error)
 	BlobUses(ds []digest.Digest) ([]metadata.BlobUse, error)
 }
 

@@ -260,3 +260,22 @@ func TestBacklog(t *testing.T) {
 		t.Errorf("a healthy mesh asks about %d blobs", m.asked)
 	}
 }
+
+func TestScanReadsUsesOnlyOfBlobsAtRisk(t *testing.T) {
+	t.Parallel()
+	m := newTestMesh(t, "a1 b1", 2, maxEntries)
+	for i := range 100 {
+		m.push(fmt.Sprint(i), time.Now(), "a1", "b1")
+	}
+	m.push("at risk", time.Now(), "a1")
+	for _, n := range m.nodes {
+		m.running[n.ID] = m.newCensus(n.ID)
+	}
+	for _, c := range m.running {
+		for w, now := (&worker{Census: c}), time.Now(); w.step(t.Context(), now); {
+		}
+	}
+	if m.usesRead != 1 {
+		t.Errorf("the scans read %d uses", m.usesRead)
+	}
+}

@@ -38,6 +38,7 @@ type testMesh struct {
 	stops    map[string]func()
 	outdated map[string]bool   // members without the peer route
 	lags     map[string]uint64 // entries by which members are behind
+	usesRead int               // digests in all calls of BlobUses
 	asked    int               // digests in all requests for holdings
 }
 
@@ -213,7 +214,7 @@ func (r replica) WaitApplied(_ context.Context, index uint64) error {
 	return nil
 }
 
-func (r replica) Wanted(after digest.Digest, n int) (page []metadata.Want, _ error) {
+func (r replica) WantedUnsized(after digest.Digest, n int) (page []metadata.Want, _ error) {
 	r.m.change(func() {
 		for _, d := range slices.Sorted(maps.Keys(r.m.uses)) {
 			if d > after && r.m.uses[d].IsWanted && len(page) < n {
@@ -228,6 +229,7 @@ func (r replica) BlobUses(ds []digest.Digest) (uses []metadata.BlobUse, _ error)
 	r.m.change(func() {
 		for _, d := range ds {
 			uses = append(uses, r.m.uses[d])
+			r.m.usesRead++
 		}
 	})
 	return uses, nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -25,21 +26,26 @@ const (
 	// awaitedOverflowScanInterval and overflowScanInterval are the times between scans while the
 	// ledger is too small, with and without awaited blobs among those that did not fit.
 	awaitedOverflowScanInterval, overflowScanInterval = 2 * time.Minute, 10 * time.Minute
+	// scanPauseFactor stretches awaitedOverflowScanInterval to this many times the duration of a scan,
+	// so that counting does not slow down the copies of a large mesh.
+	scanPauseFactor = 10
 )
 
 // worker is the state of Run, which alone changes the ledger.
 type worker struct {
 	*Census
 	topology     *topology
-	scan         *scan     // nil unless a scan is running
-	scannedAt    time.Time // when the last scan ended
-	ownersMoved  time.Time // when the owners last changed; zero if not since this node started
-	recheckAfter time.Time // when recheckRate allows the next checks
+	scan         *scan         // nil unless a scan is running
+	scannedAt    time.Time     // when the last scan ended
+	scanTook     time.Duration // how long the last scan took
+	ownersMoved  time.Time     // when the owners last changed; zero if not since this node started
+	recheckAfter time.Time     // when recheckRate allows the next checks
 }
 
 // scan is a walk over all wanted blobs, one batch per step.
 type scan struct {
 	after   digest.Digest
+	began   time.Time
 	locator *locator
 }
 
@@ -107,7 +113,7 @@ func (w *worker) planScan(r *ring.Ring, needsScan bool, now time.Time) {
 	}
 	interval := overflowScanInterval
 	if w.ledger.overflow.isAwaited {
-		interval = awaitedOverflowScanInterval
+		interval = min(max(awaitedOverflowScanInterval, scanPauseFactor*w.scanTook), overflowScanInterval)
 	}
 	switch {
 	case needsScan || w.view == "" && w.scan == nil:
@@ -118,7 +124,7 @@ func (w *worker) planScan(r *ring.Ring, needsScan bool, now time.Time) {
 	case !w.ledger.overflow.hasBlobs || now.Sub(w.scannedAt) < interval:
 		return
 	}
-	w.scan = &scan{locator: newLocator(&w.cfg, w.topology)}
+	w.scan = &scan{began: now, locator: newLocator(&w.cfg, w.topology)}
 	w.ledger.beginScan()
 }
 
@@ -133,11 +139,11 @@ func (w *worker) checkQueued(ctx context.Context, pending []digest.Digest, isReq
 		due = w.ledger.pickDue(now, recheckSize)
 	}
 	w.mu.Unlock()
-	if _, err := w.check(ctx, newLocator(&w.cfg, w.topology), pending, now, false); err != nil || len(due) == 0 {
+	if _, err := w.check(ctx, newLocator(&w.cfg, w.topology), pending, now); err != nil || len(due) == 0 {
 		return false, err
 	}
 	l := newLocator(&w.cfg, w.topology)
-	changes, err := w.check(ctx, l, due, now, false)
+	changes, err := w.check(ctx, l, due, now)
 	unpaid := max(0, l.crossZoneBytes-changes*bytesPerChange)
 	w.recheckAfter = now.Add(time.Duration(unpaid) * time.Second / recheckRate)
 	return len(due) == recheckSize && changes > 0 && unpaid == 0, err
@@ -145,39 +151,72 @@ func (w *worker) checkQueued(ctx context.Context, pending []digest.Digest, isReq
 
 // scanBatch checks the next wanted blobs, and ends the scan after the last.
 func (w *worker) scanBatch(ctx context.Context, now time.Time) error {
-	var ds []digest.Digest
+	var blobs []metadata.Want
 	self, _ := w.topology.Node(w.cfg.ID)
 	isDone := self.Weight == 0 // a node that owns nothing is no blob's reporter
-	for pages := 0; !isDone && len(ds) < batchSize && pages < 10; pages++ {
-		page, err := w.cfg.Catalog.Wanted(w.scan.after, batchSize)
+	for pages := 0; !isDone && len(blobs) < batchSize && pages < 10; pages++ {
+		page, err := w.cfg.Catalog.WantedUnsized(w.scan.after, batchSize)
 		if err != nil {
 			return err
 		}
 		for _, blob := range page {
 			if w.scan.after = blob.Digest; w.topology.reporter(blob.Digest) == w.cfg.ID {
-				ds = append(ds, blob.Digest)
+				blobs = append(blobs, blob)
 			}
 		}
 		isDone = len(page) == 0
 	}
-	if _, err := w.check(ctx, w.scan.locator, ds, now, true); err != nil || !isDone {
+	if err := w.checkScanned(ctx, blobs, now); err != nil || !isDone {
 		return err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ledger.finishScan()
-	w.view, w.scan, w.scannedAt = w.topology.view, nil, now
+	w.view, w.scan, w.scannedAt, w.scanTook = w.topology.view, nil, now, now.Sub(w.scan.began)
+	return nil
+}
+
+// checkScanned locates blobs that a scan has listed, and records the results. It reads the uses of
+// only those that seem at risk, because each costs a random read. If another blob has changed since
+// it was listed, an event is waiting for the next step.
+func (w *worker) checkScanned(ctx context.Context, blobs []metadata.Want, now time.Time) error {
+	ds := make([]digest.Digest, len(blobs))
+	for i, blob := range blobs {
+		ds[i] = blob.Digest
+	}
+	locations, err := w.scan.locator.locate(ctx, ds)
+	if err != nil {
+		return err
+	}
+	var suspects []digest.Digest
+	for i, blob := range blobs {
+		if w.topology.assess(&locations[i], metadata.BlobUse{IsWanted: true, IsLost: blob.Lost}, now) != (risk{}) {
+			suspects = append(suspects, blob.Digest)
+		}
+	}
+	uses, err := w.cfg.Catalog.BlobUses(suspects) // after the members have answered, as in locateWanted
+	if err != nil {
+		return err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i, d := range ds {
+		var r risk
+		var since time.Time
+		if len(suspects) > 0 && suspects[0] == d {
+			r, since = w.topology.assess(&locations[i], uses[0], now), w.riskBegan(&locations[i], uses[0].LinkedAt, now)
+			suspects, uses = suspects[1:], uses[1:]
+		}
+		w.ledger.record(d, r, since, now, true)
+	}
 	return nil
 }
 
 // check locates those of ds whose reporter is this node, and records the results. It returns how
 // many of them changed.
-func (w *worker) check(ctx context.Context, l *locator, ds []digest.Digest, now time.Time, fromScan bool) (changes int, err error) {
+func (w *worker) check(ctx context.Context, l *locator, ds []digest.Digest, now time.Time) (changes int, err error) {
 	for batch := range slices.Chunk(sortedSet(ds), batchSize) {
-		own := batch
-		if !fromScan {
-			own = slices.DeleteFunc(slices.Clone(batch), func(d digest.Digest) bool { return w.topology.reporter(d) != w.cfg.ID })
-		}
+		own := slices.DeleteFunc(slices.Clone(batch), func(d digest.Digest) bool { return w.topology.reporter(d) != w.cfg.ID })
 		locations, uses, err := l.locateWanted(ctx, own)
 		if err != nil {
 			return changes, err
@@ -191,7 +230,7 @@ func (w *worker) check(ctx context.Context, l *locator, ds []digest.Digest, now 
 				r, since = w.topology.assess(&locations[next], uses[next], now), w.riskBegan(&locations[next], uses[next].LinkedAt, now)
 				next++
 			}
-			if w.ledger.record(d, r, since, now, fromScan) {
+			if w.ledger.record(d, r, since, now, false) {
 				changes++
 			}
 		}

@@ -1,0 +1,211 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+)
+
+// A pass repairs in three phases, so that a node that lacks most blobs starts at once, and needs no
+// more scans than one that lacks a few:
+//
+//  1. While a scan of several batches runs, it works on the most urgent repairs found so far.
+//  2. After the scan, it takes the queued repairs rank by rank.
+//  3. If the queue had no room for all repairs of a rank, the scan resumes behind the last one, and
+//     these are repaired as they are found.
+
+// maxConcurrentRepairs is how many blobs are repaired at once, which hides the latency of small
+// blobs.
+const maxConcurrentRepairs = 4
+
+// errRepairTimeUp cancels a pass's repairs after Patience.Repair, or when the pass ends early.
+var errRepairTimeUp = errors.New("the next pass goes on")
+
+// repairWorkers runs the repairs of one pass.
+type repairWorkers struct {
+	errgroup.Group
+	start  func(work func(context.Context), mayWait bool) bool // runs work if a worker is free, or with mayWait, once one is
+	cancel func()                                              // ends the running repairs with errRepairTimeUp
+
+	// isScanOver ends the first phase. It is set while b.health.mu is held. Until then the scan owns
+	// the pass's figures, and repairs count in earlyFigures.
+	isScanOver   atomic.Bool
+	earlyFigures Health // guarded by b.health.mu
+}
+
+// open binds the workers to ctx. The returned function cancels them and waits for them.
+func (w *repairWorkers) open(ctx context.Context) (closeWorkers func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	w.SetLimit(maxConcurrentRepairs)
+	w.cancel = func() { cancel(errRepairTimeUp) }
+	w.start = func(work func(context.Context), mayWait bool) bool {
+		run := func() error { work(ctx); return nil }
+		if !mayWait {
+			return w.TryGo(run)
+		}
+		w.Go(run)
+		return ctx.Err() == nil
+	}
+	return func() {
+		w.cancel()
+		_ = w.Wait() // the goroutines return no errors
+	}
+}
+
+// startEarlyRepairs lets the free workers empty the queue while the scan goes on. A search for a blob
+// without a known copy waits until all others are safe.
+func (p *reconcilePass) startEarlyRepairs() {
+	for range maxConcurrentRepairs {
+		if !p.repairs.hasAny() {
+			return
+		}
+		p.workers.start(func(ctx context.Context) {
+			for ctx.Err() == nil && !p.workers.isScanOver.Load() {
+				r, ok := p.repairs.pop(rankNoCopy - 1)
+				if !ok {
+					return
+				}
+				p.updateRepairFigures(func(*Health) { p.addIncoming(r) })
+				p.repairBlob(ctx, r)
+			}
+		}, false)
+	}
+}
+
+// runRepairs makes the missing copies, for at most Patience.Repair. The limit lets the next pass see
+// the current state of the mesh, and free disk space if needed. Running downloads continue between
+// passes.
+func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
+	isComplete := p.beginRepairFigures()
+	defer p.b.health.setRepairingPass(nil)
+	defer time.AfterFunc(p.b.timeouts.Repair, p.workers.cancel).Stop()
+	for rank := 0; rank <= rankNoCopy && err == nil; rank++ {
+		err = p.repairRank(ctx, rank)
+	}
+	_ = p.workers.Wait() // the goroutines return no errors
+	p.updateHealth(func(*Health) { p.incoming = nil }) // a download that goes on belongs to the next pass
+	if errors.Is(err, errRepairTimeUp) {
+		p.b.Wake()
+		return nil
+	}
+	if !isComplete && p.health.Repaired > 0 {
+		p.b.Wake() // a resumed scan skips a blob whose rank has changed
+	}
+	return err
+}
+
+// beginRepairFigures merges the results of the early repairs into the pass's figures, and starts the
+// time estimates. It reports whether the queue has had room for all repairs.
+func (p *reconcilePass) beginRepairFigures() (isComplete bool) {
+	queued, isComplete := p.repairs.all()
+	p.updateHealth(func(h *Health) {
+		p.workers.isScanOver.Store(true)
+		early := &p.workers.earlyFigures
+		h.Repaired, h.Failed, h.Unkept = early.Repaired, early.Failed, h.Unkept+early.Unkept
+		h.BytesToMove, h.ShortBytes = h.BytesToMove+early.BytesToMove, h.ShortBytes+early.ShortBytes
+		for _, r := range queued {
+			p.addIncoming(r)
+		}
+		if isComplete {
+			p.b.failures.retainOnly(p.incoming)
+		}
+		arrived, _ := p.receivedRepairBytes()
+		p.repairStart, p.initialBytesToMove = time.Now(), h.BytesToMove-arrived
+	})
+	p.b.health.setRepairingPass(p)
+	return isComplete
+}
+
+// addIncoming records r if it copies a blob to this node. The caller holds b.health.mu.
+func (p *reconcilePass) addIncoming(r repairTask) {
+	if p.incoming == nil {
+		p.incoming = map[digest.Digest]repairTask{}
+	}
+	if len(r.targets) == 0 {
+		p.incoming[r.digest] = r
+	}
+}
+
+// updateRepairFigures applies change to the figures in which repairs count at the moment.
+func (p *reconcilePass) updateRepairFigures(change func(h *Health)) {
+	r := &p.b.health
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if p.workers.isScanOver.Load() {
+		change(&p.health) // Health reads it, and the end of the repairs publishes it
+	} else {
+		change(&p.workers.earlyFigures)
+	}
+}
+
+// repairRank starts all repairs of one rank.
+func (p *reconcilePass) repairRank(ctx context.Context, rank int) error {
+	for r, ok := p.repairs.pop(rank); ok; r, ok = p.repairs.pop(rank) {
+		if err := p.startRepair(ctx, r); err != nil {
+			return err
+		}
+	}
+	after, isTruncated := p.repairs.resumePoint(rank)
+	if !isTruncated {
+		return nil
+	}
+	isFailing := false
+	p.updateRepairFigures(func(h *Health) { isFailing = h.Repaired == 0 && h.Failed > 0 })
+	if isFailing { // the rest would probably fail too
+		return nil
+	}
+	return p.repairRemaining(ctx, rank, after)
+}
+
+// repairRemaining scans the blobs behind after again, and starts their repairs of one rank. It also
+// starts those of a blob that has gained copies meanwhile, unless its new rank has a turn of its own.
+func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after digest.Digest) error {
+	for batch, err := range p.b.blobBatches(ctx, after) {
+		if err == nil {
+			err = p.surveyBatch(ctx, batch)
+		}
+		if err != nil {
+			return err
+		}
+		for i := range batch {
+			for _, r := range p.planRepairs(&batch[i], decideAction(p.gatherFacts(&batch[i]))) {
+				if r.rank() < rank || r.rank() > rank && p.repairs.hasPending(r.rank()) || p.isAlreadyFetched(r) {
+					continue
+				}
+				if err := p.startRepair(ctx, r); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// isAlreadyFetched reports whether r downloads a blob that an earlier repair covers. A blob that has
+// changed its rank comes up twice.
+func (p *reconcilePass) isAlreadyFetched(r repairTask) (isIncoming bool) {
+	if len(r.targets) > 0 || r.lost {
+		return false
+	}
+	p.updateRepairFigures(func(*Health) { _, isIncoming = p.incoming[r.digest] })
+	return isIncoming || p.b.local.Has(r.digest) // in this order, because a finished repair leaves incoming
+}
+
+// startRepair waits for a free worker and gives it r. It returns an error if the pass must end.
+func (p *reconcilePass) startRepair(ctx context.Context, r repairTask) error {
+	if p.refreshRing() {
+		return errMembershipChanged
+	}
+	p.updateRepairFigures(func(*Health) { p.addIncoming(r) })
+	if p.workers.start(func(ctx context.Context) { p.repairBlob(ctx, r) }, true) {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return errRepairTimeUp
+}
