@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -133,6 +133,9 @@ far-node: ## check that nodes 150 and 600 ms from the leader keep up with the lo
 
 delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several bases, and the cost of 60 random deltas
 	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -run 'TestMemoryOfDeltas|TestDeltaNeverCostsMore' ./mesh
+
+scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
+	@deploy/test/scale.sh $(BASE)
 
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)

@@ -1,0 +1,90 @@
+// Command scale measures how the work of a node grows with the number of images. It fills a mesh of one
+// node, measures garbage collection, the periodic pass and the idle node, and then lets a second node
+// join. It needs Linux, and is run by deploy/test/scale.sh.
+//
+//	scale -dir DIRECTORY [-images 20000,200000] [-copies 60000] [LABEL=BINARY] LABEL=BINARY
+//
+// The last build must meet the targets. A build before it is the release to compare with.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// build is a flotilla binary with its results, one for each number of images.
+type build struct {
+	label, binary string
+	results       []result
+}
+
+func main() {
+	log.SetOutput(os.Stderr) // a dependency redirects it
+	log.SetFlags(log.Ltime)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := run(ctx)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "scale:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context) error {
+	dir := flag.String("dir", "", "empty directory for the nodes' data and logs")
+	images := flag.String("images", "20000,200000", "numbers of images, in ascending order")
+	copies := flag.Int("copies", 60_000, "blobs after which the filling of the new node is stopped")
+	flag.Parse()
+	var builds []*build
+	for _, arg := range flag.Args() {
+		label, binary, ok := strings.Cut(arg, "=")
+		if !ok {
+			return fmt.Errorf("%q is not LABEL=BINARY", arg)
+		}
+		builds = append(builds, &build{label: label, binary: binary})
+	}
+	if *dir == "" || *copies < 1 || len(builds) < 1 || len(builds) > 2 {
+		return errors.New("usage: scale -dir DIRECTORY [-images N,N] [-copies N] [LABEL=BINARY] LABEL=BINARY")
+	}
+	var sizes []int
+	for text := range strings.SplitSeq(*images, ",") {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 1 || len(sizes) > 0 && n <= sizes[len(sizes)-1] {
+			return fmt.Errorf("-images %q: must be positive numbers in ascending order", *images)
+		}
+		sizes = append(sizes, n)
+	}
+	for _, n := range sizes {
+		if err := measureBuilds(ctx, filepath.Join(*dir, strconv.Itoa(n)), n, *copies, builds); err != nil {
+			return err
+		}
+	}
+	printTable(os.Stdout, builds)
+	return checkTargets(os.Stdout, builds)
+}
+
+// measureBuilds measures each build with the same images, and removes the data afterwards.
+func measureBuilds(ctx context.Context, dir string, images, copies int, builds []*build) error {
+	log.Printf("writing %d images", images)
+	seed, err := writeSeed(ctx, filepath.Join(dir, "seed"), images)
+	if err != nil {
+		return err
+	}
+	for _, b := range builds {
+		m := &measurement{binary: b.binary, dir: filepath.Join(dir, b.label), seed: seed, result: result{images: images}}
+		if err := m.run(ctx, min(copies, seed.blobs)); err != nil {
+			return fmt.Errorf("%s with %d images: %w", b.label, images, err)
+		}
+		b.results = append(b.results, m.result)
+	}
+	return os.RemoveAll(seed.dir)
+}
