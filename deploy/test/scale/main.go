@@ -67,8 +67,8 @@ func run(ctx context.Context) error {
 		if err := measureBuilds(ctx, filepath.Join(*dir, strconv.Itoa(n)), n, *copies, builds); err != nil {
 			return err
 		}
+		printTable(os.Stdout, builds) // the next size takes much longer
 	}
-	printTable(os.Stdout, builds)
 	return checkTargets(os.Stdout, builds)
 }
 
