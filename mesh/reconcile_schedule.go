@@ -86,7 +86,7 @@ func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
 	for rank := 0; rank <= rankNoCopy && err == nil; rank++ {
 		err = p.repairRank(ctx, rank)
 	}
-	_ = p.workers.Wait() // the goroutines return no errors
+	_ = p.workers.Wait()                               // the goroutines return no errors
 	p.updateHealth(func(*Health) { p.incoming = nil }) // a download that goes on belongs to the next pass
 	if errors.Is(err, errRepairTimeUp) {
 		p.b.Wake()
