@@ -135,7 +135,6 @@ func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error
 	if !isValidID(u.ID) {
 		return nil, oci.ErrUploadUnknown
 	}
-	s.loadDeferredUpload(u.ID)
 	timeout := time.NewTimer(s.cfg.SessionWait)
 	defer timeout.Stop()
 	for {
@@ -163,6 +162,7 @@ func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error
 // tryAcquireUpload locks and returns the session u. If another request holds it, the result is a
 // channel that is closed on release. Both results are nil for an unknown session.
 func (s *Store) tryAcquireUpload(u oci.Upload) (up *upload, busy <-chan struct{}) {
+	s.loadDeferredUpload(u.ID)
 	s.uploads.mu.Lock()
 	defer s.uploads.mu.Unlock()
 	up = s.uploads.byID[u.ID]
