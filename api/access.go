@@ -35,6 +35,8 @@ type requestState struct {
 
 	isOperator bool // the sender has a token made from the mesh's secret
 
+	isOpenToSites bool // the route accepts a site's credential
+
 	keepsExistingTags bool // the request may create tags, but not move them
 
 	authorize func() error // repeats the access check; nil if the route has none to repeat
@@ -285,6 +287,9 @@ func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *htt
 	}
 	principal, err := identify(r)
 	state.principal, state.accountName = principal, principal.Name()
+	if _, isSite := principal.SiteName(); isSite && !state.isOpenToSites {
+		err = oci.ErrDenied.Because("%s may only pull images and follow its list", principal.Name())
+	}
 	if ping := strings.TrimSuffix(r.URL.Path, "/") == "/v2"; ping && !auth.ShowsCredentials(r) {
 		return err // every login starts with this cheap request, so it is not rate-limited
 	}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -89,6 +90,12 @@ type Config struct {
 	// whole. If Deltas is nil, no deltas are served.
 	Deltas func(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool
 
+	// Fleet serves and manages the sites that follow this mesh. If it is nil, there are none.
+	Fleet Fleet
+	// MaxClients is how many requests the public port serves at once; zero means 16,384. The polls of
+	// sites may take half of them and their downloads an eighth, so other clients always find room.
+	MaxClients int
+
 	// Audit receives an entry for each change and each refusal, and with AuditPulls for each read.
 	// If it is nil, there is no audit log.
 	Audit      *slog.Logger
@@ -130,6 +137,8 @@ type server struct {
 	largeManifestsByAccount concurrencyLimiter         // large manifests held in memory
 	crossOrigin             http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages                   *web.Pages
+
+	sitePolls, siteDownloads *siteLimiter
 }
 
 // New returns the handler for the public port. It must be the root handler of its http.Server,
@@ -159,6 +168,8 @@ func New(cfg Config) (http.Handler, error) {
 		Config: cfg, largeManifestSlots: make(chan struct{}, maxLargeManifests), parseSlots: make(chan struct{}, maxConcurrentParses),
 		uploadsByAccount: newConcurrencyLimiter(), largeManifestsByAccount: newConcurrencyLimiter(),
 	}
+	maxClients := cmp.Or(cfg.MaxClients, defaultMaxClients)
+	s.sitePolls, s.siteDownloads = newSiteLimiter(maxClients/2, maxPollsPerSite), newSiteLimiter(maxClients/8, maxDownloadsPerSite)
 	var err error
 	if s.pages, err = web.New(); err != nil {
 		return nil, err

@@ -31,6 +31,7 @@ type deadlineWriter struct {
 	idleTimeout time.Duration
 	isTLS       bool
 	body        *deadlineBody
+	isAborted   atomic.Bool
 
 	status          int // 0 until the header is written
 	headerWrittenAt time.Time
@@ -127,8 +128,18 @@ func (w *deadlineWriter) defaultToStatusOK() {
 // not support deadlines, as in tests without a connection.
 func (w *deadlineWriter) setWriteDeadline() {
 	w.control.SetWriteDeadline(time.Now().Add(w.idleTimeout))
+	if w.isAborted.Load() { // checked last, so that a concurrent abort is not overwritten
+		w.control.SetWriteDeadline(time.Unix(1, 0))
+	}
 }
 func (w *deadlineWriter) clearWriteDeadline() { w.control.SetWriteDeadline(time.Time{}) }
+
+// abort makes the current write and all later ones fail. Any goroutine may call it until the handler
+// returns.
+func (w *deadlineWriter) abort() {
+	w.isAborted.Store(true)
+	w.setWriteDeadline()
+}
 
 // limitBodyDrain sets a read deadline when the response starts. At that point net/http tries to
 // drain the rest of the request body, which could otherwise block. If the body has already failed,

@@ -27,6 +27,7 @@
 //	immutable.go        protection of immutable tags and their content from deletion
 //	mirror.go           requests for repositories of upstreams
 //	location_header.go  the Location header
+//	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
 //	health.go           probes, metrics, status and extension discovery
 //
 // The admin API, whose JSON types are in package admin:
@@ -42,6 +43,7 @@
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
+//	admin_sites.go      sites, their tokens and their pins
 //	admin_syncs.go      syncs
 //	admin_upstreams.go  upstreams
 //	admin_registries.go the hosts for which clients use the mesh

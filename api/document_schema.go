@@ -22,6 +22,7 @@ type documentFields struct {
 	Upstreams []admin.Upstream   `yaml:"upstreams"`
 	Syncs     []admin.Sync       `yaml:"syncs"`
 	Pins      []admin.Pin        `yaml:"pins"`
+	SitePins  []admin.SitePin    `yaml:"sitePins"`
 	Accounts  []admin.UserEntry  `yaml:"accounts"`
 	Robots    []admin.RobotEntry `yaml:"robots"`
 	Settings  admin.MeshSettings `yaml:"settings"`
@@ -36,6 +37,7 @@ type EntryChecks struct {
 	Upstream func(admin.Upstream) error
 	Sync     func(admin.Sync) error
 	Pin      func(admin.Pin) error
+	SitePin  func(admin.SitePin) error
 
 	IsValidZone func(string) bool
 	LinkAge     time.Duration // see metadata.CheckRetention
@@ -68,6 +70,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "upstreams", d.Upstreams, checks.Upstream),
 		checkEntries(src, "syncs", d.Syncs, checks.Sync),
 		checkEntries(src, "pins", d.Pins, checks.Pin),
+		checkEntries(src, "sitePins", d.SitePins, checks.SitePin),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -171,6 +174,15 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"pins.tag":      {Text: "A tag pattern. If omitted, the pin covers all images of the repositories."},
 	"pins.platform": {Text: "Platforms such as linux/arm64, separated by commas. The default is all."},
 	"pins.copies":   {Text: "Number of nodes in the zone that hold each blob."},
+
+	"sitePins":           {Text: "All rules that hold tags at the sites that follow this mesh."},
+	"sitePins.site":      {Text: "A pattern of site names, such as shop-*.", IsRequired: true},
+	"sitePins.labels":    {Text: "Labels such as ring=1. A site must have all of them."},
+	"sitePins.repo":      {Text: "A repository pattern.", IsRequired: true},
+	"sitePins.tag":       {Text: "A tag pattern. The default is all tags."},
+	"sitePins.platforms": {Text: "Such as linux/arm64. The default is all platforms."},
+	"sitePins.newest":    {Text: "Hold only this many of the most recently pushed tags of each repository."},
+	"sitePins.together":  {Text: "Switch all tags of the pin at once, when the site has all their images."},
 
 	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},

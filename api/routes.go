@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // handler writes a response, or returns an error for wrapEndpoint to send.
@@ -41,7 +42,7 @@ func (s *server) newRouter() http.Handler {
 			"DELETE": s.requireAction(auth.Delete, s.deleteManifest),
 		}},
 		{"uploads", "/v2/{name}/blobs/uploads", methodHandlers{"POST": s.requireAction(auth.Push, s.limitConcurrentUploads(s.startUpload))}}, // must precede "blob", which would match "uploads" as a digest
-		{"blob", "/v2/{name}/blobs/{digest}", methodHandlers{"GET": s.requireAction(auth.Pull, s.getBlob), "DELETE": s.requireAction(auth.Delete, s.deleteBlob)}},
+		{"blob", "/v2/{name}/blobs/{digest}", methodHandlers{"GET": s.requireAction(auth.Pull, s.superviseSiteDownload(s.getBlob)), "DELETE": s.requireAction(auth.Delete, s.deleteBlob)}},
 		{"upload", "/v2/{name}/blobs/uploads/{id}", methodHandlers{
 			"GET": s.requireAction(auth.Push, s.getUpload), "PATCH": s.requireAction(auth.Push, s.limitConcurrentUploads(s.appendUpload)),
 			"PUT": s.requireAction(auth.Push, s.limitConcurrentUploads(s.finishUpload)), "DELETE": s.requireAction(auth.Push, s.cancelUpload),
@@ -57,6 +58,10 @@ func (s *server) newRouter() http.Handler {
 		{"extensions", "/v2/_oci/ext/discover", methodHandlers{"GET": s.requireLogin(s.listExtensions)}},
 		{"extensions", "/v2/{name}/_oci/ext/discover", methodHandlers{"GET": s.requireAction(auth.Pull, s.listExtensions)}},
 		{"status", "/v2/_flotilla/mesh/status", methodHandlers{"GET": s.requireAccount(s.getStatus)}},
+
+		{SiteListRoute, sitelist.ListPath, methodHandlers{"GET": s.requireSite(s.pollSiteList)}},
+		{siteReportRoute, sitelist.ReportPath, methodHandlers{"PUT": s.requireSite(s.putSiteReport)}},
+		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.requireFleet(s.enrolSite)}},
 
 		{"health", "/healthz", methodHandlers{"GET": s.getLiveness}},
 		{"ready", "/readyz", methodHandlers{"GET": s.getReadiness}},
@@ -96,6 +101,23 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/policy", methodHandlers{"GET": s.requireAdmin(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
 		{"admin", "/flotilla/v1/pins", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
 		{"status", "/flotilla/v1/pins/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getPinStatus)}},
+		{"admin", "/flotilla/v1/sites", methodHandlers{
+			"GET": s.requireFleetAdmin(http.StatusOK, s.listSites), "POST": s.requireFleetAdmin(http.StatusCreated, s.addSite),
+			"PATCH": s.requireFleetAdmin(http.StatusOK, s.editSites),
+		}},
+		{"admin", "/flotilla/v1/sites/{site:[^/]+}", methodHandlers{
+			"GET": s.requireFleetAdmin(http.StatusOK, s.describeSite), "DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSite),
+		}},
+		{"admin", "/flotilla/v1/site-resume", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.resumeSites)}},
+		{"where", "/flotilla/v1/site-where?repo={name}&ref={reference}", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.locateImageAtSites)}},
+		{"admin", "/flotilla/v1/site-tokens", methodHandlers{
+			"GET": s.requireFleetAdmin(http.StatusOK, s.listSiteTokens), "POST": s.requireFleetAdmin(http.StatusCreated, s.addSiteToken),
+		}},
+		{"admin", "/flotilla/v1/site-tokens/{token:[^/]+}", methodHandlers{"DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSiteToken)}},
+		{"admin", "/flotilla/v1/site-pins", methodHandlers{
+			"GET": s.requireFleetAdmin(http.StatusOK, s.listSitePins), "POST": s.requireFleetAdmin(http.StatusCreated, s.addSitePin),
+			"DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSitePin),
+		}},
 		{"status", "/flotilla/v1/registries", methodHandlers{"GET": s.withOptionalLogin(s.listRegistries)}},
 		{"admin", "/flotilla/v1/upstreams", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listUpstreams), "POST": s.requireAdmin(s.addUpstream), "DELETE": s.requireAdmin(s.removeUpstream)}},
 		{"admin", "/flotilla/v1/upstreams/offline", methodHandlers{"PUT": s.requireAdmin(s.setUpstreamOffline), "DELETE": s.requireAdmin(s.setUpstreamOffline)}},
@@ -162,7 +184,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		id := getOrCreateRequestID(r)
 		ctx, state := withRequestState(oci.WithRequestID(r.Context(), id))
 		ctx = oci.WithPassed(ctx, oci.ParsePassed(r.Header.Get(oci.PassedHeader)))
-		state.isPage = route == pageRoute
+		state.isPage, state.isOpenToSites = route == pageRoute, isOpenToSites(route, r.URL.Path)
 		r = r.WithContext(ctx)
 		if client, ok := forwardedClient(r, s.TrustedProxies); ok {
 			state.proxy, r.RemoteAddr = r.RemoteAddr, client.String()
@@ -294,12 +316,12 @@ func getOrCreateRequestID(r *http.Request) string {
 // truncateForLog limits the length of client-supplied text in a log line.
 func truncateForLog(s string) string { return s[:min(len(s), 512)] }
 
-// logRequest writes one log line for a finished request. Probes, scrapes, status requests and static
-// files are logged at debug level.
+// logRequest writes one log line for a finished request. Probes, scrapes, status requests, static
+// files, and the polls and reports of sites are logged at debug level.
 func (s *server) logRequest(r *http.Request, id string, state *requestState, served Served, err error) {
 	level := slog.LevelInfo
 	switch served.Route {
-	case "health", "ready", "metrics", "status", webFileRoute:
+	case "health", "ready", "metrics", "status", webFileRoute, SiteListRoute, siteReportRoute:
 		level = slog.LevelDebug
 	}
 	path := truncateForLog(r.URL.Path)

@@ -126,6 +126,8 @@ type Config struct {
 	// OnLinkChange, if set, is called when repo gets a provisional link, or loses a tag or a manifest;
 	// and with isReleased, after the release of a link. It must not block or call the Catalog.
 	OnLinkChange func(repo string, isReleased bool)
+	// OnSites, if set, is like OnBlobs, for the keys of site records that were written or deleted.
+	OnSites func(keys []string)
 	// OnBlobs, if set, is called with blobs whose BlobUse may have changed, before Applied covers the
 	// change. It is called with nil when a snapshot was restored. It must not block or call the
 	// Catalog.

@@ -24,6 +24,7 @@
 //	writes_zones.go        waits until a change is stored in a second zone
 //	link_kinds.go          reads and writes of provisional links
 //	settings.go            reads and writes of settings
+//	sites.go               reads and writes of site records, and the view for site lists
 //	propose.go             sends a command to the leader, with safe retries
 //	futures.go             waits for Raft's futures, also across a shutdown
 //	peer.go                HTTP requests between nodes

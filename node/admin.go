@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -154,6 +155,7 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("POST "+purgePath, n.servePurge)
 	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
 	mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
+	mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
 	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -35,6 +36,7 @@ func (c Config) checkDocument(document []byte) error {
 		Upstream:    func(u admin.Upstream) error { _, err := mirror.Check(u); return err },
 		Sync:        mirror.CheckSync,
 		Pin:         func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
+		SitePin:     fleet.CheckPin,
 		IsValidZone: namePattern.MatchString,
 		LinkAge:     c.Unused,
 	})
@@ -55,7 +57,9 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	})
 	pins := prefetch.New()
 	pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: c.announcedLevel, Log: log})
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section()))
+	centre := fleet.New()
+	centre.Connect(fleet.Config{FeatureLevel: c.announcedLevel, PatternResolver: m.PatternResolver, Log: log})
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section()))
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

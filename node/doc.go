@@ -12,6 +12,7 @@
 //	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_edge.go            connects package edge
+//	wiring_fleet.go           connects package fleet
 //	wiring_rejoin.go          connects package rejoin
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
@@ -75,6 +76,7 @@
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_links.go          broken links, and the work as a relay
 //	metrics_edge.go           how a site follows its centre
+//	metrics_sites.go          states of the sites that follow this mesh
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      problems in the settings of upstreams
 //	metrics_port.go           optional separate port for /metrics

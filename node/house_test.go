@@ -22,9 +22,9 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/progress", "api/admin", "api/auth", "api/oci", "api/settings", "api/web", "metadata"},
+		"api":          {"api/progress", "api/admin", "api/auth", "api/oci", "api/settings", "api/sitelist", "api/web", "metadata"},
 		"api/admin":    {"api/oci", "api/sitelist"},
-		"api/auth":     {"api/admin", "api/oci", "api/settings", "api/textfile"},
+		"api/auth":     {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
 		"api/client":   {"api/progress", "api/admin", "api/auth"},
 		"api/oci":      {},
 		"api/peer":     {"api/progress", "api/oci"},
@@ -35,7 +35,7 @@ var (
 		"api/web":      {},
 
 		"cmd/flotilla": {
-			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/textfile", "node", "node/durable",
+			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
 			"cmd/flotilla/bench", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
 			"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/systemd",
 		},
@@ -79,9 +79,9 @@ var (
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
 			"node/internal/broken", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
-			"node/internal/reach", "node/internal/tolerance", "node/internal/edge",
+			"node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
 			"node/internal/rejoin", "node/internal/failover",
-			"api/settings", "node/internal/autoapply",
+			"api/settings", "api/sitelist", "node/internal/autoapply",
 		},
 		"node/backoff":            {},
 		"node/disk":               {"api/oci", "node/durable"},
@@ -92,6 +92,7 @@ var (
 		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
 		"node/internal/prefetch":  {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/edge":      {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror"},
+		"node/internal/fleet":     {"api/admin", "api/auth", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":  {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},

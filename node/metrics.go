@@ -44,7 +44,7 @@ func newMetrics(n *Node) *metrics {
 			Name: "flotilla_http_sent_bytes_total", Help: "Bytes of response bodies sent to clients.",
 		}, route),
 	}
-	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n},
+	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n}, siteCollector{n.fleet},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
 }
@@ -53,7 +53,9 @@ func newMetrics(n *Node) *metrics {
 // api reports only the routes and methods that it serves.
 func (m *metrics) observe(s api.Served) {
 	m.requests.WithLabelValues(s.Route, s.Method, strconv.Itoa(s.Status)).Inc()
-	m.seconds.WithLabelValues(s.Route).Observe(s.Duration.Seconds())
+	if s.Route != api.SiteListRoute {
+		m.seconds.WithLabelValues(s.Route).Observe(s.Duration.Seconds())
+	}
 	m.bytesIn.WithLabelValues(s.Route).Add(float64(s.In))
 	m.bytesOut.WithLabelValues(s.Route).Add(float64(s.Out))
 }

@@ -33,7 +33,9 @@ func newLatencyMetrics() *latencyMetrics {
 }
 
 func (t *latencyMetrics) observeResponse(s api.Served) {
-	t.responses.WithLabelValues(s.Route).Observe(s.Start.Seconds())
+	if s.Route != api.SiteListRoute {
+		t.responses.WithLabelValues(s.Route).Observe(s.Start.Seconds())
+	}
 }
 
 func (t *latencyMetrics) observeCommit(d time.Duration)   { t.commits.Observe(d.Seconds()) }

@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
@@ -57,6 +58,7 @@ type Node struct {
 	members  *mesh.Members
 	prefetch *prefetch.Service
 	census   *census.Census
+	fleet    *fleet.Centre
 	catalog  *metadata.Catalog
 	mirror   *mirror.Mirror
 	blobs    *mesh.Blobs
@@ -205,6 +207,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.prefetch, n.census = prefetch.New(), census.New()
+	n.fleet = fleet.New()
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
 	}
@@ -221,6 +224,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.prefetch.Connect(n.prefetchConfig())
 	n.census.Connect(n.censusConfig())
+	n.fleet.Connect(n.fleetConfig())
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
@@ -264,6 +268,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.site.Run(lifetime) })
+	n.running.Go(func() { n.fleet.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
 	n.startBackgroundTasks(lifetime)
 	return nil
@@ -400,6 +405,7 @@ func (n *Node) stopComponents() {
 	n.isStopping.Store(true)
 	switch {
 	case n.publicServer != nil:
+		n.fleet.Stop(ctx)
 		if err := n.publicServer.Shutdown(ctx); err != nil {
 			n.log.Warn("requests still in progress were cancelled", "after", n.shutdownTimeout)
 			_ = n.publicServer.Close()

@@ -19,6 +19,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Htpasswd:     n.cfg.Htpasswd,
 		Certificates: n.cfg.TLSClientCA != "",
 		PublicURL:    n.cfg.PublicURL,
+		LookupSite:   n.fleet.LookupSite,
 		LogTime:      n.catalog.LogTime,
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,

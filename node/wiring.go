@@ -62,14 +62,15 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 
 func (n *Node) openArchiver() *backup.Archiver {
 	return backup.New(backup.Config{
-		Catalog:   n.catalog,
-		Blobs:     n.blobs,
-		Disk:      n.disk,
-		Census:    n.census,
-		IsOpen:    func() bool { return n.auth.Open() },
-		UnusedTTL: cmp.Or(n.cfg.Unused, 24*time.Hour),
-		TimeFile:  n.dataDir.path("last-backup"),
-		Log:       n.log,
+		Catalog:    n.catalog,
+		Blobs:      n.blobs,
+		Disk:       n.disk,
+		Census:     n.census,
+		IsOpen:     func() bool { return n.auth.Open() },
+		CountSites: n.fleet.CountSites,
+		UnusedTTL:  cmp.Or(n.cfg.Unused, 24*time.Hour),
+		TimeFile:   n.dataDir.path("last-backup"),
+		Log:        n.log,
 	})
 }
 
@@ -197,8 +198,9 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnMembers:     n.onMembersChanged,
 		OnSlowTagRead: func(leader string) { n.blobs.CheckZoneOf(leader) }, // nothing reads tags before n.blobs is set
 		IsStopping:    n.isStopping.Load,
-		OnNamed:       n.prefetch.OnNamed,
-		OnLinkChange:  n.prefetch.OnLinkChange,
+		OnNamed:       n.onNamed,
+		OnLinkChange:  n.onLinkChange,
+		OnSites:       n.fleet.OnSites,
 		OnBlobs:       n.census.OnBlobs,
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.latency.observeLogWrite,
@@ -280,7 +282,7 @@ func (n *Node) servePeers() {
 // featureSections returns the sections of the configuration document that package api does not have.
 // checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
-	return append(n.mirror.Sections(), n.prefetch.Section())
+	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section())
 }
 
 func (n *Node) servePublic() (err error) {
@@ -291,6 +293,7 @@ func (n *Node) servePublic() (err error) {
 	if err != nil {
 		return err
 	}
+	clientLimit := int(min(maxClients, maxOpenFiles()/filesPerClient))
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -313,6 +316,8 @@ func (n *Node) servePublic() (err error) {
 			Sections:  n.featureSections(),
 		},
 		Auth:       n.auth,
+		Fleet:      n.fleet,
+		MaxClients: clientLimit,
 		Mirror:     n.mirror,
 		Deltas:     n.blobs.ServeDelta,
 		Audit:      audit,
@@ -332,9 +337,9 @@ func (n *Node) servePublic() (err error) {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	clients := newConnLimiter(int(min(maxClients, maxOpenFiles()/filesPerClient)))
+	clients := newConnLimiter(clientLimit)
 	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
-	n.publicServer.ConnState = clients.trackConnState
+	n.publicServer.ConnState, n.publicServer.ConnContext = clients.trackConnState, api.WithConn
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.publicServer.TLSConfig = n.publicTLSConfig()

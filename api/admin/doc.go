@@ -1,6 +1,6 @@
 // Package admin defines the JSON types of the admin API, whose routes begin with
 // /flotilla/v1/. The server and its clients share these types. The package imports
-// only package oci, so a client that uses it links neither Raft nor a storage engine.
+// only the packages oci and sitelist, so a client that uses it links neither Raft nor a storage engine.
 //
 //	status.go     the status of the mesh, its members, voters and transfers
 //	links.go      broken links, and the losses that pushes survive
@@ -14,6 +14,7 @@
 //	broken.go     images that cannot be pulled
 //	edge_status.go  how a site follows its centre
 //	pins.go       images that a zone always holds
+//	sites.go      sites that follow the mesh, their tokens and their pins
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams
 //

@@ -49,6 +49,8 @@ type Restored struct {
 	Opened bool `json:"opened,omitempty"`
 	// Damaged counts the blobs that a best-effort restore skipped because of a wrong digest.
 	Damaged int `json:"damaged,omitempty"`
+	// Sites counts the restored sites. Those that were removed after the backup are valid again.
+	Sites int `json:"sites,omitempty"`
 }
 
 // StateHash is the response of GET /flotilla/v1/statehash. Nodes that report the same

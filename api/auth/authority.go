@@ -50,6 +50,8 @@ type Config struct {
 	// TakenOverName returns the mesh's name for a repository of the registry host, if the mesh has
 	// taken that registry over. It is optional.
 	TakenOverName func(host, name string) (repo string, ok bool)
+	// LookupSite returns an enrolled site from this node's replica. It is optional, and must be cheap.
+	LookupSite func(name string) (site Site, ok bool, err error)
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -70,6 +72,7 @@ type Authority struct {
 	trustedProxies     []netip.Prefix
 	hasDirectLogin     bool
 	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
+	lookupSite         func(name string) (Site, bool, error)          // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -83,6 +86,8 @@ type Authority struct {
 	passwords       *passwordChecker
 	verifiedTokens  *lru[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
 	unknownKeySyncs *rate.Limiter                       // limits the syncs that tokens with unknown keys can trigger
+
+	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
 	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
@@ -122,6 +127,8 @@ func New(cfg Config) (*Authority, error) {
 
 		accountRates: newClientRateLimiter(), addressRates: newClientRateLimiter(), wrongPasswordRates: newClientRateLimiter(), logoutRates: newClientRateLimiter(),
 		initialSync: newInitialSync(),
+
+		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 	}
 	a.expiryMark.Store(&cfg.ExpiryMark)
 	if cfg.Htpasswd != "" {

@@ -15,6 +15,7 @@
 //	expiry.go               expiry of accounts when the clock is wrong
 //	htpasswd.go             accounts from this node's htpasswd file
 //	client_certs.go         accounts from client certificates
+//	sites.go                credentials and rights of the sites that follow this mesh
 //	password.go             password checks with bounded CPU use and uniform timing
 //
 //	tokens.go               signing and verifying tokens

@@ -107,7 +107,7 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 				return p, err
 			}
 		}
-		return a.loginAndCountRefusal(r, name, password)
+		return a.loginSiteOrAccount(r, name, password)
 	}
 	return Principal{}, oci.ErrUnauthorized.Because("the Authorization header must be Basic or Bearer")
 }
@@ -164,6 +164,10 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	if p.Anonymous() {
 		return false, nil
 	}
+	if _, isSite := p.SiteName(); isSite {
+		_, err := a.revalidateSite(p)
+		return false, err
+	}
 	acc, ok := a.lookupAccount(s, p.name)
 	switch {
 	case !ok && p.byCertificate:
@@ -206,7 +210,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	if err != nil {
 		return err
 	}
-	if !s.policy.allowedActions(p.name, isAdmin, repo).includes(act) {
+	if !a.allowedActions(s.policy, p, isAdmin, repo).includes(act) {
 		if p.Anonymous() {
 			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
@@ -260,5 +264,5 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 		return nil, oci.ErrUnauthorized.Because("the repository list needs an account").Wrap(errInsufficientScope)
 	}
 	policy := s.policy.filterRulesFor(p.name)
-	return func(repo string) bool { return policy.allowedActions(p.name, isAdmin, repo).includes(List) }, nil
+	return func(repo string) bool { return a.allowedActions(policy, p, isAdmin, repo).includes(List) }, nil
 }

@@ -126,7 +126,7 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req 
 	}
 	switch form.Get("grant_type") {
 	case "password":
-		req.principal, err = a.loginAndCountRefusal(r, form.Get("username"), form.Get("password"))
+		req.principal, err = a.loginSiteOrAccount(r, form.Get("username"), form.Get("password"))
 	case "refresh_token":
 		req.refreshToken = form.Get("refresh_token")
 		req.principal, err = a.identifyRefreshToken(r, req.refreshToken)
@@ -220,7 +220,7 @@ func (a *Authority) restrictGrantToPolicy(s *snapshot, p Principal, isAdmin bool
 	out := grant{repositories: map[string]Action{}, coversCatalog: requested.coversCatalog}
 	for repo, act := range requested.repositories {
 		if !a.hasNoAccounts(s) {
-			act &= s.policy.allowedActions(p.name, isAdmin, repo)
+			act &= a.allowedActions(s.policy, p, isAdmin, repo)
 		}
 		if act != 0 {
 			out.repositories[repo] = act

@@ -19,6 +19,7 @@
 //	broken.go       images that cannot be pulled, and moving their tags back
 //	edge_status.go  how a site follows its centre
 //	pins.go         pins
+//	sites.go        sites that follow the mesh, their tokens and their pins
 //	mirror.go       upstreams and syncs
 //	access.go       accounts, tokens and the access policy
 //	storage.go      garbage collection and scrubbing

@@ -40,7 +40,11 @@
 //	edge_status.go        edge status
 //	where.go              where
 //	where_wait.go         where --zone, --wait and --fetch
+//	where_sites.go        where --site
 //	pins.go               pin
+//	pins_sites.go         pin --site
+//	edge.go               edge add, token, set, remove and resume
+//	edge_list.go          edge list and show
 //	gc.go                 gc
 //
 //	login.go              login, logout, and the file of saved logins

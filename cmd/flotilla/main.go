@@ -41,6 +41,7 @@ func rootCommand() *cobra.Command {
 		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand(), scaleCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), whereCommand(), brokenCommand(), pinCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
+		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{applyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			getCommand("Print the configuration as a document for flotilla apply"), schemaCommand()}},

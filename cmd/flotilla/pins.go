@@ -30,26 +30,34 @@ its copies are evicted when space is needed.
 A pin covers an image's config and layers, all images of an index, and their signatures
 and attestations: referrers, and tags such as sha256-HEX.sig. A pin on mirrored names
 fetches the matching tags from the upstream, and checks them every ten minutes. Pins
-are shared by all nodes. You can add a pin for a zone that has no nodes yet.`,
+are shared by all nodes. You can add a pin for a zone that has no nodes yet.
+
+With --site instead of --zone, a pin selects the tags that edge sites hold; see
+flotilla edge.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(pinAddCommand(), listCommand("List the pins", (*client.Client).Pins, printPins), pinRemoveCommand(), pinStatusCommand())
+	c.AddCommand(pinAddCommand(), listCommand("List the pins", fetchAllPins, printAllPins), pinRemoveCommand(), pinStatusCommand())
 	return c
 }
 
-// pinChangeCommand builds pin add or pin remove, which share their flags. send makes the request.
-func pinChangeCommand(verb, short string, send func(*client.Client, context.Context, admin.Pin) (admin.PinChange, error)) *cobra.Command {
+// pinSender adds or removes a pin.
+type pinSender[T any] func(*client.Client, context.Context, T) (admin.PinChange, error)
+
+// pinChangeCommand builds pin add or pin remove, which share their flags. send makes the request
+// for a zone, and sendForSites that for sites.
+func pinChangeCommand(verb, short string, send pinSender[admin.Pin], sendForSites pinSender[admin.SitePin]) *cobra.Command {
+	var sites admin.SiteSelector
 	var r remote
 	var p admin.Pin
 	var asJSON bool
 	c := &cobra.Command{
-		Use:   verb + " --zone ZONE --repo PATTERN [--tag PATTERN]",
+		Use:   verb + " (--zone ZONE | --site PATTERN) --repo PATTERN [--tag PATTERN]",
 		Short: short,
 		Args:  noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if p.Zone == "" || p.Repo == "" {
-				return usageError{errors.New("--zone and --repo are required")}
+			if err := checkPinTarget(c, p, sites); err != nil {
+				return err
 			}
 			if strings.ContainsAny(p.Zone, "*?,") {
 				return usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
@@ -62,7 +70,13 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 			if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
 				p.Repo, p.Tag = name, tag
 			}
-			done, err := send(r.client(), c.Context(), p)
+			var done admin.PinChange
+			var err error
+			if sites.Site != "" {
+				done, err = sendForSites(r.client(), c.Context(), admin.SitePin{Site: sites.Site, Labels: sites.Labels, Repo: p.Repo, Tag: p.Tag})
+			} else {
+				done, err = send(r.client(), c.Context(), p)
+			}
 			if err != nil {
 				return err
 			}
@@ -76,15 +90,18 @@ func pinChangeCommand(verb, short string, send func(*client.Client, context.Cont
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&p.Zone, "zone", "", "zone that keeps the images")
+	c.Flags().StringVar(&sites.Site, "site", "", "name or pattern of the edge sites that keep the images")
+	addLabelSelectorFlag(c, &sites.Labels)
 	c.Flags().StringVar(&p.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
 	c.Flags().StringVar(&p.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
 	return c
 }
 
 func pinAddCommand() *cobra.Command {
-	var copies int
+	var copies, newest int
+	var together bool
 	var platforms []string
-	c := pinChangeCommand("add", "Keep images in a zone", func(mesh *client.Client, ctx context.Context, p admin.Pin) (admin.PinChange, error) {
+	c := pinChangeCommand("add", "Keep images in a zone or at edge sites", func(mesh *client.Client, ctx context.Context, p admin.Pin) (admin.PinChange, error) {
 		if copies < 1 {
 			return admin.PinChange{}, usageError{fmt.Errorf("--copies %d: must be 1 or more", copies)}
 		}
@@ -96,14 +113,20 @@ func pinAddCommand() *cobra.Command {
 			return done, err
 		}
 		return done, checkPinOptionsStored(ctx, mesh, p)
+	}, func(mesh *client.Client, ctx context.Context, p admin.SitePin) (admin.PinChange, error) {
+		p.Platforms, p.Newest, p.Together = platforms, newest, together
+		return mesh.AddSitePin(ctx, p)
 	})
-	c.Long = `Keep images in a zone. If the zone has a pin with the same patterns, it is replaced,
-and omitted flags return to their defaults.`
+	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
+patterns is replaced, and omitted flags return to their defaults.`
 	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone serves the images without one of its nodes")
-	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream, such as linux/arm64; may be repeated (default: all)")
+	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
+	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository (default: all)")
+	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin at once, when the site has all their images")
 	c.Example = `  flotilla pin add --zone ship --repo 'base/**' --copies 2
   flotilla pin add --zone shop-7 --repo pos/terminal --tag 'v2.*'
-  flotilla pin add --zone ship --repo docker.io/library/alpine --tag 3 --platform linux/arm64`
+  flotilla pin add --zone ship --repo docker.io/library/alpine --tag 3 --platform linux/arm64
+  flotilla pin add --site 'shop-*' --label ring=1 --repo 'pos/**' --tag stable --together`
 	return c
 }
 
@@ -119,7 +142,8 @@ func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin
 }
 
 func pinRemoveCommand() *cobra.Command {
-	return pinChangeCommand("remove", "Remove a pin; use the same --zone, --repo and --tag as when it was added", (*client.Client).RemovePin)
+	return pinChangeCommand("remove", "Remove a pin; use the same --zone or --site and --label, --repo and --tag as when it was added",
+		(*client.Client).RemovePin, (*client.Client).RemoveSitePin)
 }
 
 func printPins(out io.Writer, list admin.PinList) error {

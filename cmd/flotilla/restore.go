@@ -214,6 +214,10 @@ func printRestored(out io.Writer, got admin.Restored) error {
 	if got.Damaged > 0 {
 		fmt.Fprintf(out, "skipped %s whose content was damaged\n", pluralize(got.Damaged, "blob"))
 	}
+	if got.Sites > 0 {
+		fmt.Fprintf(out, "The backup holds %s. Sites that were removed or replaced after it was made are valid again: remove them again. "+
+			"Sites move and remove no tags until you have checked their lists and run flotilla edge resume '*'.\n", pluralize(got.Sites, "site"))
+	}
 	if got.Opened {
 		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
 	}

@@ -19,6 +19,7 @@ func whereCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	var until zoneWait
+	var atSites siteWait
 	c := &cobra.Command{
 		Use:   "where IMAGE",
 		Short: "Show which nodes and zones hold which layers of an image",
@@ -33,19 +34,26 @@ between push and rollout. --fetch copies the image to the zone now. To copy ever
 push and keep it there, use flotilla pin.
 
 Anyone who may pull the image may use this command, with an account (see flotilla
-login) or with the mesh's secret.`,
-		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch`,
-		Args:    oneArgument("image"),
+login) or with the mesh's secret.
+
+With --site, the command counts the edge sites that have reported that they serve the
+image, and succeeds if --percent of them do. This needs an administrator.`,
+		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch
+  flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
+		Args: oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			image, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err != nil {
 				return err
 			}
-			if err := until.validate(); err != nil {
+			if err := atSites.validate(c, until); err != nil {
 				return err
 			}
 			if image, err = r.expandShortDigest(c.Context(), image); err != nil {
 				return err
+			}
+			if atSites.sites.Site != "" {
+				return atSites.run(c, &r, image, until.wait, asJSON)
 			}
 			if until.zone != "" {
 				return runWhereForZone(c, &r, until, image, asJSON)
@@ -60,6 +68,7 @@ login) or with the mesh's secret.`,
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	until.addFlags(c)
+	atSites.addFlags(c)
 	return c
 }
 

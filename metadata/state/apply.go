@@ -130,6 +130,9 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	if len(t.changedBlobs) > 0 {
 		s.notifyBlobs(t.changedBlobs)
 	}
+	if len(t.changedSites) > 0 {
+		s.notifySites(t.changedSites)
+	}
 	s.publishProgress()
 	s.notifyManifests(t.storedManifests, t.settingsChanged)
 	s.notifyLinks(t.linkEvents)
@@ -167,6 +170,7 @@ type tx struct {
 
 	storedManifests []manifestEvent // manifests stored or tagged in this batch
 	changedBlobs    []digest.Digest // for Config.OnBlobs
+	changedSites    []string        // for Config.OnSites
 	linkEvents      []linkEvent     // for Config.OnLinkChange
 }
 
@@ -307,6 +311,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applyPolicy(op.Policy)
 	case *wire.Command_Settings:
 		return t.applySettings(op.Settings)
+	case *wire.Command_Sites:
+		return t.applySites(op.Sites)
 	case *wire.Command_Amend:
 		return t.applyAmend(op.Amend)
 	}

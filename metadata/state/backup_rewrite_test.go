@@ -74,6 +74,7 @@ func TestEveryKindIsRestored(t *testing.T) {
 		once.RequestId = "request" + id
 		r := newReplica(t)
 		r.must(command(0, first), once, command(0, changes(setTo("of", mesh))), command(0, imageOf(mesh, id, []string{"v1"}, id)))
+		r.must(command(0, &wire.Sites{Changes: []*wire.SiteChange{{Key: "site/" + mesh, Value: []byte(mesh)}}}))
 		r.must(command(0, &wire.Expire{Fence: int64(id[0])}))
 		return r
 	}
@@ -100,6 +101,9 @@ func TestEveryKindIsRestored(t *testing.T) {
 			right = got != "" && got != backup && got != ownWas
 		case fromBackup, fromBackupOrNow:
 			right = got == backup
+			if kind == keySite { // gets a new revision
+				right = strings.Contains(got, "old") && !strings.Contains(got, "own") && got != backup
+			}
 		case fromMesh:
 			right = got == ownWas
 		case fromBackupOrMesh:

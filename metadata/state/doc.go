@@ -16,6 +16,7 @@
 //	rules_history.go        writes the history and tag stamps
 //	rules_lost.go           marks blobs that no member holds
 //	rules_settings.go       settings, with limits and revisions
+//	rules_sites.go          records about the sites that follow this mesh
 //	rules_amend.go          adds references to manifests stored below level 5
 //	verdict.go              result codes of commands, and their errors
 //	levels.go               feature levels, and the level that each command needs
@@ -34,6 +35,7 @@
 //	query_delta_bases.go    layers that are probably earlier versions of another
 //	query_delta_bases_other.go  other layers that may resemble it
 //	query_expiry.go         candidates for expiry
+//	query_sites.go          site records, and a consistent view of tags for site lists
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions
 //	tag_cache.go            in-memory cache of manifests by tag
@@ -122,5 +124,5 @@
 //	4  deadlines
 //	5  optional blobs, and members that never vote
 //	6  the history, and changes to the number of copies
-//	7  the survival goal, zones and failure domains; the kinds of links
+//	7  the survival goal, zones and failure domains; the kinds of links; site records
 package state

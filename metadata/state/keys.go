@@ -21,6 +21,7 @@ import (
 //	0x07                                 log time        start of the history and of tag stamps (level 6)
 //	0x08 number                          changeRecord    history of tags and manifests (level 6)
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
+//	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
 //	0x10 repo 00 'g' manifest tag        tagStamp        tags of a manifest; the value is empty below level 6
 //	0x10 repo 00 'l' blob                linkRecord      blobs of a repository
 //	0x10 repo 00 'm' manifest            manifestRecord  manifests of a repository
@@ -50,6 +51,7 @@ const (
 	keyHistoryStart = 0x07
 	keyChange       = 0x08
 	keyFence        = 0x09
+	keySite         = 0x0a
 	keyRepo         = 0x10
 	keyDigest       = 0x20
 
@@ -75,6 +77,7 @@ var keyKinds = [256]keyKind{
 	keyHistoryStart: {restoreFrom: fromBackupOrNow},
 	keyChange:       {hasSuffix: true, restoreFrom: fromBackup},
 	keyFence:        {restoreFrom: fromMesh},
+	keySite:         {hasSuffix: true, restoreFrom: fromBackup},
 	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
 	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
 }
@@ -275,6 +278,7 @@ func referenceKey(d rawDigest, repo string, manifest rawDigest) []byte {
 
 func memberKey(id string) []byte   { return append([]byte{keyMember}, id...) }
 func receiptKey(id string) []byte  { return append([]byte{keyReceipt}, id...) }
+func siteKey(key string) []byte    { return append([]byte{keySite}, key...) }
 func settingKey(key string) []byte { return append([]byte{keySetting}, key...) }
 
 // changeKey returns the key of a history record. The number is big-endian, so the newest record

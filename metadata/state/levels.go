@@ -60,7 +60,7 @@ func Needs(cmd *wire.Command) uint32 {
 			return LevelZones
 		}
 		return LevelSettings
-	case *wire.Command_Tags:
+	case *wire.Command_Tags, *wire.Command_Sites:
 		return LevelZones
 	case *wire.Command_Amend:
 		return LevelOptional

@@ -358,7 +358,11 @@ func (s *State) Settings(prefix string) (all []Setting, err error) {
 		return nil, err
 	}
 	defer s.mu.RUnlock()
-	err = scanPrefix(db, settingKey(prefix), func(rest, v []byte) (bool, error) {
+	return listSettings(db, prefix)
+}
+
+func listSettings(r pebble.Reader, prefix string) (all []Setting, err error) {
+	err = scanPrefix(r, settingKey(prefix), func(rest, v []byte) (bool, error) {
 		one, err := decodeSetting(v)
 		all = append(all, Setting{Key: prefix + string(rest), Value: one.value, Revision: one.revision})
 		return true, err

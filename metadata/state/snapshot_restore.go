@@ -173,6 +173,7 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 	s.db, s.dbName = db, name
 	s.tagCache.endWrite()
 	s.notifyBlobs(nil)
+	s.notifySites(nil)
 	s.setMemState(l)
 	s.mu.Unlock()
 	err := old.Close()

@@ -52,6 +52,7 @@ type State struct {
 	onMembers    func()
 	onNamed      func(repo string, d digest.Digest)
 	onBlobs      func(ds []digest.Digest)
+	onSites      func(keys []string)
 	onLinkChange func(repo string, isReleased bool)
 	linkAge      time.Duration // see Config.LinkAge
 
@@ -108,7 +109,7 @@ type Result struct {
 	Size int64      // blob size for a link; number of deleted links and manifests for an expiry
 }
 
-// Config configures a State. OnMembers, OnNamed, OnBlobs, OnLinkChange and LinkAge are optional.
+// Config configures a State. OnMembers, OnNamed, OnBlobs, OnSites, OnLinkChange and LinkAge are optional.
 type Config struct {
 	Dir string // created if it does not exist
 	Log *slog.Logger
@@ -128,14 +129,16 @@ type Config struct {
 	// before Applied does. It is called with nil when a snapshot was restored. It must not block or
 	// call the State.
 	OnBlobs func(ds []digest.Digest)
+	// OnSites is like OnBlobs, for the keys of site records that were written or deleted.
+	OnSites func(keys []string)
 	LinkAge time.Duration // affects only which links reads report as stale; 0 means the constant LinkAge
 }
 
 func newState(cfg Config) *State {
 	return &State{
 		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed, onBlobs: cfg.OnBlobs,
-		onLinkChange: cfg.OnLinkChange,
-		linkAge:      cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
+		onLinkChange: cfg.OnLinkChange, onSites: cfg.OnSites,
+		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
 	}
 }
 

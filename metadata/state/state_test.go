@@ -184,6 +184,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Policy{Policy: op}
 	case *wire.Settings:
 		c.Op = &wire.Command_Settings{Settings: op}
+	case *wire.Sites:
+		c.Op = &wire.Command_Sites{Sites: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}

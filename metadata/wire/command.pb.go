@@ -49,6 +49,7 @@ type Command struct {
 	//	*Command_Settings
 	//	*Command_Amend
 	//	*Command_Tags
+	//	*Command_Sites
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -245,6 +246,15 @@ func (x *Command) GetTags() *Tags {
 	return nil
 }
 
+func (x *Command) GetSites() *Sites {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Sites); ok {
+			return x.Sites
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -305,6 +315,10 @@ type Command_Tags struct {
 	Tags *Tags `protobuf:"bytes,70,opt,name=tags,proto3,oneof"`
 }
 
+type Command_Sites struct {
+	Sites *Sites `protobuf:"bytes,60,opt,name=sites,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -332,6 +346,8 @@ func (*Command_Settings) isCommand_Op() {}
 func (*Command_Amend) isCommand_Op() {}
 
 func (*Command_Tags) isCommand_Op() {}
+
+func (*Command_Sites) isCommand_Op() {}
 
 // Link makes a blob part of a repository: pushed, or mounted from another.
 type Link struct {
@@ -1556,6 +1572,120 @@ func (x *Setting) GetRevision() uint64 {
 	return 0
 }
 
+// Sites writes and removes records about the sites that follow this mesh: all of
+// the changes, or none (level 7).
+type Sites struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Changes       []*SiteChange          `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"` // each of another key
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sites) Reset() {
+	*x = Sites{}
+	mi := &file_command_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sites) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sites) ProtoMessage() {}
+
+func (x *Sites) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sites.ProtoReflect.Descriptor instead.
+func (*Sites) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Sites) GetChanges() []*SiteChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+type SiteChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3,oneof" json:"value,omitempty"`        // absent removes it
+	Revision      *uint64                `protobuf:"varint,3,opt,name=revision,proto3,oneof" json:"revision,omitempty"` // as in Setting
+	Requires      string                 `protobuf:"bytes,4,opt,name=requires,proto3" json:"requires,omitempty"`        // unless "", the change is skipped if no record had this key before the entry
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteChange) Reset() {
+	*x = SiteChange{}
+	mi := &file_command_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteChange) ProtoMessage() {}
+
+func (x *SiteChange) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteChange.ProtoReflect.Descriptor instead.
+func (*SiteChange) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *SiteChange) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *SiteChange) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *SiteChange) GetRevision() uint64 {
+	if x != nil && x.Revision != nil {
+		return *x.Revision
+	}
+	return 0
+}
+
+func (x *SiteChange) GetRequires() string {
+	if x != nil {
+		return x.Requires
+	}
+	return ""
+}
+
 // Amend adds blobs to what stored manifests name. Members below level 5 did not
 // say which blobs a manifest names that may be absent. A manifest that was
 // deleted meanwhile stays deleted.
@@ -1569,7 +1699,7 @@ type Amend struct {
 
 func (x *Amend) Reset() {
 	*x = Amend{}
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1711,7 @@ func (x *Amend) String() string {
 func (*Amend) ProtoMessage() {}
 
 func (x *Amend) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1724,7 @@ func (x *Amend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amend.ProtoReflect.Descriptor instead.
 func (*Amend) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{18}
+	return file_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Amend) GetManifests() []*Amendment {
@@ -1622,7 +1752,7 @@ type Amendment struct {
 
 func (x *Amendment) Reset() {
 	*x = Amendment{}
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1634,7 +1764,7 @@ func (x *Amendment) String() string {
 func (*Amendment) ProtoMessage() {}
 
 func (x *Amendment) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1647,7 +1777,7 @@ func (x *Amendment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amendment.ProtoReflect.Descriptor instead.
 func (*Amendment) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{19}
+	return file_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Amendment) GetRepo() string {
@@ -1675,7 +1805,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\xdf\x06\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\x91\a\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1698,7 +1828,8 @@ const file_command_proto_rawDesc = "" +
 	"\arecover\x18\x0f \x01(\v2\x1a.flotilla.metadata.RecoverH\x00R\arecover\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.flotilla.metadata.SettingsH\x00R\bsettings\x120\n" +
 	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amend\x12-\n" +
-	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tagsB\x04\n" +
+	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tags\x120\n" +
+	"\x05sites\x18< \x01(\v2\x18.flotilla.metadata.SitesH\x00R\x05sitesB\x04\n" +
 	"\x02op\"\xad\x01\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
@@ -1810,6 +1941,16 @@ const file_command_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01\x12\x1f\n" +
 	"\brevision\x18\x03 \x01(\x04H\x01R\brevision\x88\x01\x01B\b\n" +
 	"\x06_valueB\v\n" +
+	"\t_revision\"@\n" +
+	"\x05Sites\x127\n" +
+	"\achanges\x18\x01 \x03(\v2\x1d.flotilla.metadata.SiteChangeR\achanges\"\x8d\x01\n" +
+	"\n" +
+	"SiteChange\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x19\n" +
+	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01\x12\x1f\n" +
+	"\brevision\x18\x03 \x01(\x04H\x01R\brevision\x88\x01\x01\x12\x1a\n" +
+	"\brequires\x18\x04 \x01(\tR\brequiresB\b\n" +
+	"\x06_valueB\v\n" +
 	"\t_revision\"_\n" +
 	"\x05Amend\x12:\n" +
 	"\tmanifests\x18\x01 \x03(\v2\x1c.flotilla.metadata.AmendmentR\tmanifests\x12\x1a\n" +
@@ -1831,7 +1972,7 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),    // 0: flotilla.metadata.Command
 	(*Link)(nil),       // 1: flotilla.metadata.Link
@@ -1851,9 +1992,11 @@ var file_command_proto_goTypes = []any{
 	(*Recover)(nil),    // 15: flotilla.metadata.Recover
 	(*Settings)(nil),   // 16: flotilla.metadata.Settings
 	(*Setting)(nil),    // 17: flotilla.metadata.Setting
-	(*Amend)(nil),      // 18: flotilla.metadata.Amend
-	(*Amendment)(nil),  // 19: flotilla.metadata.Amendment
-	nil,                // 20: flotilla.metadata.Manifest.AnnotationsEntry
+	(*Sites)(nil),      // 18: flotilla.metadata.Sites
+	(*SiteChange)(nil), // 19: flotilla.metadata.SiteChange
+	(*Amend)(nil),      // 20: flotilla.metadata.Amend
+	(*Amendment)(nil),  // 21: flotilla.metadata.Amendment
+	nil,                // 22: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	1,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
@@ -1868,21 +2011,23 @@ var file_command_proto_depIdxs = []int32{
 	14, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
 	15, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
 	16, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
-	18, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
+	20, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
 	4,  // 13: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
-	20, // 14: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	5,  // 15: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	9,  // 16: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	11, // 17: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	11, // 18: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	17, // 19: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	14, // 20: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	19, // 21: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	18, // 14: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
+	22, // 15: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	5,  // 16: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	9,  // 17: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	11, // 18: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	11, // 19: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	17, // 20: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	14, // 21: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	19, // 22: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	21, // 23: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -1905,19 +2050,21 @@ func file_command_proto_init() {
 		(*Command_Settings)(nil),
 		(*Command_Amend)(nil),
 		(*Command_Tags)(nil),
+		(*Command_Sites)(nil),
 	}
 	file_command_proto_msgTypes[3].OneofWrappers = []any{}
 	file_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_command_proto_msgTypes[13].OneofWrappers = []any{}
 	file_command_proto_msgTypes[14].OneofWrappers = []any{}
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
+	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -51,7 +51,7 @@ type Census interface {
 	Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
 }
 
-// Config holds the dependencies of an Archiver. All fields but StallTimeout are required.
+// Config holds the dependencies of an Archiver. All fields but CountSites and StallTimeout are required.
 type Config struct {
 	Catalog Catalog
 	Blobs   Blobs
@@ -59,6 +59,8 @@ type Config struct {
 	Census  Census
 	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.
 	IsOpen func() bool
+	// CountSites returns the number of sites that follow the mesh.
+	CountSites func() int
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.
 	UnusedTTL time.Duration
 	// StallTimeout is how long a backup waits for the next byte of a blob; 0 means 30 s.

@@ -64,6 +64,9 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 			if restored.Opened, err = a.restoreMetadata(ctx, entry, pending.usedSince); err != nil {
 				return nil, err
 			}
+			if a.cfg.CountSites != nil {
+				restored.Sites = a.cfg.CountSites()
+			}
 			return restored, nil
 		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
 			d, err := oci.ParseDigest(path.Base(path.Dir(header.Name)) + ":" + path.Base(header.Name))

@@ -1,0 +1,259 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// MaxSiteLabels limits the labels of a site, and those of a selector.
+const MaxSiteLabels = 16
+
+var (
+	sitePatternGrammar = regexp.MustCompile(`^[a-z0-9._*-]{1,63}$`)
+	siteLabelGrammar   = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._/-]{0,62}=[A-Za-z0-9._-]{1,63}$`)
+)
+
+// CheckSitePattern validates a pattern of site names, in which "*" matches any characters.
+func CheckSitePattern(pattern string) error {
+	if !sitePatternGrammar.MatchString(pattern) {
+		return oci.ErrUnsupported.Because("invalid pattern of sites %.80q: use up to 63 lower-case letters, digits, . _ - and *", pattern)
+	}
+	return nil
+}
+
+// CheckSiteLabels validates labels of the form KEY=VALUE, whose keys must be distinct.
+func CheckSiteLabels(labels []string) error {
+	if len(labels) > MaxSiteLabels {
+		return oci.ErrUnsupported.Because("a site has at most %d labels", MaxSiteLabels)
+	}
+	seen := map[string]bool{}
+	for _, label := range labels {
+		if !siteLabelGrammar.MatchString(label) {
+			return oci.ErrUnsupported.Because("invalid label %.80q: use KEY=VALUE with letters, digits, . _ and -, such as ring=1", label)
+		}
+		key, _, _ := strings.Cut(label, "=")
+		if seen[key] {
+			return oci.ErrUnsupported.Because("the label %s is given twice, but a site has one value for each", key)
+		}
+		seen[key] = true
+	}
+	return nil
+}
+
+// SiteSelector selects the sites whose name matches Site and that have all of Labels.
+type SiteSelector struct {
+	Site   string   `json:"site"`
+	Labels []string `json:"labels,omitempty"` // each KEY=VALUE
+}
+
+// Check validates the pattern and the labels.
+func (s SiteSelector) Check() error {
+	return cmp.Or(CheckSitePattern(s.Site), CheckSiteLabels(s.Labels))
+}
+
+// String formats the selector as PATTERN or PATTERN[LABEL,LABEL].
+func (s SiteSelector) String() string {
+	if len(s.Labels) == 0 {
+		return s.Site
+	}
+	return s.Site + "[" + strings.Join(s.Labels, ",") + "]"
+}
+
+// SiteProfile is what an administrator decides about a site. A site never chooses any of it.
+type SiteProfile struct {
+	Labels   []string          `json:"labels,omitempty"` // each KEY=VALUE
+	Allow    []string          `json:"allow,omitempty"`  // patterns of the repositories that the site may pull and list
+	Settings sitelist.Settings `json:"settings,omitzero"`
+}
+
+// SiteEdit changes parts of a SiteProfile. An omitted field stays as it is.
+type SiteEdit struct {
+	SetLabels    []string       `json:"setLabels,omitempty"`    // each KEY=VALUE
+	RemoveLabels []string       `json:"removeLabels,omitempty"` // keys
+	Allow        []string       `json:"allow,omitempty"`        // replaces all patterns
+	Window       *string        `json:"window,omitempty"`
+	TimeZone     *string        `json:"timeZone,omitempty"`
+	Rate         *int64         `json:"rate,omitempty"`
+	Budget       *int64         `json:"budget,omitempty"`
+	Every        *time.Duration `json:"every,omitempty"`
+}
+
+// NewSite is the body of POST /flotilla/v1/sites.
+type NewSite struct {
+	Name string `json:"name"`
+	SiteEdit
+	ValidFor time.Duration `json:"validFor,omitempty"` // of the token; zero means 7 days
+	// Replace revokes the credential of an existing site, and keeps its profile for a new machine.
+	Replace bool `json:"replace,omitempty"`
+}
+
+// NewSiteToken is the body of POST /flotilla/v1/site-tokens.
+type NewSiteToken struct {
+	Name  string `json:"name"`
+	Names string `json:"names"` // pattern of the names that may enrol
+	SiteEdit
+	Uses     int           `json:"uses"`
+	ValidFor time.Duration `json:"validFor,omitempty"` // zero means 7 days
+}
+
+// EnrolmentToken is the response to adding a site or a reusable token. The centre stores only the
+// token's hash, so it cannot be shown again.
+type EnrolmentToken struct {
+	Token      string    `json:"token"`
+	Expires    time.Time `json:"expires"`
+	Everywhere bool      `json:"everywhere"` // every live node has applied the change
+	Warnings   []string  `json:"warnings,omitempty"`
+}
+
+// SiteToken describes a reusable token.
+type SiteToken struct {
+	Name  string `json:"name"`
+	Names string `json:"names"`
+	SiteProfile
+	Uses    int       `json:"uses"`
+	Used    int       `json:"used"`
+	Expires time.Time `json:"expires"`
+}
+
+// SiteTokenList is the response of GET /flotilla/v1/site-tokens.
+type SiteTokenList struct {
+	Tokens []SiteToken `json:"tokens"`
+}
+
+// SitesChanged is the response to a change of sites or of their tokens.
+type SitesChanged struct {
+	Sites      int      `json:"sites"`      // how many the request selected
+	Everywhere bool     `json:"everywhere"` // every live node has applied the change
+	Warnings   []string `json:"warnings,omitempty"`
+}
+
+// The states of a site. Each site has the first that applies.
+const (
+	SitePending  = "pending"  // it has not enrolled
+	SiteCloned   = "cloned"   // several machines use its credential
+	SiteOffline  = "offline"  // no node has heard from it lately
+	SiteUnknown  = "unknown"  // it has not reported yet
+	SiteHeld     = "held"     // it waits for flotilla edge resume
+	SiteFailing  = "failing"  // it cannot become complete without help
+	SiteWaiting  = "waiting"  // it waits for its window or its budget
+	SiteCopying  = "copying"  // it has not reported the current list as complete
+	SiteEmpty    = "empty"    // no pin selects an image for it
+	SiteComplete = "complete" // it holds the current list
+)
+
+// SiteStates returns all states of a site, in the order in which they are shown.
+func SiteStates() []string {
+	return []string{SiteComplete, SiteCopying, SiteWaiting, SiteHeld, SiteFailing, SiteCloned, SiteOffline, SiteUnknown, SiteEmpty, SitePending}
+}
+
+// Site is the state of a site as its centre sees it.
+type Site struct {
+	Name string `json:"name"`
+	SiteProfile
+	State string `json:"state"`
+	Why   string `json:"why,omitempty"` // details of State, for people
+	// Complete says that the last report covers the current list, which is not empty. An offline
+	// site can be complete.
+	Complete bool   `json:"complete"`
+	Images   int    `json:"images"`         // tags in the current list
+	List     string `json:"list,omitempty"` // hash of the current list
+
+	Token       string    `json:"token,omitempty"` // name of the reusable token that enrolled it
+	MeshID      string    `json:"meshID,omitempty"`
+	Enrolled    time.Time `json:"enrolled,omitzero"`
+	LastContact time.Time `json:"lastContact,omitzero"`
+	Reported    time.Time `json:"reported,omitzero"`
+	// Report is the last report. It names incomplete images only in a SiteDetails.
+	Report sitelist.Report `json:"report,omitzero"`
+}
+
+// SiteQuery holds the parameters of GET /flotilla/v1/sites.
+type SiteQuery struct {
+	SiteSelector
+	States []string // empty means all
+	After  string   // SiteList.Next of the previous page
+	Limit  int      // zero means 100; at most 10,000
+}
+
+// SiteList is one page of sites, sorted by name.
+type SiteList struct {
+	Sites []Site `json:"sites"`
+	Next  string `json:"next,omitempty"` // empty on the last page
+	// Counts has the number of selected sites in each state, over all pages and regardless of States.
+	Counts map[string]int `json:"counts"`
+	// Silent names the members that did not answer. Sites that only they hear may seem offline or behind.
+	Silent []string `json:"silent,omitempty"`
+}
+
+// SiteDetails is the response of GET /flotilla/v1/sites/NAME.
+type SiteDetails struct {
+	Site
+	Pins   []SitePin        `json:"pins"`   // those that select the site
+	Listed []sitelist.Image `json:"listed"` // its current list
+	Silent []string         `json:"silent,omitempty"`
+}
+
+// ImageAtSites is the response of GET /flotilla/v1/site-where.
+type ImageAtSites struct {
+	Repository string        `json:"repository"`
+	Reference  string        `json:"reference"`
+	Digest     digest.Digest `json:"digest"`
+	Sites      int           `json:"sites"`    // selected
+	Complete   int           `json:"complete"` // known to serve the image, with its attachments
+	Unlisted   int           `json:"unlisted"` // whose list lacks the image, so that waiting does not help
+	// Lacking has the first 100 of the sites that are not complete, sorted by name.
+	Lacking []LackingSite `json:"lacking,omitempty"`
+	Silent  []string      `json:"silent,omitempty"`
+}
+
+// LackingSite says why a site is not known to serve an image.
+type LackingSite struct {
+	Name  string `json:"name"`
+	State string `json:"state"`
+	Why   string `json:"why,omitempty"`
+}
+
+// SitePin is a rule that the selected sites hold the matching tags.
+type SitePin struct {
+	Site      string   `json:"site" yaml:"site"`                                    // pattern of site names
+	Labels    []string `json:"labels,omitempty" yaml:"labels,flow,omitempty"`       // each KEY=VALUE; a site needs all
+	Repo      string   `json:"repo" yaml:"repo"`                                    // see oci.Pattern
+	Tag       string   `json:"tag,omitempty" yaml:"tag,omitempty"`                  // pattern; empty means all tags
+	Platforms []string `json:"platforms,omitempty" yaml:"platforms,flow,omitempty"` // empty means all
+	// Newest, unless zero, selects only this many of the most recently pushed tags of each repository.
+	Newest int `json:"newest,omitempty" yaml:"newest,omitempty"`
+	// Together makes a site switch all tags of the pin at once, when it has all their images.
+	Together bool `json:"together,omitempty" yaml:"together,omitempty"`
+}
+
+// Selector returns the sites that the pin is for.
+func (p SitePin) Selector() SiteSelector { return SiteSelector{Site: p.Site, Labels: p.Labels} }
+
+// String formats the fields that identify the pin as SITES REPO[:TAG].
+func (p SitePin) String() string {
+	if p.Tag == "" {
+		return fmt.Sprintf("%s %s", p.Selector(), p.Repo)
+	}
+	return fmt.Sprintf("%s %s:%s", p.Selector(), p.Repo, p.Tag)
+}
+
+// Check validates the pin. It returns oci.ErrUnsupported for an invalid one.
+func (p SitePin) Check() error {
+	if p.Newest < 0 || p.Newest > sitelist.MaxImages {
+		return oci.ErrUnsupported.Because("invalid number of newest tags %d: use 1 to %d, or 0 for all", p.Newest, sitelist.MaxImages)
+	}
+	return cmp.Or(p.Selector().Check(), Pin{Repo: p.Repo, Tag: p.Tag, Platform: strings.Join(p.Platforms, ",")}.Check())
+}
+
+// SitePinList is the response of GET /flotilla/v1/site-pins.
+type SitePinList struct {
+	Pins []SitePin `json:"pins"`
+}

@@ -1,0 +1,171 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"strconv"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Fleet manages the sites that follow this mesh. Its methods validate their arguments.
+type Fleet interface {
+	SiteServer
+
+	AddSite(ctx context.Context, actor string, site admin.NewSite) (admin.EnrolmentToken, error)
+	EditSites(ctx context.Context, actor string, sites admin.SiteSelector, edit admin.SiteEdit) (admin.SitesChanged, error)
+	// ResumeSites releases the sites' current lists from a hold.
+	ResumeSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
+	RemoveSite(ctx context.Context, actor, name string) (admin.SitesChanged, error)
+	ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error)
+	DescribeSite(ctx context.Context, name string) (admin.SiteDetails, error)
+	// LocateImage counts the selected sites that serve an image.
+	LocateImage(ctx context.Context, repo string, ref oci.Reference, sites admin.SiteSelector) (admin.ImageAtSites, error)
+
+	AddToken(ctx context.Context, actor string, token admin.NewSiteToken) (admin.EnrolmentToken, error)
+	ListTokens(ctx context.Context) (admin.SiteTokenList, error)
+	RemoveToken(ctx context.Context, actor, name string) (admin.SitesChanged, error)
+
+	AddPin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+	ListPins(ctx context.Context) (admin.SitePinList, error)
+	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+}
+
+// errNoAccountsForSites keeps anybody from believing that a site's rights are limited while every
+// client may do everything.
+var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so anyone may pull and push everything: add one with flotilla user add before you add sites")
+
+// requireFleetAdmin protects the admin routes about sites, and sends the result of h as JSON.
+func (s *server) requireFleetAdmin(status int, h func(*http.Request) (any, error)) handler {
+	return s.requireAdmin(s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
+		result, err := h(r)
+		if err != nil {
+			return err
+		}
+		return writeJSON(w, status, result)
+	}))
+}
+
+// parseSiteSelector reads the parameters site and label. Without site it selects all names, unless the
+// request changes sites.
+func parseSiteSelector(r *http.Request) admin.SiteSelector {
+	query := r.URL.Query()
+	selector := admin.SiteSelector{Site: query.Get("site"), Labels: query["label"]}
+	if r.Method == http.MethodGet || r.Method == http.MethodHead {
+		selector.Site = cmp.Or(selector.Site, "*")
+	}
+	return selector
+}
+
+// auditSiteChange names the target and the content of a change in the audit log, and returns the actor.
+// change holds no secret, and may be nil.
+func auditSiteChange(r *http.Request, subject string, change any) (actor string) {
+	state := requestStateFrom(r)
+	state.subject = truncateForLog(subject)
+	if text, err := json.Marshal(change); change != nil && err == nil {
+		state.auditAttrs = append(state.auditAttrs, slog.String("changes", truncateForLog(string(text))))
+	}
+	return state.accountName
+}
+
+// addSite handles POST /flotilla/v1/sites.
+func (s *server) addSite(r *http.Request) (any, error) {
+	var site admin.NewSite
+	if err := decodeJSONBody(r, &site); err != nil {
+		return nil, err
+	}
+	if s.Auth.Open() {
+		return nil, errNoAccountsForSites
+	}
+	return s.Fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
+}
+
+// editSites handles PATCH /flotilla/v1/sites?site=&label=.
+func (s *server) editSites(r *http.Request) (any, error) {
+	var edit admin.SiteEdit
+	if err := decodeJSONBody(r, &edit); err != nil {
+		return nil, err
+	}
+	sites := parseSiteSelector(r)
+	return s.Fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
+}
+
+// resumeSites handles POST /flotilla/v1/site-resume?site=&label=.
+func (s *server) resumeSites(r *http.Request) (any, error) {
+	sites := parseSiteSelector(r)
+	return s.Fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
+}
+
+// removeSite handles DELETE /flotilla/v1/sites/NAME.
+func (s *server) removeSite(r *http.Request) (any, error) {
+	name := mux.Vars(r)["site"]
+	return s.Fleet.RemoveSite(r.Context(), auditSiteChange(r, "site "+name, nil), name)
+}
+
+// listSites handles GET /flotilla/v1/sites?site=&label=&state=&after=&n=.
+func (s *server) listSites(r *http.Request) (any, error) {
+	query := r.URL.Query()
+	limit, err := strconv.Atoi(cmp.Or(query.Get("n"), "0"))
+	if err != nil || limit < 0 {
+		return nil, oci.ErrUnsupported.Because("n must be a number, 0 or more")
+	}
+	return s.Fleet.ListSites(r.Context(), admin.SiteQuery{SiteSelector: parseSiteSelector(r), States: query["state"], After: query.Get("after"), Limit: limit})
+}
+
+// describeSite handles GET /flotilla/v1/sites/NAME.
+func (s *server) describeSite(r *http.Request) (any, error) {
+	return s.Fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
+}
+
+// locateImageAtSites handles GET /flotilla/v1/site-where?repo=&ref=&site=&label=.
+func (s *server) locateImageAtSites(r *http.Request) (any, error) {
+	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
+	if err != nil {
+		return nil, err
+	}
+	return s.Fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, parseSiteSelector(r))
+}
+
+// addSiteToken handles POST /flotilla/v1/site-tokens.
+func (s *server) addSiteToken(r *http.Request) (any, error) {
+	var token admin.NewSiteToken
+	if err := decodeJSONBody(r, &token); err != nil {
+		return nil, err
+	}
+	if s.Auth.Open() {
+		return nil, errNoAccountsForSites
+	}
+	return s.Fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)
+}
+
+func (s *server) listSiteTokens(r *http.Request) (any, error) { return s.Fleet.ListTokens(r.Context()) }
+
+// removeSiteToken handles DELETE /flotilla/v1/site-tokens/NAME.
+func (s *server) removeSiteToken(r *http.Request) (any, error) {
+	name := mux.Vars(r)["token"]
+	return s.Fleet.RemoveToken(r.Context(), auditSiteChange(r, "site token "+name, nil), name)
+}
+
+// addSitePin handles POST /flotilla/v1/site-pins.
+func (s *server) addSitePin(r *http.Request) (any, error) {
+	var pin admin.SitePin
+	if err := decodeJSONBody(r, &pin); err != nil {
+		return nil, err
+	}
+	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
+}
+
+func (s *server) listSitePins(r *http.Request) (any, error) { return s.Fleet.ListPins(r.Context()) }
+
+// removeSitePin handles DELETE /flotilla/v1/site-pins?site=&label=&repo=&tag=.
+func (s *server) removeSitePin(r *http.Request) (any, error) {
+	query := r.URL.Query()
+	pin := admin.SitePin{Site: query.Get("site"), Labels: query["label"], Repo: query.Get("repo"), Tag: query.Get("tag")}
+	return s.Fleet.RemovePin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), nil), pin)
+}

@@ -1,0 +1,92 @@
+package client
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const (
+	sitesPath      = apiPrefix + "/sites"
+	siteTokensPath = apiPrefix + "/site-tokens"
+	sitePinsPath   = apiPrefix + "/site-pins"
+)
+
+// siteQuery builds a query from a selector and the further parameters that have a value.
+func siteQuery(sites admin.SiteSelector, parameters map[string]string) url.Values {
+	query := nonEmptyQuery(parameters)
+	query["site"], query["label"] = []string{sites.Site}, sites.Labels
+	return query
+}
+
+// AddSite registers a site, and returns the token with which it enrols.
+func (c *Client) AddSite(ctx context.Context, site admin.NewSite) (admin.EnrolmentToken, error) {
+	return callJSON[admin.EnrolmentToken](ctx, c, request{method: http.MethodPost, path: sitesPath, json: site})
+}
+
+// EditSites changes the labels, rights or settings of the selected sites.
+func (c *Client) EditSites(ctx context.Context, sites admin.SiteSelector, edit admin.SiteEdit) (admin.SitesChanged, error) {
+	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPatch, path: sitesPath, query: siteQuery(sites, nil), json: edit})
+}
+
+// ResumeSites releases the current lists of the selected sites from a hold.
+func (c *Client) ResumeSites(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
+	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-resume", query: siteQuery(sites, nil)})
+}
+
+// RemoveSite revokes a site's credential and forgets the site.
+func (c *Client) RemoveSite(ctx context.Context, name string) (admin.SitesChanged, error) {
+	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodDelete, path: sitesPath + "/" + url.PathEscape(name)})
+}
+
+// Sites returns one page of sites.
+func (c *Client) Sites(ctx context.Context, q admin.SiteQuery) (admin.SiteList, error) {
+	query := siteQuery(q.SiteSelector, map[string]string{"after": q.After, "n": strconv.Itoa(q.Limit)})
+	query["state"] = q.States
+	return callJSON[admin.SiteList](ctx, c, request{method: http.MethodGet, path: sitesPath, query: query})
+}
+
+// Site returns a site with its pins, its list and its last report.
+func (c *Client) Site(ctx context.Context, name string) (admin.SiteDetails, error) {
+	return callJSON[admin.SiteDetails](ctx, c, request{method: http.MethodGet, path: sitesPath + "/" + url.PathEscape(name)})
+}
+
+// WhereAtSites counts the selected sites that serve the image with the tag or digest ref.
+func (c *Client) WhereAtSites(ctx context.Context, repo, ref string, sites admin.SiteSelector) (admin.ImageAtSites, error) {
+	query := siteQuery(sites, map[string]string{"repo": repo, "ref": ref})
+	return callJSON[admin.ImageAtSites](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-where", query: query})
+}
+
+// AddSiteToken creates a token with which many sites enrol.
+func (c *Client) AddSiteToken(ctx context.Context, token admin.NewSiteToken) (admin.EnrolmentToken, error) {
+	return callJSON[admin.EnrolmentToken](ctx, c, request{method: http.MethodPost, path: siteTokensPath, json: token})
+}
+
+// SiteTokens returns all reusable tokens, without their secrets.
+func (c *Client) SiteTokens(ctx context.Context) (admin.SiteTokenList, error) {
+	return callJSON[admin.SiteTokenList](ctx, c, request{method: http.MethodGet, path: siteTokensPath})
+}
+
+// RemoveSiteToken removes a reusable token. The sites that it has enrolled stay.
+func (c *Client) RemoveSiteToken(ctx context.Context, name string) (admin.SitesChanged, error) {
+	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodDelete, path: siteTokensPath + "/" + url.PathEscape(name)})
+}
+
+// SitePins returns all pins for sites.
+func (c *Client) SitePins(ctx context.Context) (admin.SitePinList, error) {
+	return callJSON[admin.SitePinList](ctx, c, request{method: http.MethodGet, path: sitePinsPath, tokenOptional: true})
+}
+
+// AddSitePin makes sites hold the matching tags. It replaces a pin with the same selector and patterns.
+func (c *Client) AddSitePin(ctx context.Context, pin admin.SitePin) (admin.PinChange, error) {
+	return callJSON[admin.PinChange](ctx, c, request{method: http.MethodPost, path: sitePinsPath, json: pin})
+}
+
+// RemoveSitePin removes the pin that has the same selector and patterns.
+func (c *Client) RemoveSitePin(ctx context.Context, pin admin.SitePin) (admin.PinChange, error) {
+	query := siteQuery(pin.Selector(), map[string]string{"repo": pin.Repo, "tag": pin.Tag})
+	return callJSON[admin.PinChange](ctx, c, request{method: http.MethodDelete, path: sitePinsPath, query: query})
+}

@@ -1,0 +1,303 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// SiteServer answers the sites that follow this mesh. A site argument is an authenticated name.
+type SiteServer interface {
+	// Enrol registers a site's secret, if its token allows that.
+	Enrol(ctx context.Context, request sitelist.EnrolRequest) (sitelist.EnrolResponse, error)
+	// AwaitList returns the site's list, or its difference from the list have, as JSON in gzip. It
+	// returns nil if the list's hash is still have after wait.
+	AwaitList(ctx context.Context, site, have string, wait time.Duration) ([]byte, error)
+	// RecordReport takes a valid report.
+	RecordReport(site string, report sitelist.Report) error
+	// WatchSite returns a channel that is closed when the site is changed or removed.
+	WatchSite(site string) <-chan struct{}
+}
+
+// These are the names of the routes that sites call. A request of SiteListRoute is meant to take long,
+// so its duration says nothing about the node.
+const (
+	SiteListRoute   = "site list"
+	siteReportRoute = "site report"
+	siteEnrolRoute  = "site enrol"
+)
+
+// Limits for one site at one node, so that a stolen site cannot use up the limits for all. A few polls
+// are allowed, because the node does not notice a poll whose link has broken.
+const (
+	maxPollsPerSite     = 8
+	maxDownloadsPerSite = 32
+)
+
+// defaultMaxClients is the default of Config.MaxClients.
+const defaultMaxClients = 16 << 10
+
+// siteLimiter limits the concurrent requests of one kind, for each site and for all together.
+type siteLimiter struct {
+	slots   chan struct{}
+	bySite  concurrencyLimiter
+	perSite int
+}
+
+func newSiteLimiter(total, perSite int) *siteLimiter {
+	return &siteLimiter{slots: make(chan struct{}, max(total, 1)), bySite: newConcurrencyLimiter(), perSite: perSite}
+}
+
+// acquire returns ErrTooManyRequests at a limit. Its delay is random, so that refused sites do not
+// return together. what names the requests in the message.
+func (l *siteLimiter) acquire(site, what string) error {
+	if !l.bySite.tryAcquire(site, l.perSite) {
+		return oci.ErrTooManyRequests.Because("site %s has %d %s at this node already", site, l.perSite, what)
+	}
+	select {
+	case l.slots <- struct{}{}:
+		return nil
+	default:
+		l.bySite.release(site)
+		return oci.ErrTooManyRequests.Because("this node serves %d %s of sites already", cap(l.slots), what).After(5*time.Second + rand.N(25*time.Second))
+	}
+}
+
+func (l *siteLimiter) release(site string) {
+	<-l.slots
+	l.bySite.release(site)
+}
+
+// isOpenToSites reports whether a site's credential counts on a route. Every other route refuses it,
+// so a new route is closed to sites until it is listed here.
+func isOpenToSites(route, path string) bool {
+	switch route {
+	case "manifest", "blob", "tags", "referrers", "base", "catalog", "extensions":
+		return strings.HasPrefix(path, "/v2") // the admin API has a route "tags" too, which names accounts
+	case SiteListRoute, siteReportRoute:
+		return true
+	}
+	return false
+}
+
+// requireFleet refuses requests about sites if Config.Fleet is not set.
+func (s *server) requireFleet(h handler) handler {
+	if s.Fleet != nil {
+		return h
+	}
+	return func(http.ResponseWriter, *http.Request) error {
+		return oci.ErrUnsupported.Because("this node serves no sites")
+	}
+}
+
+// requireSite allows only enrolled sites. h gets the name from the credential, and a request has no
+// way to name another site.
+func (s *server) requireSite(h func(w http.ResponseWriter, r *http.Request, site string) error) handler {
+	return s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
+		state := requestStateFrom(r)
+		if err := s.syncAndAuthenticate(state, w, r, "follow", false); err != nil {
+			return s.addAuthChallenge(w, r, err)
+		}
+		site, isSite := state.principal.SiteName()
+		switch {
+		case isSite:
+			state.action = "" // thousands of polls and reports would drown the audit log
+			return h(w, r, site)
+		case s.Auth.Open(): // perhaps about to be restored; a 401 would tell the site that it was revoked
+			return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
+		case state.principal.Anonymous():
+			return s.addAuthChallenge(w, r, oci.ErrUnauthorized.Because("this request needs a site's credential"))
+		}
+		return oci.ErrDenied.Because("%s is not a site", state.accountName)
+	})
+}
+
+// enrolSite handles POST of sitelist.EnrolPath. The token in the body is the only credential.
+func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	if err := s.syncAndTreatAsAnonymous(state, w, r, "enrol", true); err != nil {
+		return err
+	}
+	var request sitelist.EnrolRequest
+	if err := decodeSiteBody(r, sitelist.MaxEnrolBytes, &request); err != nil {
+		return err
+	}
+	if err := request.Check(); err != nil {
+		return oci.ErrUnsupported.Because("%v", err)
+	}
+	if sitelist.CheckName(request.Name) == nil {
+		state.subject = request.Name
+	}
+	if s.Auth.Open() {
+		return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
+	}
+	response, err := s.Fleet.Enrol(r.Context(), request)
+	if err != nil {
+		return err
+	}
+	state.subject, state.auditAttrs = response.Name, []slog.Attr{slog.String("mesh", request.MeshID)}
+	return writeJSON(w, http.StatusOK, response)
+}
+
+func decodeSiteBody(r *http.Request, limit int64, into any) error {
+	requireMinBodyRate(r, limit)
+	body, err := io.ReadAll(io.LimitReader(r.Body, limit+1))
+	if err != nil {
+		return err
+	}
+	if int64(len(body)) > limit {
+		return oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
+	}
+	if err := json.Unmarshal(body, into); err != nil {
+		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects").Wrap(err)
+	}
+	return nil
+}
+
+// pollSiteList handles GET of sitelist.ListPath.
+func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site string) error {
+	query := r.URL.Query()
+	wait, err := time.ParseDuration(cmp.Or(query.Get(sitelist.WaitParameter), "0"))
+	if err != nil || wait < 0 {
+		return oci.ErrUnsupported.Because("wait must be a duration such as 50s")
+	}
+	have := strings.Clone(query.Get(sitelist.HaveParameter))
+	if have != "" && !sitelist.IsHash(have) {
+		return oci.ErrUnsupported.Because("have must be the hash of a site list")
+	}
+	if err := s.sitePolls.acquire(site, "polls"); err != nil {
+		return err
+	}
+	defer s.sitePolls.release(site)
+	disableKeepAlive(r.Context())
+	compressed, err := s.Fleet.AwaitList(r.Context(), site, have, min(wait, sitelist.MaxWait))
+	if err := cmp.Or(s.Auth.Enter(requestStateFrom(r).principal), err); err != nil { // the site may have been revoked meanwhile
+		return s.addAuthChallenge(w, r, err)
+	}
+	w.Header().Set("Cache-Control", "no-store")
+	if compressed == nil {
+		writeBareNoContent(w)
+		return nil
+	}
+	return writeCompressedJSON(w, r, compressed)
+}
+
+// writeBareNoContent sends 204 without the headers for tracing, which would be a tenth of an idle
+// site's traffic.
+func writeBareNoContent(w http.ResponseWriter) {
+	w.Header().Del("X-Request-Id")
+	w.Header().Del("Flotilla-Node")
+	w.WriteHeader(http.StatusNoContent)
+}
+
+// writeCompressedJSON sends JSON that is in gzip, and decompresses it for a client that needs that.
+func writeCompressedJSON(w http.ResponseWriter, r *http.Request, compressed []byte) error {
+	w.Header().Set("Content-Type", "application/json")
+	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		w.Header().Set("Content-Encoding", "gzip")
+		w.Header().Set("Content-Length", strconv.Itoa(len(compressed)))
+		_, err := w.Write(compressed)
+		return err
+	}
+	plain, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err == nil {
+		_, err = io.Copy(w, plain)
+	}
+	return err
+}
+
+// putSiteReport handles PUT of sitelist.ReportPath.
+func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site string) error {
+	var report sitelist.Report
+	if err := decodeSiteBody(r, sitelist.MaxReportBytes, &report); err != nil {
+		return err
+	}
+	if err := report.Check(); err != nil {
+		return oci.ErrUnsupported.Because("%v", err)
+	}
+	disableKeepAlive(r.Context())
+	if err := s.Auth.Enter(requestStateFrom(r).principal); err != nil { // the body may have taken a while
+		return s.addAuthChallenge(w, r, err)
+	}
+	if err := s.Fleet.RecordReport(site, report.Trim()); err != nil {
+		return s.addAuthChallenge(w, r, err)
+	}
+	writeBareNoContent(w)
+	return nil
+}
+
+// superviseSiteDownload limits the concurrent downloads of sites, and cuts one off when its site loses
+// the right to it. It must run inside requireAction.
+func (s *server) superviseSiteDownload(h handler) handler {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		principal, repo := requestStateFrom(r).principal, mux.Vars(r)["name"]
+		site, isSite := principal.SiteName()
+		if !isSite || s.Fleet == nil || r.Method != http.MethodGet {
+			return h(w, r)
+		}
+		if err := s.siteDownloads.acquire(site, "downloads"); err != nil {
+			return err
+		}
+		defer s.siteDownloads.release(site)
+		ctx, cancel := context.WithCancel(r.Context())
+		watcherDone := make(chan struct{})
+		go func() {
+			defer close(watcherDone)
+			for ctx.Err() == nil {
+				changed := s.Fleet.WatchSite(site)
+				if s.Auth.Allow(principal, repo, auth.Pull) != nil {
+					if writer, ok := w.(*deadlineWriter); ok {
+						writer.abort()
+					}
+					cancel()
+				}
+				select {
+				case <-changed:
+				case <-ctx.Done():
+				}
+			}
+		}()
+		defer func() {
+			cancel()
+			<-watcherDone // w must not be used after the handler has returned
+		}()
+		return h(w, r.WithContext(ctx))
+	}
+}
+
+type connKey struct{}
+
+// WithConn is the ConnContext hook for the server of the public port. It lets the handler turn off
+// TCP keep-alive for sites.
+func WithConn(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, conn)
+}
+
+// disableKeepAlive stops the TCP probes on a request's connection, which would triple the traffic of an
+// idle site. The end of a poll and the server's idle timeout still close a dead connection.
+func disableKeepAlive(ctx context.Context) {
+	conn := ctx.Value(connKey{})
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetKeepAlive(false) // fails only if the connection is closed
+	}
+}

@@ -1,0 +1,278 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/node"
+)
+
+func edgeCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "edge",
+		Short: "Manage sites: small meshes of their own that follow this one",
+		Long: `Manage sites: shops, ships and other places with a mesh of their own that follows this
+mesh, their centre. A site has one revocable credential, with which it can pull the
+repositories that you allow and nothing else. flotilla pin add --site chooses the tags
+that it holds. For trusted datacenters, use zones instead.`,
+		Args: noArguments,
+	}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeRemoveCommand(), edgeResumeCommand(), edgeStatusCommand())
+	return c
+}
+
+// siteProfileFlags are the flags for the labels, rights and settings of sites.
+type siteProfileFlags struct {
+	labels, allow                  []string
+	window, timeZone, rate, budget string
+	every                          dayDuration
+}
+
+// addFlags adds the flags. labelFlag names the one that sets labels.
+func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
+	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
+	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
+	c.Flags().StringVar(&f.window, "window", "", `part of the day in which a site copies, such as 22:00-06:00; "" is the whole day`)
+	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
+	c.Flags().StringVar(&f.rate, "rate", "", "bytes per second that a site copies at most, such as 256KiB; 0 is no limit")
+	c.Flags().StringVar(&f.budget, "budget", "", "bytes per day that a site copies at most, such as 2GiB; 0 is no limit")
+	c.Flags().Var(&f.every, "every", "poll at this interval, such as 1h, instead of waiting for changes; 0 waits")
+}
+
+// edit returns the changes that the given flags ask for.
+func (f *siteProfileFlags) edit(c *cobra.Command) (edit admin.SiteEdit, err error) {
+	edit = admin.SiteEdit{SetLabels: f.labels, Allow: f.allow}
+	if c.Flags().Changed("allow") && len(f.allow) == 0 {
+		return edit, usageError{errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site")}
+	}
+	if c.Flags().Changed("window") {
+		edit.Window = &f.window
+	}
+	if c.Flags().Changed("time-zone") {
+		edit.TimeZone = &f.timeZone
+	}
+	if c.Flags().Changed("every") {
+		edit.Every = (*time.Duration)(&f.every)
+	}
+	if edit.Rate, err = parseSizeFlag(c, "rate", strings.TrimSuffix(f.rate, "/s")); err != nil {
+		return edit, err
+	}
+	edit.Budget, err = parseSizeFlag(c, "budget", f.budget)
+	return edit, err
+}
+
+// parseSizeFlag returns nil if the flag was not given.
+func parseSizeFlag(c *cobra.Command, flag, text string) (*int64, error) {
+	if !c.Flags().Changed(flag) {
+		return nil, nil
+	}
+	size, err := node.ParseSize(text)
+	if err != nil {
+		return nil, usageError{fmt.Errorf("--%s %w", flag, err)}
+	}
+	return &size, nil
+}
+
+// printToken writes only the token to standard output, so that it can be redirected into a file.
+func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error {
+	err := printResult(c, asJSON, token, func(out io.Writer, token admin.EnrolmentToken) error {
+		fmt.Fprintf(c.ErrOrStderr(), "This token is shown only once, and enrols until %s. Store it in a file at the site, and start there:\n"+
+			"  flotilla serve --edge-of URL --edge-token-file FILE\n", formatTimestamp(token.Expires))
+		_, err := fmt.Fprintln(out, token.Token)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	printNotes(c, "warning: ", token.Warnings)
+	return checkAppliedEverywhere(token.Everywhere)
+}
+
+func edgeAddCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	var site admin.NewSite
+	var profile siteProfileFlags
+	validFor := dayDuration(7 * 24 * time.Hour)
+	c := &cobra.Command{
+		Use:   "add NAME --allow PATTERN",
+		Short: "Add a site, and print the token with which it enrols",
+		Long: `Add a site, and print the token with which one machine enrols as that site.
+
+With --replace, an existing site gets a new token and keeps its labels, rights and
+settings. The credential of its previous machine ends at once.`,
+		Example: `  flotilla edge add shop-114 --label ring=1 --allow 'pos/**' > token`,
+		Args:    oneArgument("name of the site"),
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			site.Name, site.ValidFor = args[0], time.Duration(validFor)
+			if site.SiteEdit, err = profile.edit(c); err != nil {
+				return err
+			}
+			token, err := r.client().AddSite(c.Context(), site)
+			if err != nil {
+				return err
+			}
+			return printToken(c, asJSON, token)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	profile.addFlags(c, "label")
+	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
+	c.Flags().BoolVar(&site.Replace, "replace", false, "revoke the credential of an existing site, and print a token for its new machine")
+	return c
+}
+
+func edgeTokenCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "token",
+		Short: "Manage tokens with which many sites enrol, for golden images",
+		Args:  noArguments,
+	}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	remove := siteChangeCommand("remove NAME", "Remove a token; the sites that it has enrolled stay", "name of the token", "",
+		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
+			return mesh.RemoveSiteToken(c.Context(), name)
+		})
+	c.AddCommand(edgeTokenAddCommand(), listCommand("List the tokens", (*client.Client).SiteTokens, printSiteTokens), remove)
+	return c
+}
+
+func edgeTokenAddCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	var request admin.NewSiteToken
+	var profile siteProfileFlags
+	validFor := dayDuration(7 * 24 * time.Hour)
+	c := &cobra.Command{
+		Use:   "add NAME --names PATTERN --uses N --allow PATTERN",
+		Short: "Create a token with which many sites enrol, and print it",
+		Long: `Create a token with which many sites enrol, and print it. Each machine enrols under its
+--edge-name or its host name, and gets the token's labels, rights and settings.`,
+		Example: `  flotilla edge token add shops --names 'shop-*' --uses 2000 --expires 90d --allow 'pos/**'`,
+		Args:    oneArgument("name of the token"),
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			if request.Names == "" || request.Uses == 0 {
+				return usageError{errors.New("--names and --uses are required")}
+			}
+			request.Name, request.ValidFor = args[0], time.Duration(validFor)
+			if request.SiteEdit, err = profile.edit(c); err != nil {
+				return err
+			}
+			token, err := r.client().AddSiteToken(c.Context(), request)
+			if err != nil {
+				return err
+			}
+			return printToken(c, asJSON, token)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	profile.addFlags(c, "label")
+	c.Flags().StringVar(&request.Names, "names", "", "pattern of the names that may enrol, such as 'shop-*'")
+	c.Flags().IntVar(&request.Uses, "uses", 0, "how many sites may enrol")
+	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 90d")
+	return c
+}
+
+func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "TOKEN\tNAMES\tUSED\tEXPIRES\tLABELS\tALLOW")
+	for _, t := range list.Tokens {
+		fmt.Fprintf(w, "%s\t%s\t%d of %d\t%s\t%s\t%s\n", t.Name, t.Names, t.Used, t.Uses, formatTimestamp(t.Expires), formatShortList(t.Labels), formatShortList(t.Allow))
+	}
+	return w.Flush()
+}
+
+// siteChangeCommand builds a command with one argument, which what names. It prints verb and the number
+// of sites, or nothing if verb is empty.
+func siteChangeCommand(use, short, what, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   use,
+		Short: short,
+		Args:  oneArgument(what),
+		RunE: func(c *cobra.Command, args []string) error {
+			done, err := send(c, r.client(), args[0])
+			if err != nil {
+				return err
+			}
+			if err := printResult(c, asJSON, done, func(out io.Writer, done admin.SitesChanged) (err error) {
+				if verb != "" {
+					_, err = fmt.Fprintln(out, verb, pluralize(done.Sites, "site"))
+				}
+				return err
+			}); err != nil {
+				return err
+			}
+			printNotes(c, "warning: ", done.Warnings)
+			return checkAppliedEverywhere(done.Everywhere)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+func edgeSetCommand() *cobra.Command {
+	var profile siteProfileFlags
+	var withLabels, removeLabels []string
+	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", "name or pattern of sites", "changed",
+		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
+			edit, err := profile.edit(c)
+			if err != nil {
+				return admin.SitesChanged{}, err
+			}
+			edit.RemoveLabels = removeLabels
+			if len(edit.SetLabels)+len(edit.RemoveLabels)+len(edit.Allow) == 0 &&
+				edit.Window == nil && edit.TimeZone == nil && edit.Rate == nil && edit.Budget == nil && edit.Every == nil {
+				return admin.SitesChanged{}, usageError{errors.New("nothing to change: --label only selects sites, and --set-label sets a label")}
+			}
+			return mesh.EditSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: withLabels}, edit)
+		})
+	c.Long = `Change the labels, rights or limits of the sites that exist now. Omitted flags change
+nothing, and --allow replaces all patterns. Sites that enrol later get what their token says.`
+	c.Example = `  flotilla edge set 'shop-*' --window 22:00-06:00 --time-zone Europe/Berlin --rate 256KiB --budget 2GiB
+  flotilla edge set shop-114 --set-label ring=2`
+	profile.addFlags(c, "set-label")
+	c.Flags().StringSliceVar(&removeLabels, "remove-label", nil, "key of a label to remove; may be repeated")
+	addLabelSelectorFlag(c, &withLabels)
+	return c
+}
+
+func addLabelSelectorFlag(c *cobra.Command, labels *[]string) {
+	c.Flags().StringSliceVar(labels, "label", nil, "select only sites with this label, such as ring=1; may be repeated")
+}
+
+func edgeRemoveCommand() *cobra.Command {
+	c := siteChangeCommand("remove NAME", "Remove a site, and revoke its credential", "name of the site", "",
+		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
+			return mesh.RemoveSite(c.Context(), name)
+		})
+	c.Long = `Remove a site, and revoke its credential. Its waiting request and its downloads end at
+once. The site keeps serving the images that it has.`
+	return c
+}
+
+func edgeResumeCommand() *cobra.Command {
+	var labels []string
+	c := siteChangeCommand("resume PATTERN", "Let held sites apply their current list", "name or pattern of sites", "resumed",
+		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
+			return mesh.ResumeSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
+		})
+	c.Long = `Let held sites apply their current list. A site holds a list that drops more than half
+of its tags. After the centre was restored or recovered, it also moves and removes no tag,
+since the centre may be behind. Check the list with flotilla edge show first.`
+	addLabelSelectorFlag(c, &labels)
+	return c
+}

@@ -1,0 +1,188 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+func edgeListCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	var query admin.SiteQuery
+	var limit int
+	c := &cobra.Command{
+		Use:   "list [PATTERN]",
+		Short: "List the sites with their state",
+		Long: `List the sites with their state, followed by the number of sites in each state. A site
+is complete only if it has reported that it holds all of its current list.`,
+		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
+		Args:    atMostOneArgument("pattern of sites"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if limit < 0 {
+				return usageError{errors.New("--limit must be 0 or more")}
+			}
+			query.Site = "*"
+			if len(args) > 0 {
+				query.Site = args[0]
+			}
+			const pageSize = 2000 // keeps the largest page within the client's limit for a response
+			all := admin.SiteList{Sites: []admin.Site{}}
+			for {
+				query.Limit = pageSize
+				if limit > 0 {
+					query.Limit = min(pageSize, limit-len(all.Sites))
+				}
+				page, err := r.client().Sites(c.Context(), query)
+				if err != nil {
+					return err
+				}
+				page.Sites = append(all.Sites, page.Sites...)
+				if all, query.After = page, page.Next; page.Next == "" || len(all.Sites) == limit {
+					return printResult(c, asJSON, all, printSites)
+				}
+			}
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	addLabelSelectorFlag(c, &query.Labels)
+	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
+	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
+	c.Flags().StringVar(&query.After, "after", "", "start behind the site with this name")
+	return c
+}
+
+func printSites(out io.Writer, list admin.SiteList) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "SITE\tSTATE\tTAGS\tMISSING\tLAST CONTACT\tVERSION\tLABELS\tDETAILS")
+	for _, s := range list.Sites {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\n",
+			s.Name, s.State, s.Images, formatSiteMissing(s), formatLastContact(s.LastContact), cmp.Or(s.Report.Version, "-"), formatShortList(s.Labels), s.Why)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if list.Next != "" {
+		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
+	}
+	total := 0
+	var counts []string
+	for _, state := range admin.SiteStates() {
+		if n := list.Counts[state]; n > 0 {
+			total, counts = total+n, append(counts, fmt.Sprintf("%d %s", n, state))
+		}
+	}
+	fmt.Fprintln(out, strings.TrimSuffix(pluralize(total, "site")+": "+strings.Join(counts, ", "), ": "))
+	printSilentMembers(out, list.Silent)
+	return nil
+}
+
+func printSilentMembers(out io.Writer, names []string) {
+	for _, name := range names {
+		fmt.Fprintf(out, "%s did not answer: the sites that it serves may seem offline or behind\n", name)
+	}
+}
+
+// formatSiteMissing says what a site lacks. That is unknown until it has reported on its current list.
+func formatSiteMissing(s admin.Site) string {
+	switch {
+	case s.Complete || s.State == admin.SiteEmpty:
+		return "-"
+	case s.Report.Current != s.List || s.Report.IncompleteCount == 0:
+		return "unknown"
+	}
+	return pluralize(s.Report.IncompleteCount, "tag") + ", " + formatSize(s.Report.MissingBytes)
+}
+
+func formatLastContact(t time.Time) string {
+	switch age := time.Since(t); {
+	case t.IsZero():
+		return "never"
+	case age < 2*time.Minute:
+		return "now"
+	case age < 2*time.Hour:
+		return fmt.Sprintf("%d min ago", age/time.Minute)
+	}
+	return formatTimestamp(t)
+}
+
+func edgeShowCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "show NAME",
+		Short: "Show a site's state, settings, pins and list",
+		Args:  oneArgument("name of the site"),
+		RunE: func(c *cobra.Command, args []string) error {
+			site, err := r.client().Site(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			return printResult(c, asJSON, site, printSiteDetails)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	row := func(isKnown bool, name, value string) {
+		if isKnown {
+			fmt.Fprintf(w, "%s:\t%s\n", name, value)
+		}
+	}
+	limits, report := s.Settings, s.Report
+	row(true, "site", s.Name)
+	row(true, "state", strings.TrimSuffix(s.State+"; "+s.Why, "; "))
+	row(true, "missing", formatSiteMissing(s.Site))
+	row(true, "last contact", formatLastContact(s.LastContact))
+	row(!s.Reported.IsZero(), "last report", formatTimestamp(s.Reported))
+	row(report.Version != "", "version", report.Version)
+	row(report.Disk.Total > 0, "disk", formatSize(report.Disk.Free)+" free of "+formatSize(report.Disk.Total))
+	row(!s.Enrolled.IsZero(), "enrolled", formatTimestamp(s.Enrolled))
+	row(s.Token != "", "token", s.Token)
+	row(len(s.Labels) > 0, "labels", strings.Join(s.Labels, " "))
+	row(true, "may pull", strings.Join(s.Allow, " "))
+	row(limits.Window != "", "window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
+	row(limits.Rate > 0, "rate", formatSize(limits.Rate)+"/s")
+	row(limits.Budget > 0, "budget", formatSize(limits.Budget)+" a day; "+formatSize(report.BytesToday)+" used at the last report")
+	row(limits.Every > 0, "polls every", limits.Every.String())
+	for _, p := range s.Pins {
+		row(true, "pin", p.String())
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	printSilentMembers(out, s.Silent)
+	if len(s.Listed) == 0 {
+		return nil
+	}
+	incomplete := map[sitelist.Name]sitelist.IncompleteImage{}
+	for _, image := range report.Incomplete {
+		incomplete[sitelist.Name{Repo: image.Repo, Tag: image.Tag}] = image
+	}
+	isItemized := s.State != admin.SiteCloned && report.Current == s.List && len(incomplete) > 0 && len(incomplete) == report.IncompleteCount
+	fmt.Fprintln(w, "\nTAG\tDIGEST\tPLATFORMS\tAT THE SITE")
+	for _, image := range s.Listed {
+		state := "unknown"
+		if lacking, ok := incomplete[image.Name()]; ok && report.Current == s.List {
+			state = strings.TrimSuffix("no, "+formatSize(lacking.MissingBytes)+" missing; "+string(lacking.Reason), "; ")
+		} else if s.Complete || isItemized {
+			state = "yes"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), shortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), "all"), state)
+	}
+	return w.Flush()
+}

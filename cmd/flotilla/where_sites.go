@@ -1,0 +1,100 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// siteWait holds the flags of `flotilla where` that check or wait for an image at sites.
+type siteWait struct {
+	sites   admin.SiteSelector
+	percent float64
+}
+
+func (a *siteWait) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&a.sites.Site, "site", "", "succeed only if the sites with this name or pattern serve the image (see flotilla edge)")
+	addLabelSelectorFlag(c, &a.sites.Labels)
+	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image")
+}
+
+// validate checks the flags together with those for zones, of which only --wait applies to sites.
+func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
+	switch {
+	case a.sites.Site == "" && (len(a.sites.Labels) > 0 || c.Flags().Changed("percent")):
+		return usageError{errors.New("--label and --percent need --site; --site '*' selects all names")}
+	case a.sites.Site == "":
+		return zone.validate()
+	case zone.zone != "" || zone.fetch || zone.platform != "":
+		return usageError{errors.New("--zone, --fetch and --platform do not go with --site: a site holds what its pins select")}
+	case !(a.percent > 0 && a.percent <= 100):
+		return usageError{fmt.Errorf("--percent %v: must be above 0 and at most 100", a.percent)}
+	case zone.wait < 0:
+		return usageError{fmt.Errorf("--wait %s: must be 0 or more", zone.wait)}
+	}
+	return nil
+}
+
+// requiredSites returns how many of total sites must serve the image.
+func (a *siteWait) requiredSites(total int) int {
+	const roundingError = 1e-9
+	return max(1, int(math.Ceil(a.percent*float64(total)/100-roundingError)))
+}
+
+// run implements where --site. It prints the last response even if too few sites serve the image.
+func (a *siteWait) run(c *cobra.Command, r *remote, image imageName, wait time.Duration, asJSON bool) error {
+	found, err := a.waitForImage(c.Context(), r, image, wait)
+	if found.Sites == 0 {
+		return r.explainMissingTag(c.Context(), err, image)
+	}
+	return errors.Join(printResult(c, asJSON, found, printImageAtSites), err)
+}
+
+func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName, wait time.Duration) (found admin.ImageAtSites, err error) {
+	deadline := time.Now().Add(wait)
+	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
+		now, err := r.client().WhereAtSites(ctx, image.repo, image.ref.String(), a.sites)
+		if err == nil {
+			found = now
+			required := a.requiredSites(found.Sites)
+			if found.Complete >= required {
+				return found, nil
+			}
+			err = fmt.Errorf("%s is complete at %d of %s, and %d are required", image, found.Complete, pluralize(found.Sites, "site"), required)
+			if found.Sites-found.Unlisted < required {
+				return found, fmt.Errorf("%w; %d do not have it in their list: see flotilla pin add --site", err, found.Unlisted)
+			}
+		} else if ctx.Err() != nil || !isRetryable(err, found.Sites > 0) {
+			return found, err
+		}
+		left := time.Until(deadline)
+		if left <= 0 {
+			return found, err
+		}
+		select {
+		case <-ctx.Done():
+			return found, err
+		case <-time.After(min(pause, left)):
+		}
+	}
+}
+
+func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
+	fmt.Fprintf(out, "%s %s is %s\ncomplete at %d of %s\n", found.Repository, found.Reference, found.Digest, found.Complete, pluralize(found.Sites, "site"))
+	for _, s := range found.Lacking {
+		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; "))
+	}
+	if more := found.Sites - found.Complete - len(found.Lacking); more > 0 {
+		fmt.Fprintf(out, "and %d more\n", more)
+	}
+	printSilentMembers(out, found.Silent)
+	return nil
+}

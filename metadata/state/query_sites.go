@@ -1,0 +1,175 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// SiteRecords returns those of the site records with the given keys that exist, or all if keys is nil.
+func (s *State) SiteRecords(keys []string) (records []Setting, err error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, err
+	}
+	defer s.mu.RUnlock()
+	add := func(key string, v []byte) error {
+		one, err := decodeSetting(v)
+		records = append(records, Setting{Key: key, Value: one.value, Revision: one.revision})
+		return err
+	}
+	if keys == nil {
+		err = scanPrefix(db, siteKey(""), func(key, v []byte) (bool, error) { return true, add(string(key), v) })
+		return records, err
+	}
+	for _, key := range keys {
+		if _, err := get(db, siteKey(key), func(v []byte) error { return add(key, v) }); err != nil {
+			return nil, err
+		}
+	}
+	return records, nil
+}
+
+// TagView reads tags, attachments and settings as of one log entry, so that a result never holds half
+// of a change.
+type TagView struct {
+	Index uint64 // of that entry
+
+	snapshot     *pebble.Snapshot
+	historyStart int64
+}
+
+// ViewTags calls fn with a view that is valid until fn returns. fn must not call the State.
+func (s *State) ViewTags(fn func(*TagView) error) error {
+	db, err := s.acquireDB()
+	if err != nil {
+		return err
+	}
+	defer s.mu.RUnlock()
+	v := &TagView{snapshot: db.NewSnapshot()}
+	defer v.snapshot.Close()
+	if v.historyStart, err = readHistoryStart(v.snapshot); err != nil {
+		return err
+	}
+	if _, err := get(v.snapshot, []byte{keyProgress}, func(value []byte) error {
+		p, err := decodeProgress(value)
+		v.Index = p.index
+		return err
+	}); err != nil {
+		return err
+	}
+	return fn(v)
+}
+
+// Settings returns the settings whose keys start with prefix, in key order.
+func (v *TagView) Settings(prefix string) ([]Setting, error) { return listSettings(v.snapshot, prefix) }
+
+// EachRepository calls fn for each repository, in byte order, until it returns an error.
+func (v *TagView) EachRepository(fn func(repo string) error) error {
+	it, err := newPrefixIter(v.snapshot, []byte{keyRepo})
+	if err != nil {
+		return err
+	}
+	for from := []byte{keyRepo}; err == nil && it.SeekGE(from); {
+		repo, _, found := bytes.Cut(it.Key()[1:], []byte{0})
+		if !found {
+			err = ErrRecord
+			break
+		}
+		from = prefixEnd(repoPrefix(string(repo)))
+		err = fn(string(repo))
+	}
+	return errors.Join(err, it.Close())
+}
+
+// Tags returns the tags of repo that start with prefix and that match accepts, in byte order.
+func (v *TagView) Tags(repo, prefix string, match func(tag string) bool) (tags []TagDetails, err error) {
+	err = scanPrefix(v.snapshot, repoKey(repo, kindTag, prefix), func(rest, d []byte) (bool, error) {
+		tag := prefix + string(rest)
+		if !match(tag) {
+			return true, nil
+		}
+		_, err := get(v.snapshot, repoKey(repo, kindManifestTag, string(d), tag), func(stamp []byte) error {
+			details, err := decodeTagDetails(tag, d, stamp, v.historyStart)
+			tags = append(tags, details)
+			return err
+		})
+		return true, err
+	})
+	return tags, err
+}
+
+// Attached is a manifest that is attached to an image.
+type Attached struct {
+	Digest digest.Digest
+	Tag    string // such as sha256-HEX.sig; empty for a referrer
+}
+
+// Attachments returns what is attached to the image d, to its children and to these attachments, in
+// an order that depends only on the content. It fails for an image of more than maxImageManifests.
+func (v *TagView) Attachments(repo string, d digest.Digest) (all []Attached, err error) {
+	first, ok := parseDigest(string(d))
+	if !ok {
+		return nil, oci.ErrDigestInvalid
+	}
+	seen := map[rawDigest]bool{first: true}
+	for queue := []rawDigest{first}; len(queue) > 0; queue = queue[1:] {
+		next, err := v.listChildren(repo, queue[0])
+		if err != nil {
+			return nil, err
+		}
+		attached, err := v.listAttached(repo, queue[0])
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, attached...)
+		for _, a := range attached {
+			m, _ := parseDigest(string(a.Digest))
+			next = append(next, m)
+		}
+		for _, m := range next {
+			if !seen[m] {
+				seen[m], queue = true, append(queue, m)
+			}
+		}
+		if len(seen) > maxImageManifests {
+			return nil, oci.ErrDenied.Because("%s@%s has more than %d manifests and attachments", repo, d, maxImageManifests)
+		}
+	}
+	return all, nil
+}
+
+func (v *TagView) listChildren(repo string, m rawDigest) (children []rawDigest, err error) {
+	manifest, ok, err := getManifestInfo(v.snapshot, repo, m)
+	if err != nil || !ok {
+		return nil, err
+	}
+	for _, ref := range manifest.refs {
+		if isStored, err := get(v.snapshot, repoKey(repo, kindManifest, string(ref)), nil); err != nil {
+			return nil, err
+		} else if isStored {
+			children = append(children, ref)
+		}
+	}
+	return children, nil
+}
+
+func (v *TagView) listAttached(repo string, m rawDigest) (attached []Attached, err error) {
+	for _, tag := range oci.AttachmentTags(formatDigest([]byte(m))) {
+		if _, err := get(v.snapshot, repoKey(repo, kindTag, tag), func(d []byte) error {
+			attached = append(attached, Attached{Digest: formatDigest(d), Tag: tag})
+			return nil
+		}); err != nil {
+			return nil, err
+		}
+	}
+	err = scanPrefix(v.snapshot, repoKey(repo, kindReferrer, string(m)), func(d, _ []byte) (bool, error) {
+		attached = append(attached, Attached{Digest: formatDigest(d)})
+		return len(attached) <= maxImageManifests, nil
+	})
+	return attached, err
+}

@@ -1,0 +1,167 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// levelSites is the feature level from which every member stores and serves sites.
+const levelSites = 7
+
+// Catalog is the metadata of the mesh; metadata.Catalog implements it.
+type Catalog interface {
+	Cluster() metadata.Cluster
+	Members() []metadata.Member
+	Status() metadata.Status
+	Sync(ctx context.Context) error
+	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
+	ViewTags(fn func(*metadata.TagView) error) error
+	SiteRecords(keys []string) ([]metadata.Setting, error)
+	ChangeSites(ctx context.Context, actor string, changes ...metadata.SiteChange) (everywhere bool, err error)
+}
+
+// Config holds the dependencies of a Centre. The fields after Log are optional.
+type Config struct {
+	ID           string // of this node
+	Catalog      Catalog
+	Settings     settings.Store
+	Client       *http.Client    // for requests to other members
+	Alive        func() []string // IDs of the members that are up
+	FeatureLevel func() uint32
+	// PatternResolver returns a function that gives a repository pattern its form in this mesh, and
+	// reports whether it names an upstream.
+	PatternResolver func(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
+	Log             *slog.Logger
+
+	// SigningKeys returns the public keys with which this mesh signs bundles, for new sites.
+	SigningKeys func(ctx context.Context) ([]string, error)
+
+	EvaluationInterval time.Duration    // least time between two evaluations of the pins; 0 means 1 s
+	SummaryInterval    time.Duration    // time between two entries with summaries; 0 means 30 s
+	Now                func() time.Time // nil means time.Now
+}
+
+// Centre serves and manages the sites of a mesh on one node. It implements api.Fleet.
+type Centre struct {
+	cfg       Config
+	directory *directory
+
+	// These counters tell whether the published evaluation is current. tagChanges includes
+	// settingsChanges.
+	tagChanges, settingsChanges atomic.Uint64
+	published                   atomic.Pointer[publication] // never nil
+	evaluationDue               chan struct{}
+
+	enrolments chan *enrolment
+
+	contactsMu sync.Mutex
+	contacts   map[string]*observation // what this node has heard, by site name
+
+	waitingPolls atomic.Int64
+	hasLeader    atomic.Bool   // as of the last check
+	stopping     chan struct{} // closed by Stop
+	stopOnce     sync.Once
+}
+
+// New returns a Centre whose callbacks may be called at once. All else needs Connect.
+func New() *Centre {
+	c := &Centre{
+		directory: newDirectory(), evaluationDue: make(chan struct{}, 1), enrolments: make(chan *enrolment, maxQueuedEnrolments),
+		contacts: map[string]*observation{}, stopping: make(chan struct{}),
+	}
+	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
+	c.hasLeader.Store(true)
+	c.OnRepositoryChanged("")
+	return c
+}
+
+// Connect gives the Centre its dependencies. Call it once, before Run.
+func (c *Centre) Connect(cfg Config) {
+	cfg.EvaluationInterval = cmp.Or(cfg.EvaluationInterval, time.Second)
+	cfg.SummaryInterval = cmp.Or(cfg.SummaryInterval, 30*time.Second)
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	c.cfg = cfg
+	c.directory.catalog, c.directory.log = cfg.Catalog, cfg.Log
+}
+
+// Run does the Centre's background work until ctx ends.
+func (c *Centre) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { c.runEvaluations(ctx) })
+	wg.Go(func() { c.runEnrolments(ctx) })
+	c.runSummaries(ctx)
+	wg.Wait()
+}
+
+// Stop ends the waiting polls, so that their sites turn to another node, and tries to store the reports
+// that only this node has heard. Call it before the public port waits for its requests.
+func (c *Centre) Stop(ctx context.Context) {
+	c.stopOnce.Do(func() { close(c.stopping) })
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for c.storeSummaries(ctx, 0) == maxSummariesPerEntry {
+	}
+}
+
+// OnSites is metadata.Config.OnSites.
+func (c *Centre) OnSites(keys []string) {
+	if c.directory.markChanged(keys) {
+		signal(c.evaluationDue)
+	}
+}
+
+// OnRepositoryChanged must be called after a tag or manifest of repo was stored or deleted, and with ""
+// after a change of settings. It does not block.
+func (c *Centre) OnRepositoryChanged(repo string) {
+	if repo == "" {
+		c.settingsChanges.Add(1)
+	} else if p := c.published.Load(); p.settingsChanges == c.settingsChanges.Load() && !p.evaluation.coversRepository(repo) {
+		return
+	}
+	c.tagChanges.Add(1)
+	signal(c.evaluationDue)
+}
+
+func signal(ch chan struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// sleep waits for d, and reports false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// centreID returns the value of sitelist.List.Centre.
+func (c *Centre) centreID() (string, error) {
+	cluster := c.cfg.Catalog.Cluster()
+	if cluster.ID == "" {
+		return "", oci.ErrUnavailable.Because("this node is not part of a mesh yet")
+	}
+	return cluster.ID + "/" + cluster.Epoch.String(), nil
+}
+
+func (c *Centre) checkLevel() error {
+	if c.cfg.FeatureLevel() < levelSites {
+		return oci.ErrUnsupported.Because("a mesh can have sites only once all members run this release, at feature level %d", levelSites)
+	}
+	return nil
+}

@@ -1,0 +1,33 @@
+// Package fleet makes a mesh the centre of sites: meshes of their own that follow it with one
+// revocable credential each. Package sitelist has the protocol.
+//
+//	centre.go     Centre, its configuration and its goroutines
+//	directory.go  the records of sites, tokens and summaries, decoded and in memory
+//	sites.go      adding, changing, resuming and removing sites
+//	tokens.go     reusable tokens
+//	enrol.go      enrolment, in batches
+//	pins.go       pins for sites, which are a setting of the mesh
+//	evaluate.go   which tags each pin selects
+//	lists.go      a site's list from its pins and rights, and its recent lists
+//	poll.go       long polls, and the encoding of their answers
+//	reports.go    what this node has heard from sites, and detection of clones
+//	summaries.go  stores some of that in Raft, and marks silent sites as offline
+//	survey.go     what all nodes have heard
+//	status.go     the state of each site; counts and warnings
+//	where.go      which sites serve an image
+//
+// # Cost
+//
+// Each node evaluates all pins from one snapshot, at most once a second and only after a change that
+// may concern them. Sites with equal pins and rights share the result. A waiting poll is a goroutine
+// with a timer: it reads nothing and sends nothing until its own list changes.
+//
+// Polls and reports write nothing to Raft. They stay in the memory of the node that heard them, and a
+// summary is stored when a site's state has changed. Commands ask all nodes. Metrics and warnings use
+// only the summaries and this node's memory, so they can be some minutes behind.
+//
+// # Order
+//
+// A node sends a list that differs from the site's only after it has caught up with the leader, so a
+// lagging node never moves a site back.
+package fleet

@@ -1,0 +1,272 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// pinResult is a pin with the tags that it selects.
+type pinResult struct {
+	admin.SitePin
+	id      string
+	pattern oci.Pattern
+
+	repos []repoImages // sorted by name, and none empty
+	tags  int          // in repos, not counting the tags of attachments
+	err   error        // why the pin's sites get no list; repos is nil then
+}
+
+// repoImages are the entries for one repository, without platforms and groups.
+type repoImages struct {
+	name   string
+	images []sitelist.Image
+}
+
+func compilePin(p admin.SitePin) (*pinResult, error) {
+	if err := p.Check(); err != nil {
+		return nil, err
+	}
+	pattern, err := oci.ParsePattern(p.Repo)
+	return &pinResult{SitePin: p, id: pinRowID(p), pattern: pattern}, err
+}
+
+// evaluation holds the results of all pins as of one log entry.
+type evaluation struct {
+	// index is that of the latest entry known to give this result. It must keep up, because another node
+	// may have sent a different list in between.
+	index      atomic.Uint64
+	pins       []*pinResult
+	superseded chan struct{} // closed when a later evaluation has another result
+
+	mu       sync.Mutex
+	contents map[string]*content // by pins and rights; see contentFor
+	byHash   map[string]*content
+}
+
+func newEvaluation() *evaluation {
+	return &evaluation{superseded: make(chan struct{}), contents: map[string]*content{}, byHash: map[string]*content{}}
+}
+
+func (e *evaluation) coversRepository(repo string) bool {
+	if len(e.pins) == 0 {
+		return false
+	}
+	name := oci.Components(repo)
+	return slices.ContainsFunc(e.pins, func(p *pinResult) bool { return p.pattern.Match(name) })
+}
+
+// publication is the outcome of the latest attempt to evaluate the pins.
+type publication struct {
+	evaluation                  *evaluation // from an earlier attempt if err is set
+	err                         error
+	tagChanges, settingsChanges uint64        // the Centre's counters before the attempt
+	replaced                    chan struct{} // closed when the next is published
+}
+
+// runEvaluations evaluates the pins after changes. It rests at least as long as it has worked, so that
+// pins on large, busy repositories cannot occupy a core.
+func (c *Centre) runEvaluations(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.evaluationDue:
+		}
+		start := time.Now()
+		if last := c.published.Load(); last.err != nil || last.tagChanges != c.tagChanges.Load() {
+			c.publishEvaluation(ctx, last)
+		}
+		c.recordLists(c.published.Load().evaluation)
+		if !sleep(ctx, max(c.cfg.EvaluationInterval, 3*time.Since(start))) {
+			return
+		}
+	}
+}
+
+func (c *Centre) publishEvaluation(ctx context.Context, last *publication) {
+	next := &publication{evaluation: last.evaluation, replaced: make(chan struct{})}
+	next.settingsChanges = c.settingsChanges.Load()
+	next.tagChanges = c.tagChanges.Load()
+	e, err := c.evaluatePins(ctx)
+	if next.err = err; err != nil {
+		if last.err == nil && ctx.Err() == nil {
+			c.cfg.Log.Warn("could not evaluate the pins for sites; retrying", "error", err)
+		}
+		signal(c.evaluationDue)
+	} else if reflect.DeepEqual(e.pins, last.evaluation.pins) {
+		last.evaluation.index.Store(e.index.Load())
+	} else {
+		next.evaluation = e
+	}
+	c.published.Store(next)
+	close(last.replaced)
+	if next.evaluation != last.evaluation {
+		close(last.evaluation.superseded)
+	}
+}
+
+// awaitEvaluation returns an evaluation that covers all changes that this node had applied at the call.
+func (c *Centre) awaitEvaluation(ctx context.Context) (*evaluation, error) {
+	wanted := c.tagChanges.Load()
+	for {
+		p := c.published.Load()
+		if p.tagChanges >= wanted {
+			return p.evaluation, p.err
+		}
+		select {
+		case <-p.replaced:
+		case <-c.stopping:
+			return nil, errStopping
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// syncEvaluation returns an evaluation that covers all changes that were committed before the call.
+func (c *Centre) syncEvaluation(ctx context.Context) (*evaluation, error) {
+	if err := c.cfg.Catalog.Sync(ctx); err != nil {
+		return nil, err
+	}
+	return c.awaitEvaluation(ctx)
+}
+
+// viewSettings adapts a view to settings.Reader.
+type viewSettings struct{ view *metadata.TagView }
+
+// List implements settings.Reader.
+func (v viewSettings) List(prefix string) (all []settings.Record, err error) {
+	stored, err := v.view.Settings(prefix)
+	for _, setting := range stored {
+		all = append(all, settings.Record(setting))
+	}
+	return all, err
+}
+
+func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
+	e := newEvaluation()
+	return e, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		e.index.Store(view.Index)
+		e.pins, err = settings.Compile(c.pinTable(), viewSettings{view}, func(row settings.Row[admin.SitePin]) (*pinResult, error) {
+			return compilePin(row.Value)
+		})
+		if err != nil || len(e.pins) == 0 {
+			return err
+		}
+		return selectTags(ctx, view, e.pins)
+	})
+}
+
+// selectTags fills in the results of pins, in one pass over the repositories.
+func selectTags(ctx context.Context, view *metadata.TagView, pins []*pinResult) error {
+	return view.EachRepository(func(repo string) error {
+		name := oci.Components(repo)
+		reader := repoReader{view: view, repo: repo}
+		for _, p := range pins {
+			if p.err != nil || !p.pattern.Match(name) {
+				continue
+			}
+			if err := cmp.Or(ctx.Err(), reader.addTags(p)); err != nil {
+				return err
+			}
+			if p.err != nil {
+				p.repos = nil
+			}
+		}
+		return nil
+	})
+}
+
+// repoReader reads one repository for all pins, and looks up the attachments of each image once.
+type repoReader struct {
+	view        *metadata.TagView
+	repo        string
+	attachments map[digest.Digest]imageAttachments
+}
+
+type imageAttachments struct {
+	hash string           // see sitelist.Image.Referrers
+	tags []sitelist.Image // those that are attached by a tag
+}
+
+// addTags adds the repository's tags to the result of p. A limit that p exceeds becomes p.err.
+func (r *repoReader) addTags(p *pinResult) error {
+	pattern := cmp.Or(p.Tag, "*")
+	prefix, _, _ := strings.Cut(pattern, "*")
+	tags, err := r.view.Tags(r.repo, prefix, func(tag string) bool { return oci.MatchTag(pattern, tag) && oci.AttachedTo(tag) == "" })
+	if err != nil || len(tags) == 0 {
+		return err
+	}
+	if p.Newest > 0 && len(tags) > p.Newest {
+		slices.SortFunc(tags, func(a, b metadata.TagDetails) int {
+			return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
+		})
+		tags = tags[:p.Newest]
+	}
+	switch p.tags += len(tags); {
+	case p.tags > sitelist.MaxImages:
+		p.err = fmt.Errorf("the pin %s selects more than %d tags; narrow its patterns, or use --newest", p.SitePin, sitelist.MaxImages)
+		return nil
+	case p.Together && p.tags > sitelist.MaxGroupSize:
+		p.err = fmt.Errorf("the pin %s selects more than %d tags, which cannot switch together", p.SitePin, sitelist.MaxGroupSize)
+		return nil
+	}
+	entry := repoImages{name: r.repo}
+	for _, tag := range tags {
+		attached, err := r.findAttachments(tag.Digest)
+		if errors.Is(err, oci.ErrDenied) {
+			p.err = fmt.Errorf("the pin %s: %v", p.SitePin, err)
+			return nil
+		} else if err != nil {
+			return err
+		}
+		entry.images = append(entry.images, sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hash})
+		entry.images = append(entry.images, attached.tags...)
+	}
+	p.repos = append(p.repos, entry)
+	return nil
+}
+
+func (r *repoReader) findAttachments(d digest.Digest) (imageAttachments, error) {
+	if found, ok := r.attachments[d]; ok {
+		return found, nil
+	}
+	var found imageAttachments
+	all, err := r.view.Attachments(r.repo, d)
+	if err != nil {
+		return found, err
+	}
+	if len(all) > 0 {
+		h := sha256.New()
+		for _, a := range all {
+			fmt.Fprintln(h, a.Digest, a.Tag)
+			if a.Tag != "" {
+				found.tags = append(found.tags, sitelist.Image{Repo: r.repo, Tag: a.Tag, Digest: a.Digest})
+			}
+		}
+		found.hash = hex.EncodeToString(h.Sum(nil)[:8])
+	}
+	if r.attachments == nil {
+		r.attachments = map[digest.Digest]imageAttachments{}
+	}
+	r.attachments[d] = found
+	return found, nil
+}

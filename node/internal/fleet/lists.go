@@ -1,0 +1,265 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxRecentLists is how many lists a node remembers for each site, as bases of differences and to
+// understand the site's reports.
+const maxRecentLists = 8
+
+// content is the images of a list. Sites with equal pins and rights share one.
+type content struct {
+	images []sitelist.Image // sorted, and never changed
+	hash   string           // sitelist.HashImages
+	err    error            // why there is no list
+
+	encodedMu sync.Mutex
+	encoded   map[encodingKey][]byte
+}
+
+func (c *content) find(name sitelist.Name) (sitelist.Image, bool) {
+	return sitelist.List{Images: c.images}.Find(name)
+}
+
+// siteList is the list of one site. The zero value is an unknown list.
+type siteList struct {
+	hash    string // empty if content.err is set
+	content *content
+}
+
+// listHistory holds the lists that a site has had since this node started. Because it belongs to one
+// site, a poll cannot name another site's list as its base.
+type listHistory struct {
+	mu     sync.Mutex
+	recent []siteList // oldest first
+
+	// latest is the list for this evaluation and this revision of the site.
+	latest     siteList
+	evaluation *evaluation
+	revision   uint64
+}
+
+// find returns the remembered list with the hash, or the zero value.
+func (h *listHistory) find(hash string) siteList {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if i := slices.IndexFunc(h.recent, func(l siteList) bool { return l.hash == hash }); i >= 0 {
+		return h.recent[i]
+	}
+	return siteList{}
+}
+
+// listFor returns the list of a site, and remembers it.
+func (e *evaluation) listFor(s *site) siteList {
+	h := s.lists
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.evaluation == e && h.revision == s.revision {
+		return h.latest
+	}
+	list := siteList{content: e.contentFor(s)}
+	if list.content.err == nil {
+		list.hash = sitelist.CombineHash(list.content.hash, s.Settings)
+		h.recent = append(slices.DeleteFunc(h.recent, func(l siteList) bool { return l.hash == list.hash }), list)
+		h.recent = slices.Delete(h.recent, 0, max(0, len(h.recent)-maxRecentLists))
+	}
+	h.latest, h.evaluation, h.revision = list, e, s.revision
+	return list
+}
+
+// recordLists computes the list of every site, so that this node also knows the earlier lists of sites
+// that poll other nodes.
+func (c *Centre) recordLists(e *evaluation) {
+	var sites []*site
+	_ = c.directory.read(func(r *records) { sites = slices.Collect(maps.Values(r.sites)) }) // requests report the error
+	for _, s := range sites {
+		e.listFor(s)
+	}
+}
+
+func (e *evaluation) pinsFor(s *site) (pins []*pinResult) {
+	for _, p := range e.pins {
+		if s.isSelectedBy(p.Selector()) {
+			pins = append(pins, p)
+		}
+	}
+	return pins
+}
+
+func (e *evaluation) contentFor(s *site) *content {
+	pins := e.pinsFor(s)
+	key := strings.Join(s.Allow, " ") + "\n"
+	for _, p := range pins {
+		key += p.id
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if found := e.contents[key]; found != nil {
+		return found
+	}
+	built := mergePins(pins, s.mayPull)
+	if built.err == nil { // other pins or rights may have given the same images
+		built = cmp.Or(e.byHash[built.hash], built)
+		e.byHash[built.hash] = built
+	}
+	e.contents[key] = built
+	return built
+}
+
+// mergePins joins the results of pins for the repositories that mayPull accepts. A tag that several pins
+// select gets all their platforms, and joins their groups into one.
+func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
+	byName := map[sitelist.Name]sitelist.Image{}
+	groups := groupMerger{}
+	for _, p := range pins {
+		if p.err != nil {
+			return &content{err: p.err}
+		}
+		for _, repo := range p.repos {
+			if !mayPull(repo.name) {
+				continue
+			}
+			for _, image := range repo.images {
+				if oci.AttachedTo(image.Tag) == "" {
+					earlier, isRepeated := byName[image.Name()]
+					image.Platforms, image.Group = p.Platforms, earlier.Group
+					if isRepeated {
+						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)
+					}
+					if p.Together {
+						image.Group = groups.merge(p.id, cmp.Or(earlier.Group, p.id))
+					}
+				}
+				byName[image.Name()] = image
+			}
+			if len(byName) > sitelist.MaxImages {
+				return &content{err: fmt.Errorf("the pins select more than %d tags, counting those of signatures", sitelist.MaxImages)}
+			}
+		}
+	}
+	images := make([]sitelist.Image, 0, len(byName))
+	groupSizes := map[string]int{}
+	for _, image := range byName {
+		image.Group = groups.find(image.Group)
+		if groupSizes[image.Group]++; image.Group != "" && groupSizes[image.Group] > sitelist.MaxGroupSize {
+			return &content{err: fmt.Errorf("overlapping pins make more than %d tags switch together", sitelist.MaxGroupSize)}
+		}
+		images = append(images, image)
+	}
+	sitelist.SortImages(images)
+	return &content{images: images, hash: sitelist.HashImages(images)}
+}
+
+// mergePlatforms returns the union of two selections, in which nil means all platforms.
+func mergePlatforms(a, b []string) []string {
+	if union := sortedSet(slices.Concat(a, b)); len(a) > 0 && len(b) > 0 && len(union) <= sitelist.MaxPlatforms {
+		return union
+	}
+	return nil
+}
+
+// groupMerger maps a group to the one that it was merged into. A merged group has the lowest ID of its parts.
+type groupMerger map[string]string
+
+func (m groupMerger) find(group string) string {
+	for m[group] != "" {
+		group = m[group]
+	}
+	return group
+}
+
+func (m groupMerger) merge(a, b string) string {
+	if a, b = m.find(a), m.find(b); a != b {
+		m[max(a, b)] = min(a, b)
+	}
+	return min(a, b)
+}
+
+// assemble returns the protocol's form of a site's list. Its images are shared.
+func (e *evaluation) assemble(centre string, s *site, list siteList) sitelist.List {
+	return sitelist.List{
+		Format: sitelist.Format, Centre: centre, Index: max(e.index.Load(), s.revision), Hash: list.hash,
+		Settings: s.Settings, Images: list.content.images,
+	}
+}
+
+// ListForSite returns the current list of a site, which need not have enrolled.
+func (c *Centre) ListForSite(ctx context.Context, name string) (sitelist.List, error) {
+	e, err := c.syncEvaluation(ctx)
+	if err != nil {
+		return sitelist.List{}, err
+	}
+	s, err := c.findSite(name)
+	if s == nil {
+		return sitelist.List{}, cmp.Or(err, errNoSuchSite(name))
+	}
+	list := e.listFor(s)
+	if list.content.err != nil {
+		return sitelist.List{}, oci.ErrDenied.Because("the site %s has no list: %v", name, list.content.err)
+	}
+	centre, err := c.centreID()
+	whole := e.assemble(centre, s, list)
+	whole.Images = slices.Clone(whole.Images)
+	return whole, err
+}
+
+// ListForPatterns returns the list of all tags that match one of repos and one of tags. Without tags or
+// platforms, it selects all.
+func (c *Centre) ListForPatterns(ctx context.Context, repos, tags, platforms []string) (sitelist.List, error) {
+	if len(tags) == 0 {
+		tags = []string{""}
+	}
+	if len(repos) == 0 || len(repos)*len(tags) > maxPins {
+		return sitelist.List{}, oci.ErrUnsupported.Because("a list needs 1 to %d combinations of repository and tag patterns", maxPins)
+	}
+	if err := c.cfg.Catalog.Sync(ctx); err != nil {
+		return sitelist.List{}, err
+	}
+	pins, err := c.compilePatterns(repos, tags, platforms)
+	if err != nil {
+		return sitelist.List{}, err
+	}
+	e := newEvaluation()
+	if err := c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		e.index.Store(view.Index)
+		return selectTags(ctx, view, pins)
+	}); err != nil {
+		return sitelist.List{}, err
+	}
+	merged := mergePins(pins, func(string) bool { return true })
+	if merged.err != nil {
+		return sitelist.List{}, oci.ErrDenied.Because("%v", merged.err)
+	}
+	centre, err := c.centreID()
+	return e.assemble(centre, &site{}, siteList{hash: sitelist.CombineHash(merged.hash, sitelist.Settings{}), content: merged}), err
+}
+
+func (c *Centre) compilePatterns(repos, tags, platforms []string) (pins []*pinResult, err error) {
+	resolve, err := c.cfg.PatternResolver(c.cfg.Settings)
+	if err != nil {
+		return nil, err
+	}
+	for _, repo := range repos {
+		repo, _ = resolve(repo)
+		for _, tag := range tags {
+			p, err := compilePin(admin.SitePin{Site: "*", Repo: repo, Tag: tag, Platforms: sortedSet(platforms)})
+			if err != nil {
+				return nil, err
+			}
+			pins = append(pins, p)
+		}
+	}
+	return pins, nil
+}

@@ -1,0 +1,183 @@
+package fleet
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxPins limits the pins for sites, because each is tried on every repository and every site.
+const maxPins = 256
+
+// pinTable has a prefix of its own, because older nodes reject a zone's pin that has no zone.
+func (c *Centre) pinTable() settings.Table[admin.SitePin] {
+	return settings.Table[admin.SitePin]{Prefix: "site-pin/", Noun: "pins for sites", Max: maxPins, Log: c.cfg.Log}
+}
+
+// pinRowID returns the ID under which a normalized pin is stored, which is also its group in a list.
+func pinRowID(p admin.SitePin) string {
+	sum := sha256.Sum256([]byte(p.String()))
+	return hex.EncodeToString(sum[:8])
+}
+
+// ListPins implements api.Fleet.
+func (c *Centre) ListPins(ctx context.Context) (admin.SitePinList, error) {
+	if err := c.cfg.Settings.Sync(ctx); err != nil {
+		return admin.SitePinList{}, err
+	}
+	pins, err := pinKind{c}.List(settings.NewPlan(c.cfg.Settings))
+	return admin.SitePinList{Pins: append([]admin.SitePin{}, pins...)}, err
+}
+
+// AddPin implements api.Fleet.
+func (c *Centre) AddPin(ctx context.Context, actor string, p admin.SitePin) (admin.PinChange, error) {
+	result, err := settings.Put(ctx, c.cfg.Settings, actor, pinKind{c}, p)
+	return admin.PinChange(result), err
+}
+
+// RemovePin implements api.Fleet.
+func (c *Centre) RemovePin(ctx context.Context, actor string, p admin.SitePin) (admin.PinChange, error) {
+	result, err := settings.Delete(ctx, c.cfg.Settings, actor, pinKind{c}, p)
+	return admin.PinChange(result), err
+}
+
+// Section returns the pins as a section of the configuration document. It must follow the upstreams. For
+// a dry run, Config.Catalog may be nil.
+func (c *Centre) Section() settings.Section { return settings.ListSection("sitePins", pinKind{c}) }
+
+// CheckPin returns the mistakes in a pin that show without the mesh's upstreams.
+func CheckPin(p admin.SitePin) error {
+	if host, rest, hasFolder := strings.Cut(p.Repo, "/"); hasFolder { // an upstream's host may have a port
+		p.Repo = strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
+	}
+	return p.Check()
+}
+
+// pinKind validates and stages pins. It implements settings.Kind.
+type pinKind struct{ c *Centre }
+
+// List implements settings.Kind.
+func (k pinKind) List(plan *settings.Plan) ([]admin.SitePin, error) {
+	pins, err := settings.Compile(k.c.pinTable(), plan, func(row settings.Row[admin.SitePin]) (admin.SitePin, error) { return row.Value, nil })
+	slices.SortFunc(pins, func(a, b admin.SitePin) int { return strings.Compare(a.String(), b.String()) })
+	return pins, err
+}
+
+// Normalize implements settings.Kind. It gives mirrored repositories their names in the mesh.
+func (k pinKind) Normalize(plan *settings.Plan, p admin.SitePin) (admin.SitePin, error) {
+	resolve, err := k.c.cfg.PatternResolver(plan)
+	if err != nil {
+		return p, err
+	}
+	p.Repo, _ = resolve(p.Repo)
+	if p.Tag == "*" {
+		p.Tag = ""
+	}
+	p.Labels, p.Platforms = sortedSet(p.Labels), sortedSet(p.Platforms)
+	if slices.ContainsFunc(p.Platforms, func(platform string) bool { return platform == "" || strings.Contains(platform, ",") }) {
+		return p, oci.ErrUnsupported.Because("each platform is an entry of its own, such as linux/arm64")
+	}
+	return p, p.Check()
+}
+
+func sortedSet(texts []string) []string { return slices.Compact(slices.Sorted(slices.Values(texts))) }
+
+// Describe implements settings.Kind.
+func (pinKind) Describe(p admin.SitePin) (id, line string) {
+	line = "site pin: " + p.String()
+	if len(p.Platforms) > 0 {
+		line += ", platforms " + strings.Join(p.Platforms, ",")
+	}
+	if p.Newest > 0 {
+		line += fmt.Sprintf(", newest %d", p.Newest)
+	}
+	if p.Together {
+		line += ", together"
+	}
+	return p.String(), line
+}
+
+// Put implements settings.Kind.
+func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
+	if err := k.c.checkLevel(); err != nil {
+		return err
+	}
+	resolve, err := k.c.cfg.PatternResolver(plan)
+	if err != nil {
+		return err
+	}
+	if _, isMirrored := resolve(p.Repo); isMirrored {
+		plan.Warnf("%s is mirrored: sites get only the tags that this mesh holds, so keep them current with flotilla sync add", p.Repo)
+	}
+	if k.c.cfg.Catalog != nil {
+		if err := k.checkEffect(ctx, plan, p); err != nil {
+			return err
+		}
+	}
+	return k.c.pinTable().Put(plan, pinRowID(p), p)
+}
+
+// checkEffect refuses a pin that would leave its sites without a list, and warns of one that selects
+// nothing or that the rights of its sites exclude.
+func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
+	result, err := compilePin(p)
+	if err != nil {
+		return err
+	}
+	if err := k.c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error { return selectTags(ctx, view, []*pinResult{result}) }); err != nil {
+		return err
+	}
+	if result.err != nil {
+		return oci.ErrDenied.Because("%v", result.err)
+	}
+	if len(result.repos) == 0 {
+		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later", p)
+	}
+	var sites []*site
+	if err := k.c.directory.read(func(r *records) { sites = r.selectSites(p.Selector()) }); err != nil {
+		return err
+	}
+	if len(sites) == 0 {
+		plan.Warnf("no site matches %s now: the pin has no effect until one is added", p.Selector())
+	}
+	excluded, example := 0, ""
+	deniedByRights := map[string]int{} // index in result.repos, or -1
+	for _, s := range sites {
+		rights := strings.Join(s.Allow, " ")
+		denied, ok := deniedByRights[rights]
+		if !ok {
+			denied = slices.IndexFunc(result.repos, func(r repoImages) bool { return !s.mayPull(r.name) })
+			deniedByRights[rights] = denied
+		}
+		if denied >= 0 {
+			excluded, example = excluded+1, fmt.Sprintf("%s may not pull %s", s.name, result.repos[denied].name)
+		}
+	}
+	if excluded > 0 {
+		plan.Warnf("a pin grants no access, so %d of its %d sites get only a part of it or nothing: %s; change that with flotilla edge set --allow", excluded, len(sites), example)
+	}
+	return nil
+}
+
+// Delete implements settings.Kind. It accepts the pin as it is stored, or as it was typed.
+func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.SitePin) error {
+	stored, err := k.List(plan)
+	if err != nil {
+		return err
+	}
+	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
+	for _, spelling := range []admin.SitePin{p, normalized} {
+		if slices.ContainsFunc(stored, func(other admin.SitePin) bool { return other.String() == spelling.String() }) {
+			return k.c.pinTable().Delete(plan, pinRowID(spelling))
+		}
+	}
+	return oci.ErrNotFound.Because("there is no pin %.400s", p)
+}

@@ -1,0 +1,119 @@
+package fleet
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+var (
+	errStopping = oci.ErrUnavailable.Because("this node is stopping")
+	errRevoked  = oci.ErrUnauthorized.Because("the site's credential was revoked")
+)
+
+// AwaitList implements api.SiteServer.
+func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Duration) ([]byte, error) {
+	select {
+	case <-c.stopping: // an empty answer would make the site ask again at once
+		return nil, errStopping
+	default:
+	}
+	first, err := c.findSite(name)
+	if first == nil || !first.isEnrolled() {
+		return nil, cmp.Or(err, error(errRevoked))
+	}
+	defer c.recordPoll(first)()
+	timeout := time.NewTimer(wait)
+	defer timeout.Stop()
+	for {
+		s, e, list, err := c.compareList(ctx, first, have)
+		if err != nil {
+			return nil, err
+		}
+		if list.hash != have {
+			return c.encodeList(e, s, list, s.lists.find(have))
+		}
+		select {
+		case <-e.superseded:
+		case <-s.replaced:
+		case <-c.stopping:
+			return nil, nil
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-timeout.C:
+			if !c.hasLeader.Load() { // a site that stayed here would never learn of changes
+				return nil, oci.ErrUnavailable.Because("this node is disconnected from the mesh")
+			}
+			return nil, nil
+		}
+	}
+}
+
+// compareList returns the current record and list of a polling site. If the list seems to differ from
+// have, this node catches up first: the site may have got its list from a node that is ahead.
+func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s *site, e *evaluation, list siteList, err error) {
+	e = c.published.Load().evaluation
+	for isSynced := false; ; isSynced = true {
+		if s, err = c.findSite(polling.name); s == nil || s.SecretHash != polling.SecretHash {
+			return nil, nil, list, cmp.Or(err, error(errRevoked))
+		}
+		list = e.listFor(s)
+		switch {
+		case isSynced && list.content.err != nil:
+			return nil, nil, list, oci.ErrUnavailable.Because("the centre has no list for this site: %v", list.content.err).After(time.Minute)
+		case isSynced, have != "" && list.hash == have:
+			return s, e, list, nil
+		}
+		if e, err = c.syncEvaluation(ctx); err != nil {
+			return nil, nil, list, err
+		}
+	}
+}
+
+// maxEncodings limits the answers that are cached for one content.
+const maxEncodings = 16
+
+// encodingKey identifies an answer. The hashes cover images and settings.
+type encodingKey struct {
+	centre, hash, base string
+	index              uint64
+}
+
+// encodeList returns a list as JSON in gzip: as a difference if base is known, and otherwise whole. All
+// sites that make the same step share the bytes.
+func (c *Centre) encodeList(e *evaluation, s *site, list, base siteList) ([]byte, error) {
+	centre, err := c.centreID()
+	if err != nil {
+		return nil, err
+	}
+	answer := e.assemble(centre, s, list)
+	key := encodingKey{centre: centre, hash: list.hash, base: base.hash, index: answer.Index}
+	shared := list.content
+	shared.encodedMu.Lock()
+	defer shared.encodedMu.Unlock()
+	if encoded, ok := shared.encoded[key]; ok {
+		return encoded, nil
+	}
+	if base.content != nil {
+		answer = sitelist.Diff(sitelist.List{Hash: base.hash, Images: base.content.images}, answer)
+	}
+	var encoded bytes.Buffer
+	w := gzip.NewWriter(&encoded)
+	if err := cmp.Or(json.NewEncoder(w).Encode(answer), w.Close()); err != nil {
+		return nil, err
+	}
+	if shared.encoded == nil || len(shared.encoded) >= maxEncodings {
+		shared.encoded = map[encodingKey][]byte{}
+	}
+	shared.encoded[key] = encoded.Bytes()
+	return encoded.Bytes(), nil
+}
+
+// WaitingPolls returns the number of polls in progress at this node.
+func (c *Centre) WaitingPolls() int64 { return c.waitingPolls.Load() }

@@ -1,0 +1,139 @@
+package fleet
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	// offlineTimeout is how long a site that polls without a pause may be silent. It exceeds the longest
+	// wait of a poll, and the longest delay between retries.
+	offlineTimeout = sitelist.MaxWait + time.Minute
+	// cloneTTL is how long a site counts as cloned. Clones renew the evidence with their hourly reports.
+	cloneTTL           = 3 * sitelist.IdleReportInterval
+	maxFormerInstances = 8
+)
+
+// observation is what is known about a site's machine. It is a node's own knowledge, that of several
+// nodes, or a stored summary.
+type observation struct {
+	Generation  string    `json:"generation,omitempty"` // see site.generation
+	LastContact time.Time `json:"lastContact,omitzero"`
+
+	Reported time.Time       `json:"reported,omitzero"`
+	Report   sitelist.Report `json:"report,omitzero"`
+	// IsItemized says that the site serves every tag of Report.Current that Report.Incomplete does not
+	// name. In an answer to a survey, this holds only for the repository that was asked about.
+	IsItemized bool `json:"itemized,omitempty"`
+	// FormerInstances reported before Report.Instance. A process never returns, so a report from one of
+	// them comes from a second machine.
+	FormerInstances []string  `json:"formerInstances,omitempty"`
+	Cloned          time.Time `json:"cloned,omitzero"` // when that last happened
+
+	// These fields are set only in summaries, whose LastContact may be hours behind.
+	IsOffline bool      `json:"offline,omitempty"`
+	Stored    time.Time `json:"stored,omitzero"`
+}
+
+// merge returns o with whatever other knows that is newer. Of two equally old reports, other's is
+// taken, so other must be the one with more details.
+func (o observation) merge(other observation) observation {
+	if other.LastContact.After(o.LastContact) {
+		o.LastContact = other.LastContact
+	}
+	if other.Cloned.After(o.Cloned) {
+		o.Cloned = other.Cloned
+	}
+	if !other.Reported.IsZero() && !other.Reported.Before(o.Reported) {
+		o.Reported, o.Report, o.IsItemized, o.FormerInstances = other.Reported, other.Report, other.IsItemized, other.FormerInstances
+	}
+	return o
+}
+
+// withoutImages returns o without the names of incomplete images.
+func (o observation) withoutImages() observation {
+	o.IsItemized = o.IsItemized && len(o.Report.Incomplete) == 0
+	o.Report.Incomplete = nil
+	return o
+}
+
+// hasSameState reports whether two observations differ at most in progress and times.
+func (o observation) hasSameState(other observation) bool {
+	a, b := o.Report, other.Report
+	return a.Instance == b.Instance && a.Complete == b.Complete && a.Current == b.Current && a.Reason == b.Reason &&
+		(a.IncompleteCount == 0) == (b.IncompleteCount == 0) && o.Cloned.Equal(other.Cloned)
+}
+
+// silenceLimit returns how long the site may be silent before it is offline.
+func (s *site) silenceLimit() time.Duration { return offlineTimeout + 2*s.Settings.Every }
+
+func (s *site) isRecent(contact, now time.Time) bool { return now.Sub(contact) < s.silenceLimit() }
+
+// touchContact notes that a site is heard now. The caller holds contactsMu.
+func (c *Centre) touchContact(s *site) *observation {
+	heard := c.contacts[s.name]
+	if heard == nil || heard.Generation != s.generation() {
+		heard = &observation{Generation: s.generation()}
+		c.contacts[s.name] = heard
+	}
+	heard.LastContact = c.cfg.Now().UTC()
+	return heard
+}
+
+// recordPoll notes the start of a poll, and returns the function for its end. Only the start is a sign
+// of life: without TCP keep-alive, a poll outlasts its site.
+func (c *Centre) recordPoll(s *site) (end func()) {
+	c.contactsMu.Lock()
+	defer c.contactsMu.Unlock()
+	c.touchContact(s)
+	c.waitingPolls.Add(1)
+	return func() { c.waitingPolls.Add(-1) }
+}
+
+// heardHere returns what this node has heard from the site's machine.
+func (c *Centre) heardHere(s *site) observation {
+	c.contactsMu.Lock()
+	defer c.contactsMu.Unlock()
+	if heard := c.contacts[s.name]; heard != nil && heard.Generation == s.generation() {
+		return *heard
+	}
+	return observation{}
+}
+
+// RecordReport implements api.SiteServer.
+func (c *Centre) RecordReport(name string, report sitelist.Report) error {
+	var s *site
+	var summary observation
+	err := c.directory.read(func(r *records) {
+		if s = r.sites[name]; s != nil {
+			summary = r.summaryOf(s)
+		}
+	})
+	if s == nil || !s.isEnrolled() {
+		return cmp.Or(err, error(errRevoked))
+	}
+	c.contactsMu.Lock()
+	defer c.contactsMu.Unlock()
+	heard := c.touchContact(s)
+	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
+	heard.FormerInstances, heard.Cloned = before.FormerInstances, before.Cloned
+	if previous := before.Report.Instance; previous != "" && previous != report.Instance {
+		if slices.Contains(before.FormerInstances, report.Instance) {
+			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {
+				c.cfg.Log.Warn("two machines report as one site; give one of them a name and a token of its own", "site", name)
+			}
+			heard.Cloned = heard.LastContact
+		}
+		former := slices.DeleteFunc(slices.Clone(before.FormerInstances), func(id string) bool { return id == previous })
+		heard.FormerInstances = append(former[max(0, len(former)+1-maxFormerInstances):], previous)
+	}
+	heard.Reported, heard.Report = heard.LastContact, report
+	if !heard.Reported.After(before.Reported) { // the node that stored the summary may have a clock that is ahead
+		heard.Reported = before.Reported.Add(time.Millisecond)
+	}
+	heard.IsItemized = len(report.Incomplete) == report.IncompleteCount && (report.IncompleteCount > 0 || report.Complete == report.Current)
+	return nil
+}

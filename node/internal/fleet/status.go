@@ -1,0 +1,189 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	defaultPageSize = 100
+	maxPageSize     = 10_000
+)
+
+// siteView is a site with its current list and what is known about it.
+type siteView struct {
+	site     *site
+	list     siteList
+	known    observation
+	isOnline bool
+	at       time.Time // when the view was made
+}
+
+// viewSites returns the selected sites, in no order, from the summaries and this node's memory.
+func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []siteView, err error) {
+	now := c.cfg.Now()
+	err = c.directory.read(func(r *records) {
+		selected := r.selectSites(selector)
+		views = make([]siteView, len(selected))
+		for i, s := range selected {
+			summary := r.summaryOf(s)
+			known := summary.merge(c.heardHere(s))
+			// Nodes renew the summary of a site that they hear, so an old one proves nothing.
+			isOnlineElsewhere := !summary.IsOffline && now.Sub(summary.LastContact) < maxSummaryAge+time.Hour+s.silenceLimit()
+			views[i] = siteView{site: s, known: known, isOnline: isOnlineElsewhere || s.isRecent(known.LastContact, now), at: now}
+		}
+	})
+	for i := range views {
+		views[i].list = e.listFor(views[i].site)
+	}
+	return views, err
+}
+
+func (v siteView) isCloned() bool { return v.at.Sub(v.known.Cloned) < cloneTTL }
+
+// isUpToDate reports whether the last report says that the site has applied its current list. A report
+// of one clone says nothing about the other.
+func (v siteView) isUpToDate() bool {
+	report := v.known.Report
+	return v.list.hash != "" && report.Complete == v.list.hash && report.IncompleteCount == 0 && !v.isCloned() &&
+		(report.Current == report.Complete || report.Current == "")
+}
+
+// state returns one of admin.SiteStates, and details for people.
+func (v siteView) state() (state, why string) {
+	report := v.known.Report
+	switch {
+	case !v.site.isEnrolled() && !v.at.Before(v.site.TokenExpires):
+		return admin.SitePending, "its token has expired"
+	case !v.site.isEnrolled():
+		return admin.SitePending, "it has not enrolled yet"
+	case v.isCloned():
+		return admin.SiteCloned, "several machines use its credential"
+	case !v.isOnline:
+		return admin.SiteOffline, ""
+	case v.list.content.err != nil:
+		return admin.SiteFailing, v.list.content.err.Error()
+	case v.known.Reported.IsZero():
+		return admin.SiteUnknown, "it has not reported yet"
+	case v.isUpToDate() && len(v.list.content.images) == 0:
+		return admin.SiteEmpty, "no pin selects an image that it may pull"
+	case v.isUpToDate():
+		return admin.SiteComplete, ""
+	}
+	why = string(report.Reason)
+	if report.Message != "" {
+		why = strings.TrimPrefix(why+": "+report.Message, ": ")
+	}
+	switch report.Reason {
+	case "":
+		if report.Current != v.list.hash {
+			why = "it has not reported on the current list yet"
+		}
+		return admin.SiteCopying, why
+	case sitelist.ReasonHeld:
+		return admin.SiteHeld, why
+	case sitelist.ReasonWindow, sitelist.ReasonBudget:
+		return admin.SiteWaiting, why
+	}
+	return admin.SiteFailing, why
+}
+
+func (v siteView) describe() admin.Site {
+	s := admin.Site{
+		Name: v.site.name, SiteProfile: v.site.SiteProfile, Images: len(v.list.content.images), List: v.list.hash,
+		Token: v.site.TokenName, MeshID: v.site.MeshID, Enrolled: v.site.Enrolled,
+		LastContact: v.known.LastContact, Reported: v.known.Reported, Report: v.known.Report,
+	}
+	s.State, s.Why = v.state()
+	s.Complete = v.isUpToDate() && s.Images > 0
+	return s
+}
+
+// ListSites implements api.Fleet.
+func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error) {
+	for _, state := range query.States {
+		if !slices.Contains(admin.SiteStates(), state) {
+			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(admin.SiteStates(), ", "))
+		}
+	}
+	found, err := c.surveySites(ctx, surveyRequest{Sites: query.SiteSelector})
+	if err != nil {
+		return admin.SiteList{}, err
+	}
+	list := admin.SiteList{Sites: []admin.Site{}, Counts: map[string]int{}, Silent: found.silent}
+	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
+	for _, v := range found.sites {
+		state, _ := v.state()
+		list.Counts[state]++
+		switch {
+		case v.site.name <= query.After, len(query.States) > 0 && !slices.Contains(query.States, state):
+		case len(list.Sites) < limit:
+			v.known = v.known.withoutImages()
+			list.Sites = append(list.Sites, v.describe())
+		default:
+			list.Next = list.Sites[limit-1].Name
+		}
+	}
+	return list, nil
+}
+
+// DescribeSite implements api.Fleet.
+func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetails, error) {
+	if sitelist.CheckName(name) != nil {
+		return admin.SiteDetails{}, errNoSuchSite(name)
+	}
+	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: name}})
+	if len(found.sites) == 0 {
+		return admin.SiteDetails{}, cmp.Or(err, errNoSuchSite(name))
+	}
+	v := found.sites[0]
+	details := admin.SiteDetails{Site: v.describe(), Pins: []admin.SitePin{}, Listed: append([]sitelist.Image{}, v.list.content.images...), Silent: found.silent}
+	for _, p := range found.evaluation.pinsFor(v.site) {
+		details.Pins = append(details.Pins, p.SitePin)
+	}
+	return details, nil
+}
+
+// CountStates returns the number of sites in each state, or nil if there are no sites or they cannot be
+// read. It asks no other node.
+func (c *Centre) CountStates() map[string]int {
+	p := c.published.Load()
+	views, err := c.viewSites(p.evaluation, admin.SiteSelector{Site: "*"})
+	if err != nil || len(views) == 0 {
+		return nil
+	}
+	counts := map[string]int{}
+	for _, v := range views {
+		state, _ := v.state()
+		if (p.err != nil || p.tagChanges == 0) && v.site.isEnrolled() { // the current lists are not known
+			state = admin.SiteUnknown
+		}
+		counts[state]++
+	}
+	return counts
+}
+
+// Warnings returns the lines for flotilla status. They name no site and no repository, because every
+// account may read them.
+func (c *Centre) Warnings() (lines []string) {
+	counts := c.CountStates()
+	for _, one := range []struct{ state, what string }{
+		{admin.SiteCloned, "whose credential is used by several machines"},
+		{admin.SiteFailing, "that cannot get their images"},
+		{admin.SiteHeld, "that wait for flotilla edge resume"},
+		{admin.SiteOffline, "that are offline"},
+	} {
+		if n := counts[one.state]; n > 0 {
+			lines = append(lines, fmt.Sprintf("sites %s: %d; flotilla edge list --state %s shows them", one.what, n, one.state))
+		}
+	}
+	return lines
+}

@@ -1,0 +1,120 @@
+package fleet
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	maxSummariesPerEntry = 1500            // each has at most 2.5 KiB, so that an entry stays below 4 MiB
+	minSummaryAge        = 5 * time.Minute // before a site's summary is replaced for a change of state
+	maxSummaryAge        = 6 * time.Hour   // before it is replaced to renew the last contact
+	offlineCheckInterval = 5 * time.Minute
+)
+
+// runSummaries stores summaries periodically. On the leader it also looks for silent sites.
+func (c *Centre) runSummaries(ctx context.Context) {
+	nextOfflineCheck := c.cfg.Now().Add(offlineTimeout) // after a start, sites need time to reconnect
+	for sleep(ctx, c.cfg.SummaryInterval) {
+		status := c.cfg.Catalog.Status()
+		c.hasLeader.Store(status.Leader != "")
+		if status.Leader == "" {
+			continue
+		}
+		c.storeSummaries(ctx, minSummaryAge)
+		if now := c.cfg.Now(); status.Leader == c.cfg.ID && !now.Before(nextOfflineCheck) && c.markOfflineSites(ctx) < maxSummariesPerEntry {
+			nextOfflineCheck = now.Add(offlineCheckInterval)
+		}
+	}
+}
+
+// storeSummaries writes, in one entry, the summaries of which this node knows better, and returns their
+// number. A change of state waits until the stored summary is minAge old.
+func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
+	now := c.cfg.Now().UTC()
+	var changes []metadata.SiteChange
+	err := c.directory.read(func(r *records) {
+		c.contactsMu.Lock()
+		defer c.contactsMu.Unlock()
+		maps.DeleteFunc(c.contacts, func(name string, heard *observation) bool {
+			return r.sites[name] == nil || r.sites[name].generation() != heard.Generation
+		})
+		for name, heard := range c.contacts {
+			s := r.sites[name]
+			stored := r.summaryOf(s)
+			next := stored.merge(*heard)
+			hasNewContact := heard.LastContact.After(stored.LastContact)
+			if hasNewContact && s.isRecent(heard.LastContact, now) {
+				next.IsOffline = false
+			}
+			age := now.Sub(stored.Stored)
+			isChanged := !next.hasSameState(stored) || next.IsOffline != stored.IsOffline || next.IsOffline && hasNewContact
+			isFirstReport := stored.Reported.IsZero() && !next.Reported.IsZero()
+			if isFirstReport || isChanged && age >= minAge || hasNewContact && age >= maxSummaryAge {
+				if changes = append(changes, putSummary(s, next, now)); len(changes) == maxSummariesPerEntry {
+					return
+				}
+			}
+		}
+	})
+	return c.commitSummaries(ctx, changes, err)
+}
+
+// putSummary returns an unconditional change. If it overwrites a newer summary, the node that wrote
+// that one still knows better, and writes it again.
+func putSummary(s *site, summary observation, now time.Time) metadata.SiteChange {
+	summary = summary.withoutImages()
+	summary.Generation, summary.Stored = s.generation(), now
+	change := putRecord(summaryPrefix+s.name, summary, 0)
+	change.If, change.Requires = nil, sitePrefix+s.name
+	return change
+}
+
+func (c *Centre) commitSummaries(ctx context.Context, changes []metadata.SiteChange, err error) int {
+	if err == nil && len(changes) > 0 {
+		_, err = c.cfg.Catalog.ChangeSites(ctx, "", changes...)
+	}
+	if err != nil {
+		c.cfg.Log.Debug("could not store the summaries of sites", "error", err)
+		return 0
+	}
+	return len(changes)
+}
+
+// markOfflineSites stores which sites no node has heard lately, and returns their number. No single node
+// can tell, because a load balancer may send each poll to another one.
+func (c *Centre) markOfflineSites(ctx context.Context) int {
+	if c.CountSites() == 0 {
+		return 0
+	}
+	everySite := admin.SiteSelector{Site: "*"}
+	answers, silent := c.askMembers(ctx, surveyRequest{Sites: everySite, WantsNamesOnly: true})
+	if len(silent) > 0 { // it may hear sites that no other node does
+		return 0
+	}
+	online := map[string]bool{}
+	for _, answer := range answers {
+		for _, name := range answer.Online {
+			online[name] = true
+		}
+	}
+	now := c.cfg.Now().UTC()
+	var changes []metadata.SiteChange
+	err := c.directory.read(func(r *records) {
+		for _, s := range r.sites {
+			summary := r.summaryOf(s).merge(c.heardHere(s))
+			if !s.isEnrolled() || online[s.name] || summary.IsOffline || s.isRecent(summary.LastContact, now) {
+				continue
+			}
+			summary.IsOffline = true
+			if changes = append(changes, putSummary(s, summary, now)); len(changes) == maxSummariesPerEntry {
+				return
+			}
+		}
+	})
+	return c.commitSummaries(ctx, changes, err)
+}

@@ -1,0 +1,149 @@
+package fleet
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// SurveyPath is the peer route that returns what a node has heard from sites.
+const SurveyPath = "/node/sites/survey"
+
+const (
+	surveyTimeout     = 10 * time.Second
+	maxSurveyRequest  = 8 << 10
+	maxSurveyResponse = 128 << 20
+)
+
+// surveyRequest asks a node about the selected sites. The answer names incomplete images only for one
+// site, or in one repository.
+type surveyRequest struct {
+	Sites          admin.SiteSelector `json:"sites"`
+	Repo           string             `json:"repo,omitempty"`
+	WantsNamesOnly bool               `json:"namesOnly,omitempty"`
+}
+
+type surveyResponse struct {
+	Heard  map[string]observation `json:"heard,omitempty"`  // by site name
+	Online []string               `json:"online,omitempty"` // instead of Heard, for WantsNamesOnly
+}
+
+// SurveyHandler returns the handler of SurveyPath.
+func (c *Centre) SurveyHandler(writeError func(http.ResponseWriter, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var request surveyRequest
+		if err := json.NewDecoder(io.LimitReader(r.Body, maxSurveyRequest)).Decode(&request); err != nil {
+			writeError(w, oci.ErrUnsupported.Because("malformed survey of sites").Wrap(err))
+			return
+		}
+		response, err := c.answerSurvey(request)
+		if err != nil {
+			writeError(w, err)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(response) // the caller notices a broken answer
+	}
+}
+
+func (c *Centre) answerSurvey(request surveyRequest) (surveyResponse, error) {
+	response, now := surveyResponse{Heard: map[string]observation{}}, c.cfg.Now()
+	isForOneSite := !strings.Contains(request.Sites.Site, "*")
+	err := c.directory.read(func(r *records) {
+		for _, s := range r.selectSites(request.Sites) {
+			heard := c.heardHere(s)
+			switch {
+			case heard.LastContact.IsZero():
+				continue
+			case request.WantsNamesOnly:
+				if s.isRecent(heard.LastContact, now) {
+					response.Online = append(response.Online, s.name)
+				}
+				continue
+			case isForOneSite:
+			case heard.Report.IncompleteCount == 0 && heard.hasSameState(r.summaryOf(s)): // the caller has that summary too
+				heard = observation{Generation: heard.Generation, LastContact: heard.LastContact}
+			case request.Repo != "":
+				heard.Report.Incomplete = slices.DeleteFunc(slices.Clone(heard.Report.Incomplete), func(i sitelist.IncompleteImage) bool { return i.Repo != request.Repo })
+			default:
+				heard = heard.withoutImages()
+			}
+			response.Heard[s.name] = heard
+		}
+	})
+	return response, err
+}
+
+// askMembers sends a survey to the other members that are up. silent names those that did not answer.
+func (c *Centre) askMembers(ctx context.Context, request surveyRequest) (answers []surveyResponse, silent []string) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	alive := c.cfg.Alive()
+	for _, m := range c.cfg.Catalog.Members() {
+		if m.ID == c.cfg.ID || !slices.Contains(alive, m.ID) {
+			continue
+		}
+		wg.Go(func() {
+			var answer surveyResponse
+			err := peer.Call(ctx, c.cfg.Client, peer.Request{Node: m.ID, Path: SurveyPath, JSON: request, MaxResponse: maxSurveyResponse, Idempotent: true}, &answer)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				silent = append(silent, m.Name)
+				return
+			}
+			answers = append(answers, answer)
+		})
+	}
+	wg.Wait()
+	slices.Sort(silent)
+	return answers, silent
+}
+
+// survey is the state of some sites, from all that the mesh knows.
+type survey struct {
+	evaluation *evaluation
+	sites      []siteView // sorted by name
+	silent     []string
+}
+
+// surveySites asks all nodes about the selected sites, and compares the answers with the current lists.
+func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result survey, err error) {
+	if err := request.Sites.Check(); err != nil {
+		return result, err
+	}
+	if result.evaluation, err = c.syncEvaluation(ctx); err != nil {
+		return result, err
+	}
+	var answers []surveyResponse
+	if c.CountSites() > 0 { // without sites, members may be of a version that lacks the route
+		answers, result.silent = c.askMembers(ctx, request)
+	}
+	if result.sites, err = c.viewSites(result.evaluation, request.Sites); err != nil {
+		return result, err
+	}
+	now := c.cfg.Now()
+	for i := range result.sites {
+		v := &result.sites[i]
+		for _, answer := range answers {
+			if heard, ok := answer.Heard[v.site.name]; ok && heard.Generation == v.site.generation() {
+				v.known = v.known.merge(heard)
+			}
+		}
+		v.isOnline = v.site.isRecent(v.known.LastContact, now)
+	}
+	slices.SortFunc(result.sites, func(a, b siteView) int { return strings.Compare(a.site.name, b.site.name) })
+	return result, nil
+}

@@ -1,0 +1,119 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	maxTokens       = 256
+	defaultTokenTTL = 7 * 24 * time.Hour
+	maxTokenTTL     = 3650 * 24 * time.Hour
+)
+
+// newToken returns a random token that is valid for ttl, or for defaultTokenTTL if that is zero.
+func (c *Centre) newToken(ttl time.Duration) (admin.EnrolmentToken, error) {
+	if ttl < 0 || ttl > maxTokenTTL {
+		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("a token expires in the future, and within ten years")
+	}
+	expires := c.cfg.Now().Add(cmp.Or(ttl, defaultTokenTTL)).UTC().Truncate(time.Second)
+	return admin.EnrolmentToken{Token: "fle_" + strings.ToLower(rand.Text()), Expires: expires}, nil
+}
+
+func (t tokenRecord) checkUsable(now time.Time) error {
+	switch {
+	case !now.Before(t.Expires):
+		return oci.ErrDenied.Because("the token %s expired on %s", t.Name, t.Expires.Format(time.DateOnly))
+	case t.Used >= t.Uses:
+		return oci.ErrDenied.Because("the token %s has enrolled %d sites, which is its limit", t.Name, t.Used)
+	}
+	return nil
+}
+
+// isCoveredByToken reports whether a usable token, other than the one named except, could enrol a name.
+func (r *records) isCoveredByToken(name, except string, now time.Time) bool {
+	for _, token := range r.tokens {
+		if token.Name != except && oci.MatchTag(token.Names, name) && token.checkUsable(now) == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// AddToken implements api.Fleet.
+func (c *Centre) AddToken(ctx context.Context, actor string, request admin.NewSiteToken) (admin.EnrolmentToken, error) {
+	if sitelist.CheckName(request.Name) != nil {
+		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("invalid token name %.80q: use up to 63 lower-case letters, digits, . _ and -", request.Name)
+	}
+	if request.Uses < 1 || request.Uses > maxSites {
+		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("a token has 1 to %d uses", maxSites)
+	}
+	token, err := c.newToken(request.ValidFor)
+	if err := cmp.Or(err, admin.CheckSitePattern(request.Names), checkEdit(request.SiteEdit)); err != nil {
+		return admin.EnrolmentToken{}, err
+	}
+	profile, err := applyEdit(admin.SiteProfile{}, request.SiteEdit)
+	if err != nil {
+		return admin.EnrolmentToken{}, err
+	}
+	record := tokenRecord{
+		SiteToken: admin.SiteToken{Name: request.Name, Names: request.Names, SiteProfile: profile, Uses: request.Uses, Expires: token.Expires},
+		Hash:      sitelist.HashSecret(token.Token),
+	}
+	token.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+		if _, exists := r.tokens[request.Name]; exists {
+			return nil, oci.ErrConflict.Because("the token %s exists; remove it first, or choose another name", request.Name)
+		}
+		if len(r.tokens) >= maxTokens {
+			return nil, oci.ErrDenied.Because("there are %d tokens already, which is the maximum", len(r.tokens))
+		}
+		return []metadata.SiteChange{putRecord(tokenPrefix+request.Name, record, 0)}, nil
+	})
+	if err != nil {
+		return admin.EnrolmentToken{}, err
+	}
+	return token, nil
+}
+
+// ListTokens implements api.Fleet.
+func (c *Centre) ListTokens(ctx context.Context) (admin.SiteTokenList, error) {
+	list := admin.SiteTokenList{Tokens: []admin.SiteToken{}}
+	if err := c.cfg.Catalog.Sync(ctx); err != nil {
+		return list, err
+	}
+	err := c.directory.read(func(r *records) {
+		for _, token := range r.tokens {
+			list.Tokens = append(list.Tokens, token.SiteToken)
+		}
+	})
+	slices.SortFunc(list.Tokens, func(a, b admin.SiteToken) int { return strings.Compare(a.Name, b.Name) })
+	return list, err
+}
+
+// RemoveToken implements api.Fleet. It also drops tombstones that no other token needs.
+func (c *Centre) RemoveToken(ctx context.Context, actor, name string) (result admin.SitesChanged, err error) {
+	const maxChanges = 4000
+	now := c.cfg.Now()
+	result.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+		if _, exists := r.tokens[name]; !exists {
+			return nil, oci.ErrNotFound.Because("there is no token %.80q", name)
+		}
+		changes := []metadata.SiteChange{deleteRecord(tokenPrefix + name)}
+		for removed := range r.tombstones {
+			if len(changes) < maxChanges && !r.isCoveredByToken(removed, name, now) {
+				changes = append(changes, deleteRecord(tombstonePrefix+removed))
+			}
+		}
+		return changes, nil
+	})
+	return result, err
+}

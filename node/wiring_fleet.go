@@ -1,0 +1,42 @@
+package node
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+)
+
+// fleetConfig connects package fleet to the other components, which must all be open.
+func (n *Node) fleetConfig() fleet.Config {
+	cfg := fleet.Config{
+		ID:              n.id(),
+		Catalog:         n.catalog,
+		Settings:        api.Settings(n.catalog),
+		Client:          n.memberClient,
+		Alive:           n.members.Alive,
+		FeatureLevel:    func() uint32 { return api.MeshLevel(n.catalog) },
+		PatternResolver: n.mirror.PatternResolver,
+		Log:             n.log,
+	}
+	if n.cfg.Quick {
+		cfg.EvaluationInterval, cfg.SummaryInterval = 50*time.Millisecond, time.Second
+	}
+	return cfg
+}
+
+// onNamed is metadata.Config.OnNamed.
+func (n *Node) onNamed(repo string, d digest.Digest) {
+	n.prefetch.OnNamed(repo, d)
+	n.fleet.OnRepositoryChanged(repo)
+}
+
+// onLinkChange is metadata.Config.OnLinkChange, which also reports deleted tags and manifests.
+func (n *Node) onLinkChange(repo string, isReleased bool) {
+	n.prefetch.OnLinkChange(repo, isReleased)
+	if !isReleased {
+		n.fleet.OnRepositoryChanged(repo)
+	}
+}
