@@ -1,0 +1,137 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+func TestPollsFollowTheirOwnList(t *testing.T) {
+	m := newTestMesh(t, 0)
+	root := basic("root", rootPassword)
+	m.push("pos/till", "stable", "till 1", "")
+	m.push("pos/menu", "stable", "menu 1", "")
+	shop, twin, office := m.addSite("shop-1", "pos/**", "ring=1"), m.addSite("shop-2", "pos/**", "ring=1"), m.addSite("office", "hr/**", "ring=1")
+	warnings := m.pin(admin.SitePin{Site: "*", Labels: []string{"ring=1"}, Repo: "pos/**", Tag: "stable", Together: true})
+	if !strings.Contains(fmt.Sprint(warnings), "office may not pull pos/menu") {
+		t.Errorf("warnings: %v", warnings)
+	}
+	if got := shop.update() + "|" + office.update(); got != "pos/menu:stable pos/till:stable|" {
+		t.Fatalf("the lists are %s", got)
+	}
+	twin.update()
+	if a, b := m.siteContent(shop), m.siteContent(twin); a != b {
+		t.Error("equal sites do not share their list")
+	}
+	unconcerned := office.startPoll(1)
+	change := func(do func()) sitelist.List {
+		t.Helper()
+		answer := shop.startPoll(1)
+		do()
+		return shop.apply(<-answer)
+	}
+
+	diff := change(func() {
+		m.push("pos/till", "unpinned", "till 9", "")
+		m.push("pos/till", "stable", "till 2", "")
+	})
+	if diff.Base == "" || len(diff.Images) != 1 || diff.Images[0].Group == "" || diff.Images[0].Referrers != "" {
+		t.Fatalf("after a move: %+v", diff)
+	}
+	image := diff.Images[0].Digest
+	sbom := image
+	signed := change(func() { sbom = m.push("pos/till", "", "sbom", image) })
+	nested := change(func() { m.push("pos/till", "", "signature of the sbom", sbom) })
+	if a, b := signed.Images[0].Referrers, nested.Images[0].Referrers; a == "" || a == b {
+		t.Errorf("hashes of referrers: %q, %q", a, b)
+	}
+	signature := oci.ReferrersTag(image) + ".sig"
+	if diff = change(func() { m.push("pos/till", signature, "signature", "") }); len(diff.Images) != 2 || diff.Images[0].Tag != signature || diff.Images[0].Group != "" {
+		t.Errorf("after a signature by tag: %+v", diff)
+	}
+	if diff = change(func() { m.want(m.send(0, "DELETE", "/v2/pos/till/manifests/stable", root, ""), 202, "") }); len(diff.Removed) != 2 {
+		t.Errorf("after a deletion: %+v", diff)
+	}
+	rate := int64(4096)
+	edit := func(edit admin.SiteEdit) func() {
+		return func() {
+			_, err := m.admin.EditSites(t.Context(), admin.SiteSelector{Site: shop.name}, edit)
+			m.must(err)
+		}
+	}
+	if diff = change(edit(admin.SiteEdit{Rate: &rate})); len(diff.Images) != 0 || diff.Settings.Rate != rate {
+		t.Errorf("after a new rate: %+v", diff)
+	}
+	if change(edit(admin.SiteEdit{SetLabels: []string{"ring=2"}})); len(shop.list.Images) != 0 {
+		t.Errorf("after a new label: %+v", shop.list)
+	}
+	if got := twin.update(); got != "pos/menu:stable" {
+		t.Errorf("a site that missed all changes has %s", got)
+	}
+
+	m.nodes[1].Stop(t.Context())
+	if got := m.want(<-unconcerned, 204, ""); len(got.header) > 2 {
+		t.Errorf("an empty answer has the headers %v", got.header)
+	}
+}
+
+func (m *testMesh) siteContent(s *testSite) *content {
+	record, err := m.nodes[0].findSite(s.name)
+	m.must(err)
+	return m.nodes[0].published.Load().evaluation.listFor(record).content
+}
+
+func TestPinsSelectAndMerge(t *testing.T) {
+	m := newTestMesh(t, 0)
+	for _, tag := range []string{"v3", "v1", "v2", "stable"} {
+		m.push("pos/till", tag, tag, "")
+	}
+	m.push("pos/menu", "stable", "menu", "")
+	shop := m.addSite("shop-1", "**")
+	m.pin(admin.SitePin{Site: "shop-*", Repo: "pos/till", Tag: "v*", Newest: 2, Platforms: []string{"linux/arm64"}, Together: true})
+	m.pin(admin.SitePin{Site: "ship-*", Repo: "**"})
+	if got := shop.update(); got != "pos/till:v1 pos/till:v2" {
+		t.Fatalf("the newest are %s", got)
+	}
+	m.pin(admin.SitePin{Site: "*", Repo: "pos/*", Tag: "*2", Platforms: []string{"linux/amd64"}, Together: true})
+	m.pin(admin.SitePin{Site: "*", Repo: "pos/*", Tag: "stable"})
+	shop.update()
+	v1, v2, stable := shop.list.Images[2], shop.list.Images[3], shop.list.Images[0]
+	if v1.Group == "" || v1.Group != v2.Group || stable.Group != "" || !slices.Equal(v2.Platforms, []string{"linux/amd64", "linux/arm64"}) {
+		t.Errorf("merged: %+v", shop.list.Images)
+	}
+	_, err := m.admin.RemoveSitePin(t.Context(), admin.SitePin{Site: "shop-*", Repo: "pos/till", Tag: "v*"})
+	m.must(err)
+	if got := shop.update(); got != "pos/menu:stable pos/till:stable pos/till:v2" {
+		t.Errorf("after removing a pin: %s", got)
+	}
+
+	byName, err := m.nodes[1].ListForSite(t.Context(), shop.name)
+	m.must(err)
+	byPatterns, err := m.nodes[1].ListForPatterns(t.Context(), []string{"pos/**"}, []string{"v1", "v3"}, nil)
+	m.must(err)
+	if m.must(byPatterns.Check()); byName.Hash != shop.list.Hash || len(byPatterns.Images) != 2 {
+		t.Errorf("%+v and %+v", byName, byPatterns)
+	}
+
+	// A group that outgrows its limit gives an error, never a shorter list.
+	body := m.send(0, "GET", "/v2/pos/till/manifests/v1", basic("root", rootPassword), "").body
+	for i := 0; i <= sitelist.MaxGroupSize; i += 10 {
+		path := "/v2/pos/till/manifests/" + v1.Digest.String() + "?"
+		for j := range 10 {
+			path += fmt.Sprintf("tag=build%d.2&", i+j)
+		}
+		m.want(m.send(0, "PUT", path, basic("root", rootPassword), body, "Content-Type", oci.TypeImage), 201, "")
+	}
+	shop.list = sitelist.List{}
+	m.want(shop.poll(0, "0"), 503, "cannot switch together")
+	shop.wantState(admin.SiteFailing)
+	if _, err := m.admin.AddSitePin(t.Context(), admin.SitePin{Site: "*", Repo: "**", Together: true}); err == nil {
+		t.Error("a pin that is too large was accepted")
+	}
+}

@@ -1,0 +1,121 @@
+package fleet
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// In these tests sites report to node 1, and the administrator asks node 0.
+
+func TestUnknownIsNotComplete(t *testing.T) {
+	m := newTestMesh(t, 0)
+	m.push("pos/till", "stable", "till 1", "")
+	m.push("pos/menu", "stable", "menu 1", "")
+	shop := m.addSite("shop-1", "pos/**")
+	wantAt := func(repo string, complete, unlisted int) {
+		t.Helper()
+		got, err := m.admin.WhereAtSites(t.Context(), repo, "stable", admin.SiteSelector{Site: "shop-*"})
+		if m.must(err); got.Complete != complete || got.Unlisted != unlisted || len(got.Lacking) != 1-complete {
+			t.Fatalf("%+v, want %d complete and %d unlisted", got, complete, unlisted)
+		}
+	}
+	shop.update()
+	shop.wantState(admin.SiteUnknown)
+	shop.reportComplete(1)
+	if shop.wantState(admin.SiteEmpty).Complete {
+		t.Error("a site without images is complete")
+	}
+	wantAt("pos/till", 0, 1)
+
+	m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
+	shop.wantState(admin.SiteCopying)
+	wantAt("pos/till", 0, 0)
+	shop.update()
+	for reason, state := range map[sitelist.Reason]string{
+		"": admin.SiteCopying, sitelist.ReasonBudget: admin.SiteWaiting, sitelist.ReasonHeld: admin.SiteHeld, sitelist.ReasonDiskFull: admin.SiteFailing,
+	} {
+		shop.report(1, sitelist.Report{Current: shop.list.Hash, Reason: reason, Incomplete: []sitelist.IncompleteImage{{Repo: "pos/till", Tag: "stable"}}})
+		shop.wantState(state)
+	}
+	wantAt("pos/till", 0, 0)
+	wantAt("pos/menu", 1, 0)
+	shop.report(1, sitelist.Report{Current: shop.list.Hash, IncompleteCount: 2, Incomplete: []sitelist.IncompleteImage{{Repo: "pos/till", Tag: "stable"}}})
+	wantAt("pos/menu", 0, 0) // the report was cut
+	shop.reportComplete(1)
+	shop.wantState(admin.SiteComplete)
+
+	// The site goes silent. Its summary still proves the image that has not changed.
+	m.nodes[1].storeSummaries(t.Context(), 0)
+	m.skew.Store(int64(offlineTimeout))
+	m.push("pos/till", "stable", "till 2", "")
+	if shop.wantState(admin.SiteOffline).Complete {
+		t.Error("a site that is behind is complete")
+	}
+	wantAt("pos/till", 0, 0)
+	wantAt("pos/menu", 1, 0)
+	menu, _ := shop.list.Find(sitelist.Name{Repo: "pos/menu", Tag: "stable"})
+	m.push("pos/menu", "", "signature", menu.Digest)
+	wantAt("pos/menu", 0, 0)
+}
+
+func TestSummariesAreRareAndTellOfSilentSites(t *testing.T) {
+	m := newTestMesh(t, 0)
+	ctx, leader, hearer := t.Context(), m.nodes[0], m.nodes[1]
+	m.push("pos/till", "stable", "till", "")
+	silent, alive := m.addSite("silent", "**"), m.addSite("alive", "**")
+	m.pin(admin.SitePin{Site: "*", Repo: "**"})
+	for _, s := range []*testSite{silent, alive} {
+		s.apply(s.poll(1, "0"))
+		s.reportComplete(1)
+	}
+	wantStored := func(got, want int, counts string) {
+		t.Helper()
+		_, err := leader.syncEvaluation(ctx)
+		m.must(err)
+		if states := fmt.Sprint(leader.CountStates()); got != want || states != counts {
+			t.Fatalf("%d summaries stored and the states %s, want %d and %s", got, states, want, counts)
+		}
+	}
+	wantStored(hearer.storeSummaries(ctx, minSummaryAge), 2, "map[complete:2]")
+
+	m.skew.Store(int64(time.Hour))
+	alive.reportComplete(1)
+	wantStored(hearer.storeSummaries(ctx, minSummaryAge), 0, "map[complete:2]")
+	wantStored(leader.markOfflineSites(ctx), 1, "map[complete:1 offline:1]")
+	if got := fmt.Sprint(leader.Warnings()); !strings.Contains(got, "offline: 1") || strings.Contains(got, "silent") {
+		t.Errorf("warnings: %s", got)
+	}
+
+	m.want(silent.poll(1, "0"), 204, "")
+	wantStored(hearer.storeSummaries(ctx, minSummaryAge), 0, "map[complete:1 offline:1]")
+	m.skew.Add(int64(minSummaryAge))
+	wantStored(hearer.storeSummaries(ctx, minSummaryAge), 1, "map[complete:2]")
+}
+
+func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
+	m := newTestMesh(t, 0)
+	m.push("pos/till", "stable", "till", "")
+	shop := m.addSite("shop-1", "**")
+	m.pin(admin.SitePin{Site: "*", Repo: "**"})
+	shop.update()
+	report := func(node int, instance string) {
+		shop.report(node, sitelist.Report{Instance: instance, Complete: shop.list.Hash, Current: shop.list.Hash})
+		m.nodes[node].storeSummaries(t.Context(), 0)
+	}
+	report(0, "earlier")
+	report(0, "original")
+	report(1, "clone")
+	shop.wantState(admin.SiteComplete)
+	report(0, "original")
+	if shop.wantState(admin.SiteCloned).Complete {
+		t.Error("a cloned site is complete")
+	}
+	m.skew.Store(int64(cloneTTL))
+	report(0, "original")
+	shop.wantState(admin.SiteComplete)
+}
