@@ -333,6 +333,9 @@ func (s *testSite) poll(node int, wait string) reply {
 
 // startPoll returns once the poll waits at the node.
 func (s *testSite) startPoll(node int) <-chan reply {
+	e, err := s.m.nodes[node].syncEvaluation(s.m.Context())
+	s.m.must(err)
+	s.m.nodes[node].recordLists(e) // a node that skipped the site's list would not send a difference
 	before, answer := s.m.nodes[node].WaitingPolls(), make(chan reply, 1)
 	go func() { answer <- s.poll(node, "5m") }()
 	s.m.await("the poll", func() bool { return s.m.nodes[node].WaitingPolls() > before })
