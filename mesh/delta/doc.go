@@ -8,6 +8,10 @@
 //	frame.go         the format and limits of a frame
 //	column_coder.go  the order in which a frame's columns are entropy-coded
 //	model.go         the context-mixing model that predicts each byte
+//	patch_frame.go   Codec, and the frames of the codec Patches
+//	patch_model.go   predicts from the base where a copy changes, and how
+//	shift_table.go   remembers how far addresses have moved
+//	flag_model.go    the context-mixing model for that model's decisions
 //	writer.go        encodes a target as a delta
 //	reader.go        applies a delta to a base
 //	sketch.go        compares the beginnings of a target and a base
@@ -29,6 +33,10 @@
 // compresses poorly: addresses that moved by the same distance, for example, give
 // different byte differences wherever a carry occurs. A context-mixing model with an
 // arithmetic coder makes these columns a quarter smaller.
+//
+// The codec Patches replaces the bytewise differences. It reads the base as 32-bit words
+// that may be pointers, and predicts their new values from how their targets have moved.
+// It knows no file format, so it also serves tables of offsets and the times in archives.
 //
 // A delta comes from another machine, so it is untrusted. The reader validates every
 // value before it uses it, and never holds more than one frame.

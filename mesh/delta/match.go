@@ -28,6 +28,7 @@ type matcher struct {
 	*Index
 	frame
 	near        nearIndex
+	omitsRuns   bool // the codec codes the differences itself
 	target      []byte
 	emitted     int // number of target bytes already added to the frame
 	lastCopyEnd int // end of the last copy in the base
@@ -120,7 +121,9 @@ func (m *matcher) emitEntry(i int, current, next alignment) {
 	if stop > m.emitted {
 		at := m.emitted + current.offset
 		skip, m.lastCopyEnd = at-m.lastCopyEnd, at+stop-m.emitted
-		m.appendDiff(m.target[m.emitted:stop], m.base[at:])
+		if !m.omitsRuns {
+			m.appendDiff(m.target[m.emitted:stop], m.base[at:])
+		}
 	}
 	m.appendEntry(skip, stop-m.emitted, start-stop)
 	m.frame[colLiteral] = append(m.frame[colLiteral], m.target[stop:start]...)

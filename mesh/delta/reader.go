@@ -32,6 +32,7 @@ type Reader struct {
 	section  sectionReader // the section of the frame that is being read
 	buffered *bufio.Reader
 	columns  *columnCoder
+	patches  *patchCoder // nil for Runs
 	unzip    *zstd.Decoder // decompresses the literals; its state continues across frames
 	decoded  frame
 	readerState
@@ -50,7 +51,11 @@ type readerState struct {
 }
 
 // Reset starts reading another delta, as NewReader does, but reuses d's memory.
-func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) {
+func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) { d.ResetWith(base, size, delta, Runs) }
+
+// ResetWith is like Reset, which uses Runs, for any codec.
+func (d *Reader) ResetWith(base io.ReaderAt, size int64, delta io.Reader, codec Codec) {
+	d.patches = resetPatchCoder(d.patches, codec)
 	d.base = baseCache{r: base, size: size, buf: d.base.buf[:0]}
 	d.delta, d.section, d.readerState = delta, sectionReader{}, readerState{}
 	if d.columns != nil {
@@ -176,6 +181,8 @@ func (d *Reader) readFrame() error {
 	switch {
 	case d.section.err != nil:
 		return wrapReadError(d.section.err)
+	case errors.As(err, new(baseError)):
+		return err
 	case err != nil && !errors.Is(err, ErrDamaged):
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	case err != nil || d.section.left > 0 || d.decoded.checksum() != binary.BigEndian.Uint32(header[8:]):
@@ -183,6 +190,9 @@ func (d *Reader) readFrame() error {
 	}
 	d.frame = d.decoded
 	d.produced, d.basePos, d.equalLeft, d.diffLeft = 0, 0, 0, 0
+	if d.patches != nil {
+		d.literalsLeft = len(d.frame[colLiteral])
+	}
 	return nil
 }
 
@@ -197,13 +207,18 @@ func (d *Reader) readColumns() error {
 	if err != nil {
 		return err
 	}
-	if entries == 0 || entries > maxVarintBytes || runs > maxVarintBytes || 3*entries+2*runs > maxVarintBytes {
+	if entries == 0 || entries > maxVarintBytes || runs > maxVarintBytes || 3*entries+2*runs > maxVarintBytes || d.patches != nil && runs > 0 {
 		return ErrDamaged
 	}
 	var c arith.Coder
 	c.Read(d.buffered)
 	if err := d.columns.codeFrame(&c, &d.decoded, int(entries), int(runs)); err != nil {
 		return err
+	}
+	if d.patches != nil {
+		if err := d.readPatches(&c); err != nil {
+			return err
+		}
 	}
 	if d.buffered.Buffered() > 0 {
 		return ErrDamaged
@@ -213,6 +228,9 @@ func (d *Reader) readColumns() error {
 
 // readLiterals decompresses the literals of the frame.
 func (d *Reader) readLiterals() error {
+	if d.patches != nil {
+		return d.completePatchedFrame()
+	}
 	n, err := d.decoded.sumColumn(colLiteralLen)
 	if err != nil || n == 0 {
 		return err

@@ -13,8 +13,13 @@ import (
 // NewWriter returns a writer that takes the target, and writes its delta against the base to w. Each
 // frame is one call of w.Write, and so is the end marker that Close writes. Close does not close w.
 // The previous writer of x must not be used any more.
-func (x *Index) NewWriter(w io.Writer) io.WriteCloser {
+func (x *Index) NewWriter(w io.Writer) io.WriteCloser { return x.NewWriterWith(w, Runs) }
+
+// NewWriterWith is like NewWriter, which uses Runs, for any codec.
+func (x *Index) NewWriterWith(w io.Writer, codec Codec) io.WriteCloser {
 	d := &x.writer
+	d.patches = resetPatchCoder(d.patches, codec)
+	d.matcher.omitsRuns = codec == Patches
 	d.w, d.matcher.Index, d.lastAlignment, d.buf, d.err = w, x, alignment{valid: true}, d.buf[:0], nil
 	if d.columns != nil {
 		d.columns.reset()
@@ -31,6 +36,7 @@ type writer struct {
 	err           error
 
 	columns *columnCoder
+	patches *patchCoder   // nil for Runs
 	zip     *zstd.Encoder // compresses the literals
 }
 
@@ -105,12 +111,20 @@ func (d *writer) encodeFrame(f *frame) error {
 		d.columns = newColumnCoder()
 	}
 	entries, runs := f.countVarints(colCopyLen), f.countVarints(colEqualLen)
+	target, checksum := d.buf, f.checksum()
+	if d.patches != nil { // the target is still needed, and the frame has no use for its column of differences
+		d.buf, f[colDiff] = f[colDiff], target[:0]
+	}
 	d.buf = append(d.buf[:0], make([]byte, frameHeaderSize)...)
 	d.buf = binary.AppendUvarint(d.buf, uint64(entries))
 	d.buf = binary.AppendUvarint(d.buf, uint64(runs))
 	var c arith.Coder
 	c.Write(d.buf)
-	if err := d.columns.codeFrame(&c, f, entries, runs); err != nil {
+	err := d.columns.codeFrame(&c, f, entries, runs)
+	if err == nil && d.patches != nil {
+		checksum, err = d.encodePatches(&c, f, target)
+	}
+	if err != nil {
 		return err
 	}
 	d.buf = binary.BigEndian.AppendUint32(c.Out, c.Low)
@@ -127,6 +141,6 @@ func (d *writer) encodeFrame(f *frame) error {
 	}
 	binary.BigEndian.PutUint32(d.buf, uint32(columnsSize))
 	binary.BigEndian.PutUint32(d.buf[4:], uint32(literalsSize))
-	binary.BigEndian.PutUint32(d.buf[8:], f.checksum())
+	binary.BigEndian.PutUint32(d.buf[8:], checksum)
 	return nil
 }

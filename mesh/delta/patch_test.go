@@ -1,0 +1,137 @@
+package delta_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+)
+
+// patcher makes and applies deltas with the codec Patches. It reuses its memory, as a node does.
+type patcher struct {
+	index  delta.Index
+	reader delta.Reader
+}
+
+func (p *patcher) encode(t testing.TB, base, text []byte) []byte {
+	var out bytes.Buffer
+	p.index.Reset(base)
+	w := p.index.NewWriterWith(&out, delta.Patches)
+	if _, err := w.Write(text); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return out.Bytes()
+}
+
+func (p *patcher) apply(base, d []byte) ([]byte, error) {
+	p.reader.ResetWith(bytes.NewReader(base), int64(len(base)), bytes.NewReader(d), delta.Patches)
+	return io.ReadAll(&p.reader)
+}
+
+func (p *patcher) roundTrip(t testing.TB, base, text []byte) []byte {
+	t.Helper()
+	d := p.encode(t, base, text)
+	if got, err := p.apply(base, d); err != nil || !bytes.Equal(got, text) {
+		t.Fatalf("%d bytes came back as %d others: %v", len(text), len(got), err)
+	}
+	return d
+}
+
+// program returns functions that call each other by distance, and a table of their addresses. Every
+// tenth function is longer by growth bytes.
+func program(functions, growth int) []byte {
+	const calls, callSize = 8, 24
+	starts := make([]int, functions+1)
+	for i := range functions {
+		if starts[i+1] = starts[i] + calls*callSize; i%10 == 0 {
+			starts[i+1] += growth
+		}
+	}
+	r, code := rand.New(rand.NewPCG(1, 2)), noise(functions*calls*callSize, 3)
+	var b []byte
+	for i := range functions {
+		for range calls {
+			b, code = append(append(b, code[:callSize-5]...), 0xe8), code[callSize:]
+			b = binary.LittleEndian.AppendUint32(b, uint32(starts[r.IntN(functions)]-len(b)-4))
+		}
+		b = append(b, make([]byte, starts[i+1]-len(b))...)
+	}
+	for _, start := range starts {
+		b = binary.LittleEndian.AppendUint64(b, uint64(start))
+	}
+	return b
+}
+
+func TestPatchesPredictPointers(t *testing.T) {
+	base, text := program(500, 0), program(500, 32)
+	var p patcher
+	patches, runs := p.roundTrip(t, base, text), bytes.Join(compare(t, base, text), nil)
+	if len(patches) > len(runs)*2/3 {
+		t.Errorf("%d bytes with Patches, %d with Runs", len(patches), len(runs))
+	}
+	// Both nodes run the same model, so a change to it needs a new codec.
+	columns := patches[:12+binary.BigEndian.Uint32(patches)]
+	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "FROZEN" {
+		t.Errorf("the coded columns have the digest %s", got)
+	}
+}
+
+func TestPatchedTextComesBack(t *testing.T) {
+	var p patcher
+	small := program(40, 0)
+	p.roundTrip(t, nil, small)
+	p.roundTrip(t, small, nil)
+	gap := make([]byte, delta.FrameSize-len(small)/2) // so that a frame ends within the program
+	p.roundTrip(t, slices.Concat(gap, small), slices.Concat(gap, program(40, 5)))
+	for seed := range uint64(8) {
+		r, text := rand.New(rand.NewPCG(seed, 0)), program(40, int(seed)*64)
+		for range 100 {
+			text[r.IntN(len(text))] += byte(r.IntN(256))
+		}
+		cut := r.IntN(len(text))
+		p.roundTrip(t, small, slices.Concat(text[cut:], noise(r.IntN(50), 1), text[:cut]))
+	}
+}
+
+func TestPatchesDetectDamage(t *testing.T) {
+	var p patcher
+	base := program(40, 0)
+	d := p.encode(t, base, program(40, 16))
+	other := bytes.Clone(base)
+	other[100]++
+	if _, err := p.apply(other, d); !errors.Is(err, delta.ErrDamaged) {
+		t.Errorf("another base: %v", err)
+	}
+	if _, err := p.apply(base[:100], d); !errors.Is(err, delta.ErrDamaged) {
+		t.Errorf("a shorter base: %v", err)
+	}
+	if _, err := p.apply(base, d[:len(d)/2]); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("half a delta: %v", err)
+	}
+	errDisk := errors.New("the disk has failed")
+	p.reader.ResetWith(errorAt{errDisk}, int64(len(base)), bytes.NewReader(d), delta.Patches)
+	if _, err := io.ReadAll(&p.reader); !errors.Is(err, errDisk) || errors.Is(err, delta.ErrDamaged) {
+		t.Errorf("an unreadable base: %v", err)
+	}
+}
+
+func FuzzPatches(f *testing.F) {
+	var p patcher
+	base := program(12, 0)
+	f.Add(p.encode(f, base, program(12, 16)))
+	f.Add(program(12, 7))
+	f.Fuzz(func(t *testing.T, input []byte) {
+		_, _ = p.apply(base, input)
+		p.roundTrip(t, base, input)
+	})
+}
