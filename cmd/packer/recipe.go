@@ -23,18 +23,21 @@ func recipe(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found, err := recode.Recognise(file, info.Size())
+	found, err := recode.RecogniseExpanded(file, info.Size())
 	if errors.Is(err, recode.ErrUnknown) {
 		return "none", nil
 	}
 	if err != nil {
 		return "", err
 	}
+	found.Expand = false // the archives within a layer say nothing about its builder
 	var layout bytes.Buffer
 	want, made := sha256.New(), sha256.New()
 	again := found.NewWriter(made, &layout)
 	// The writer reads the layout that belongs to a piece of text before Split adds more.
-	if err := found.Split(io.TeeReader(file, want), again, &layout); err != nil {
+	if err := found.Split(io.TeeReader(file, want), again, &layout); errors.Is(err, recode.ErrUnknown) {
+		return "none", nil
+	} else if err != nil {
 		return "", fmt.Errorf("it begins as %s makes it, but then: %w", found, err)
 	}
 	if err := again.Close(); err != nil {

@@ -104,6 +104,9 @@ func (s *zstdSplitter) visitBlock(raw, data []byte, parsed *zstdBlockParser) err
 
 // recogniseZstd finds the recipe that rebuilds most of the blocks in prefix, the start of a blob.
 func recogniseZstd(prefix []byte) (Recipe, error) {
+	if len(prefix) < maxZstdHeaderSize {
+		return Recipe{}, errOtherZstdEncoder
+	}
 	window := int64(maxWindowInMemory) // the encoder's default
 	if header, err := parseZstdFrameHeader(prefix); err == nil && !header.isSingleSegment {
 		window = header.window
