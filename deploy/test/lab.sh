@@ -3,7 +3,7 @@
 # the same instant through it. Times are given as multiples of what the slowest link needs for the image's bytes; headers
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
-#   lab.sh [RUN...]    the runs named, else all: see the tables below and in links.sh, lab-deltas.sh, lab-uploads.sh and shops.sh
+#   lab.sh [RUN...]    the runs named, else all: see the tables below and in links.sh, lab-deltas.sh, lab-uploads.sh, pairs.sh and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2. Where no namespace can be made it says
 # INCOMPLETE and fails, unless LAB_OPTIONAL=1. All interfaces live in namespaces named after this process and go with it.
@@ -324,6 +324,7 @@ done <<<"$runs"
 links_measure "$@"
 deltas_measure "$@"
 uploads_measure "$@"
+pairs_measure "$@"
 shops_measure "$@"
 say "$((played - missed)) runs passed, $missed failed"
 ((missed == 0))

@@ -2,8 +2,10 @@
 # shellcheck disable=SC2154 # what lib.sh sets
 # Layers of two versions of an image, as people upgrade them, made on the spot. Sourced by lab.sh.
 #
-# What is not built here comes from Debian: its release has the older packages, and its security archive those that replaced
-# some of them since. Nothing is installed.
+# The pairs of lab-deltas.sh come from Debian: its release has the older packages, and its security archive those that replaced
+# some of them since. The real releases come from conda-forge and npm. Nothing is installed on this machine.
+#
+#   pairs   a run of lab.sh: the bytes that cross for each real release, in both delta formats. PAIRS selects some by name.
 
 pairs=$cache/pairs
 
@@ -69,6 +71,52 @@ pair_flotilla() {
   done
 }
 
+# Real releases: name, source, package, old and new version, the largest share of the layer that may cross, and the paths that
+# the layer has. Each pair was the two latest adjacent versions on offer, and was chosen before it was measured. Do not replace
+# one because of its result.
+real_releases='
+web       npm   monaco-editor                0.57.0       0.58.0       -    min
+jre       jlink openjdk                      21.0.9       21.0.10      -    .
+go        conda etcd                         3.4.15       3.4.16       -    bin/etcd
+c         conda postgresql                   16.13        16.14        -    bin lib share
+c++       conda mysql-server                 8.4.0        8.4.2        -    bin/mysqld
+rust      conda ruff                         0.15.4       0.15.5       -    bin/ruff
+jars      conda maven                        3.9.15       3.9.16       0.05 opt
+fatjar    npm   wiremock                     3.13.1       3.13.2       0.10 build
+weeklyjar npm   google-closure-compiler-java 20261104.0.0 20261109.0.0 -    compiler.jar
+'
+max_median_share=0.08
+
+# fetch_SOURCE PACKAGE VERSION puts the files of a release into $work/release.
+fetch_npm() {
+  mkdir "$work/release"
+  tar -C "$work/release" --strip-components=1 -xzf "$work/$(cd "$work" && npm pack --silent "$1@$2")"
+}
+
+fetch_conda() { micromamba create -qy --no-deps --always-copy -p "$work/release" -c conda-forge "$1==$2" >/dev/null; }
+
+# A Java runtime with the modules of a typical service.
+fetch_jlink() {
+  fetch_conda "$@"
+  mv "$work/release" "$work/jdk"
+  "$work/jdk/lib/jvm/bin/jlink" --add-modules java.base,java.logging,java.management,java.naming,java.sql --output "$work/release"
+  rm -rf "$work/jdk"
+}
+
+# pair_release NAME: unpacks both versions of a real release. As in an image's build, all files get the time of the build.
+pair_release() {
+  local source package versions=() paths i
+  read -r _ source package 'versions[1]' 'versions[2]' _ paths < <(awk -v name="$1" '$1 == name' <<<"$real_releases")
+  for i in 1 2; do
+    "fetch_$source" "$package" "${versions[i]}"
+    mkdir "$work/$i"
+    # shellcheck disable=SC2086 # a list
+    (cd "$work/release" && cp -a --parents $paths "$work/$i")
+    find "$work/$i" -exec touch -hd "2026-0$i-01 12:00 UTC" {} +
+    rm -rf "$work/release"
+  done
+}
+
 # pair NAME: makes the layers of a pair, or keeps those from before.
 pair() {
   local release version
@@ -76,6 +124,56 @@ pair() {
   release=$(source /etc/os-release && echo "$VERSION_CODENAME")
   [[ ! -e $pairs/$1.2.tar ]] || return 0
   mkdir -p "$pairs"
-  "pair_$1"
+  if declare -F "pair_$1" >/dev/null; then "pair_$1"; else pair_release "$1"; fi
   for version in 1 2; do tarred "$work/$version" "$pairs/$1.$version.tar.new" && mv "$pairs/$1.$version.tar.new" "$pairs/$1.$version.tar"; done
+}
+
+# format1_bytes NAME: the size of the delta that the seed sends to a node that knows only the first format. A delta that the
+# seed refuses or aborts counts as the whole layer.
+format1_bytes() {
+  local old new status
+  old=$(packed "$1" 1 docker) new=$(packed "$1" 2 docker)
+  status=$(on h0 curl -sSf -o "$work/delta" -w '%{http_code}' -H 'A-IM: flotilla-delta-1' -H 'Flotilla-Least: 0' \
+    -H "If-None-Match: \"$(hash "$old")\"" "http://127.0.0.1:5000/v2/release/blobs/$(hash "$new")")
+  if [[ $status == 226 && $(tail -c 4 "$work/delta" | od -An -tx1) == ' 06 00 00 00' ]]; then stat -c %s "$work/delta"; else stat -c %s "$new"; fi
+}
+
+# zone_bytes HOST: the bytes of blobs that the host has received from other zones.
+zone_bytes() { on "$1" curl -sSf http://127.0.0.1:5000/metrics | awk '/^flotilla_zone_bytes_total/ { n += $NF } END { printf "%d", n }'; }
+
+# median_of VALUE...: the middle one, or the higher of two.
+median_of() { printf '%s\n' "$@" | sort -g | sed -n "$(($# / 2 + 1))p"; }
+
+# pairs_measure [RUN...]: a site pulls both versions of each real release, and checks their digests.
+pairs_measure() {
+  (($# == 0)) || [[ " $* " == *" pairs "* ]] || return 0
+  if ! command -v micromamba >/dev/null || ! command -v npm >/dev/null; then
+    say "INCOMPLETE: the real releases need micromamba and npm"
+    missed=$((missed + 1))
+    return
+  fi
+  # shellcheck disable=SC2034 # read by lab.sh
+  local fault=- rate=1000 thin=1000 sites heads=() verdict='' name package old new most bytes start before=() after=()
+  deltas_of=([h1]=always)
+  say $'\n'"| real release | versions | layer MB | format 1 / layer | sent / layer | at most | came as | |"
+  say "| --- | --- | --- | --- | --- | --- | --- | --- |"
+  while read -r -u 3 name _ package old new most _; do
+    [[ -n $name && " ${PAIRS:-$name} " == *" $name "* ]] || continue
+    site_lab "$name" 1,1
+    push_layer release v1 "$(packed "$name" 1 docker)"
+    pull_layer h1 release v1 >/dev/null
+    start=$(zone_bytes h1) bytes=$(stat -c %s "$(packed "$name" 2 docker)")
+    push_layer release v2 "$(packed "$name" 2 docker)"
+    pull_layer h1 release v2 >/dev/null || verdict=' pull'
+    after+=("$(over "$(($(zone_bytes h1) - start))" "$bytes")")
+    before+=("$(over "$(format1_bytes "$name")" "$bytes")")
+    [[ $most == - ]] || keeps bytes "${after[-1]}" '<=' "$most"
+    row "$name" "$package $old to $new" "$(over "$bytes" 1000000)" "${before[-1]}" "${after[-1]}" "$most" "$(deltas h1)"
+    lab_down
+  done 3<<<"$real_releases"
+  # shellcheck disable=SC2034 # read by lab.sh
+  deltas_of=()
+  [[ -z ${PAIRS:-} ]] || return 0
+  keeps bytes "$(median_of "${after[@]}")" '<=' "$max_median_share"
+  row median '' '' "$(median_of "${before[@]}")" "$(median_of "${after[@]}")" "$max_median_share" ''
 }
