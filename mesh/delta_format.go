@@ -1,14 +1,11 @@
 package mesh
 
 import (
-	"io"
 	"net/http"
 	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
-
-	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // deltaFormat is the version of a delta's records and of their content. A receiver offers all
@@ -53,9 +50,6 @@ func parseDeltaFormat(name string) (deltaFormat, bool) {
 	}
 	return deltaFormat1, name == deltaFormat1.String()
 }
-
-// uncompress returns the stream of a layer that deltas of this format refer to.
-func (f deltaFormat) uncompress(layer io.Reader) (io.ReadCloser, error) { return recode.Text(layer) }
 
 // maxJoinedBases returns how many layers may form the base of one delta.
 func (f deltaFormat) maxJoinedBases() int {

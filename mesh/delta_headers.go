@@ -22,6 +22,7 @@ const (
 	deltaTooSmall       = "small"           // the layer is too small
 	deltaNoBase         = "no_base"         // the two sides share no earlier version
 	deltaUnknownEncoder = "unknown_encoder" // the layer's compression cannot be reproduced
+	deltaUnreadableBase = "unreadable_base" // the earlier version needs a zstd dictionary, or too large a window
 	deltaBusy           = "busy"
 	deltaNotWorthIt     = "not_worth_it" // the delta is not much smaller, or the layer expands too much
 	deltaBroken         = "broken"

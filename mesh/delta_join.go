@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // maxExpansionRatio limits the base of a delta, and the work for its uncompressed target, to this
@@ -127,7 +128,7 @@ func (r *basePartReader) Read(p []byte) (n int, err error) {
 		if err := r.open(); err != nil {
 			return 0, err
 		}
-		uncompressed, err := r.format.uncompress(r.compressed)
+		uncompressed, err := r.format.uncompress(r.ctx, r.compressed, r.b.scratch)
 		if err != nil {
 			return 0, r.verifyAndClose(unexpectedIfEOF(err))
 		}
@@ -198,6 +199,9 @@ func (r *basePartReader) verifyAndClose(readErr error) error {
 	if digest.NewDigest(r.digest.Algorithm(), r.sum) != r.digest {
 		r.b.reportDamagedBase(r.ctx, r.deltaBase)
 		return errors.New("the base is damaged")
+	}
+	if recode.IsUnreadable(readErr) {
+		return noDeltaError{deltaUnreadableBase, readErr}
 	}
 	return readErr
 }

@@ -293,7 +293,7 @@ func (r *rebuildReader) openDecoder() error {
 	r.buf = make([]byte, 32<<10)
 	r.compressor = recipe.NewWriter(&r.pieceVerifier, r.records.streamOf(recLayout))
 	r.uncompressed = r.dl.b.rebuilds.readers.Get().(*delta.Reader)
-	r.uncompressed.Reset(r.base, r.base.Size(), r.records.streamOf(recDelta))
+	r.uncompressed.ResetWith(r.base, r.base.Size(), r.records.streamOf(recDelta), codecFor(recipe))
 	return nil
 }
 

@@ -159,7 +159,7 @@ func (w *wholeLayerBody) Read(p []byte) (int, error) {
 // sanitizeDeltaResult returns a peer's delta result if a sender can report it, and deltaBroken
 // otherwise. This keeps arbitrary text out of metric labels.
 func sanitizeDeltaResult(result string) string {
-	words := []string{deltaMade, deltaReused, deltaTooSmall, deltaNoBase, deltaUnknownEncoder, deltaBusy, deltaDiskFull, deltaNotWorthIt, deltaUnsupported}
+	words := []string{deltaMade, deltaReused, deltaTooSmall, deltaNoBase, deltaUnknownEncoder, deltaUnreadableBase, deltaBusy, deltaDiskFull, deltaNotWorthIt, deltaUnsupported}
 	if slices.Contains(words, result) {
 		return result
 	}

@@ -41,7 +41,7 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 	}
 	sample, buf := delta.NewSample(), make([]byte, 64<<10)
 	target := &expansionLimit{sample, maxExpansionRatio * size}
-	if err := copyUncompressed(ctx, target, blob, format, buf); err != nil {
+	if err := copyUncompressed(ctx, target, blob, format, b.scratch, buf); err != nil {
 		return joinedBase{}, err
 	}
 	targetWork, wasted := maxExpansionRatio*size-target.remaining, int64(0)
@@ -61,7 +61,12 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 			openErr = err
 			continue
 		}
-		_ = copyUncompressed(ctx, probe, meterProgress(ctx, f), format, buf) // what was read counts, and a damaged base is reported if it is used
+		// After an error, what was read counts. A damaged base is reported if it is used.
+		if err := copyUncompressed(ctx, probe, meterProgress(ctx, f), format, b.scratch, buf); recode.IsUnreadable(err) {
+			openErr = noDeltaError{deltaUnreadableBase, err}
+		} else if errors.Is(err, oci.ErrDiskFull) {
+			openErr = err
+		}
 		_ = f.Close()
 		if sample.Missing() > missing*0.9 {
 			wasted += allowance - probe.remaining
@@ -85,8 +90,8 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 }
 
 // copyUncompressed writes the uncompressed stream of a layer to w, until ctx ends.
-func copyUncompressed(ctx context.Context, w io.Writer, layer io.Reader, format deltaFormat, buf []byte) error {
-	uncompressed, err := format.uncompress(layer)
+func copyUncompressed(ctx context.Context, w io.Writer, layer io.Reader, format deltaFormat, scratch NewScratch, buf []byte) error {
+	uncompressed, err := format.uncompress(ctx, layer, scratch)
 	if err != nil {
 		return err
 	}

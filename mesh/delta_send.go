@@ -139,6 +139,8 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 		switch {
 		case errors.As(err, &declined):
 			failure = declined.reason
+		case errors.Is(err, recode.ErrUnknown):
+			failure = deltaUnknownEncoder
 		case errors.Is(err, oci.ErrDiskFull):
 			failure = deltaDiskFull
 		}
@@ -170,10 +172,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 		io.Reader
 		io.Seeker
 	}{meterProgress(ctx, file), file}
-	recipe, err := recode.Recognise(seekingReaderAt{blob}, size)
-	if errors.Is(err, recode.ErrUnknown) {
-		return noDeltaError{deltaUnknownEncoder, err}
-	}
+	recipe, err := m.format.recognise(seekingReaderAt{blob}, size)
 	if err != nil {
 		return err
 	}

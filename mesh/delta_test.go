@@ -215,7 +215,7 @@ func TestWholeLayers(t *testing.T) {
 		{name: "no base here", u: u, there: true, want: "no_base 1"},
 		{name: "no base there", u: u, here: true, want: "no_base 1"},
 		{name: "small", u: small, here: true, there: true, want: "small 1"},
-		{name: "unknown encoder", u: upgrade{u.v1, bytesOf(5, 2<<20)}, here: true, there: true, want: "unknown_encoder 1"},
+		{name: "unknown encoder", u: upgrade{u.v1, append([]byte("\x1f\x8b\x08"), bytesOf(5, 2<<20)...)}, here: true, there: true, want: "unknown_encoder 1"},
 		{name: "a node of an earlier version", u: u, here: true, there: true, older: true, want: "unsupported 1"},
 		{name: "turned off", u: u, here: true, there: true, cfg: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.Scratch = nil, nil }, want: "unsupported 1"},
 		{name: "no room for the text of the base", u: u, here: true, there: true, cfg: func(cfg *mesh.BlobsConfig) {

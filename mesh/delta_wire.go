@@ -184,7 +184,7 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 	if recipe.Expand {
 		frames.readAhead += expandReadAhead
 	}
-	uncompressed := baseIndex.NewWriter(frames)
+	uncompressed := baseIndex.NewWriterWith(frames, codecFor(recipe))
 	if err := recipe.Split(io.TeeReader(blob, hasher), &expansionLimit{uncompressed, maxExpansionRatio * size}, layoutWriter{p}); err != nil {
 		return err
 	}

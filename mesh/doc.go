@@ -31,6 +31,7 @@
 //	delta_gate.go          keeps a delta from costing more than its blob
 //	delta_headers.go       HTTP headers and results of a delta transfer
 //	delta_format.go        negotiates the format of a delta, and names its bases
+//	delta_encoding.go      the compressions and the codec that each format uses
 //	delta_wire.go          the record format of a delta's body
 //	delta_send.go          encodes a delta and sends it
 //	delta_cache.go         deltas that are being encoded or were encoded recently

@@ -28,6 +28,7 @@ type ZoneTraffic struct {
 var wholeTransferReasons = map[string]string{
 	"no_base":         "without an earlier version",
 	"unknown_encoder": "from an unknown encoder",
+	"unreadable_base": "with an earlier version whose zstd settings are not supported",
 	"not_worth_it":    "with hardly any saving",
 	"busy":            "while a node was busy",
 	"broken":          "after a difference failed",

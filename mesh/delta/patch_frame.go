@@ -27,17 +27,23 @@ type patchCoder struct {
 	produced int64 // target bytes of the earlier frames
 }
 
-// resetPatchCoder returns the patchCoder for a new delta, or nil if the codec has none. It reuses p.
-func resetPatchCoder(p *patchCoder, codec Codec) *patchCoder {
-	if codec != Patches {
-		return nil
+// codecState is what a reader or a writer keeps for its codec.
+type codecState struct {
+	patches *patchCoder // nil for Runs
+	spare   *patchCoder // keeps the memory of patches for later deltas
+}
+
+// selectCodec prepares for a new delta.
+func (s *codecState) selectCodec(codec Codec) {
+	if s.patches = nil; codec != Patches {
+		return
 	}
-	if p == nil {
-		p = &patchCoder{}
+	if s.spare == nil {
+		s.spare = &patchCoder{}
 	}
-	p.model.reset()
-	p.produced = 0
-	return p
+	s.patches = s.spare
+	s.patches.model.reset()
+	s.patches.produced = 0
 }
 
 // entry is a copy from the base and the literals after it.

@@ -21,16 +21,16 @@ const (
 // The ways in which a patch changes a copy. The first numGuesses add a predicted amount to a 32-bit
 // word.
 const (
-	guessRelative  = iota // the word is a distance to an address whose shift was seen before
-	guessMoved            // the word is a distance to bytes that a copy has moved
-	guessAbsolute         // the word is an address, or another value, whose change was seen before
-	guessLast             // the word changes as the previous one did
-	guessEarlier          // or as the last one that changed otherwise
-	numGuesses     = iota
-	patchWord      = numGuesses     // the amount is coded
-	patchByte      = numGuesses + 1 // a single byte changes
-	flagHasPatch   = numGuesses     // the kinds of flags for flagModel.code, after those of the guesses
-	flagIsWord = numGuesses + 1
+	guessRelative = iota // the word is a distance to an address whose shift was seen before
+	guessMoved           // the word is a distance to bytes that a copy has moved
+	guessAbsolute        // the word is an address, or another value, whose change was seen before
+	guessLast            // the word changes as the previous one did
+	guessEarlier         // or as the last one that changed otherwise
+	numGuesses    = iota
+	patchWord     = numGuesses     // the amount is coded
+	patchByte     = numGuesses + 1 // a single byte changes
+	flagHasPatch  = numGuesses     // the kinds of flags for flagModel.code, after those of the guesses
+	flagIsWord    = numGuesses + 1
 )
 
 // patchModel codes the differences between a copy and the target, given the copy's bytes. In a

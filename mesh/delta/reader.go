@@ -32,9 +32,9 @@ type Reader struct {
 	section  sectionReader // the section of the frame that is being read
 	buffered *bufio.Reader
 	columns  *columnCoder
-	patches  *patchCoder // nil for Runs
 	unzip    *zstd.Decoder // decompresses the literals; its state continues across frames
 	decoded  frame
+	codecState
 	readerState
 }
 
@@ -51,11 +51,13 @@ type readerState struct {
 }
 
 // Reset starts reading another delta, as NewReader does, but reuses d's memory.
-func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) { d.ResetWith(base, size, delta, Runs) }
+func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) {
+	d.ResetWith(base, size, delta, Runs)
+}
 
 // ResetWith is like Reset, which uses Runs, for any codec.
 func (d *Reader) ResetWith(base io.ReaderAt, size int64, delta io.Reader, codec Codec) {
-	d.patches = resetPatchCoder(d.patches, codec)
+	d.selectCodec(codec)
 	d.base = baseCache{r: base, size: size, buf: d.base.buf[:0]}
 	d.delta, d.section, d.readerState = delta, sectionReader{}, readerState{}
 	if d.columns != nil {

@@ -1,7 +1,7 @@
 package delta
 
 const (
-	shiftSlotBits = 18
+	shiftSlotBits = 17
 	// A moveMap has one entry for each 1<<moveGranuleBits bytes of the base.
 	moveGranuleBits = 5
 	moveSlotBits    = 19

@@ -1,0 +1,38 @@
+package mesh
+
+import (
+	"bytes"
+	"context"
+	"io"
+
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
+)
+
+// recognise finds the recipe of a blob among those that the format has. deltaFormat2 adds zstd and
+// blobs without compression, and opens the archives within a layer.
+func (f deltaFormat) recognise(blob io.ReaderAt, size int64) (recode.Recipe, error) {
+	if f == deltaFormat1 {
+		return recode.Recognise(blob, size)
+	}
+	return recode.RecogniseExpanded(blob, size)
+}
+
+// uncompress returns the stream of a layer that deltas of this format compare. The older part of a
+// large zstd window goes to scratch files, which Close deletes.
+func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch NewScratch) (io.ReadCloser, error) {
+	if f == deltaFormat1 {
+		return recode.Text(layer)
+	}
+	return recode.ExpandedText(layer, func(data []byte) (recode.SpillFile, error) {
+		return scratch(ctx, bytes.NewReader(data), int64(len(data)))
+	}), nil
+}
+
+// codecFor returns the codec of a delta's frames. Exactly the recipes of deltaFormat2 have Expand.
+func codecFor(recipe recode.Recipe) delta.Codec {
+	if recipe.Expand {
+		return delta.Patches
+	}
+	return delta.Runs
+}
