@@ -16,8 +16,10 @@ declare -A recipes=(
   [skopeo]=klauspost/5/1048576
   [java]=zlib/6   # the gzip of the JDK, which Jib uses
   [bsdtar]=gzip/6 # which Bazel uses
-  [zstd]=none     # podman, buildah and skopeo, if told to
-  [level9]=none   # the same; versions of their encoder differ at this level, and so does Go's from 1.27 on
+  [zstd]=klauspost-zstd1.15/2/8388608 # podman, buildah and skopeo, if told to
+  [chunked]=none  # the same; zstd:chunked has the best level, which needs too much memory and differs between versions
+  [libzstd]=none  # the zstd program
+  [level9]=none   # podman, buildah and skopeo, if told to; versions of their encoder differ at this level, and so does Go's from 1.27 on
   [estargz]=none  # BuildKit, if told to
 )
 
@@ -39,6 +41,7 @@ builder() {
       await 30 ctr -a "$work/containerd.sock" version
       ;;
     java) need javac default-jdk-headless ;;
+    libzstd) need zstd ;;
     bsdtar) need bsdtar libarchive-tools ;;
   esac
 }
@@ -94,6 +97,8 @@ layer_buildkit() {
 
 layer_estargz() { layer_buildkit ,compression=estargz,force-compression=true; }
 layer_zstd() { layer_skopeo --dest-compress-format zstd; }
+layer_chunked() { layer_skopeo --dest-compress-format zstd:chunked; }
+layer_libzstd() { zstd -q "$work/sample.tar" -o "$work/layer"; }
 layer_level9() { layer_skopeo --dest-compress-format gzip --dest-compress-level 9; }
 
 # only FOLDER: takes the only layer out of an OCI layout.
@@ -124,7 +129,8 @@ version() {
     docker) ask="version -f {{.Server.Version}}" ;;
     crane) ask=version ;;
     buildkit | estargz) program=buildkitd ;;
-    zstd | level9) program=skopeo ;;
+    zstd | chunked | level9) program=skopeo ;;
+    libzstd) program=zstd ;;
   esac
   # shellcheck disable=SC2086 # several words
   say "$program $("$program" $ask | grep -oE '[0-9]+\.[0-9][^ ]*' | sed -n 1p)"

@@ -176,7 +176,7 @@ for name in "${clients[@]}"; do
 done
 
 samples
-for name in docker podman buildah crane skopeo zstd level9 containerd java bsdtar; do
+for name in docker podman buildah crane skopeo zstd chunked libzstd level9 containerd java bsdtar; do
   if [[ " ${CLIENTS_SKIP:-} " == *" $name "* ]]; then
     say "skipped layers of $name"
   elif builder "$name" >"$work/layers of $name.out" 2>&1; then

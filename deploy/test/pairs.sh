@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # what lib.sh sets
+# shellcheck disable=SC2034,SC2154 # what lab.sh and lib.sh read and set
 # Layers of two versions of an image, as people upgrade them, made on the spot. Sourced by lab.sh.
 #
 # The pairs of lab-deltas.sh come from Debian: its release has the older packages, and its security archive those that replaced
@@ -149,10 +149,9 @@ pairs_measure() {
   (($# == 0)) || [[ " $* " == *" pairs "* ]] || return 0
   if ! command -v micromamba >/dev/null || ! command -v npm >/dev/null; then
     say "INCOMPLETE: the real releases need micromamba and npm"
-    missed=$((missed + 1))
+    [[ ${LAB_OPTIONAL:-} == 1 ]] || missed=$((missed + 1))
     return
   fi
-  # shellcheck disable=SC2034 # read by lab.sh
   local fault=- rate=1000 thin=1000 sites heads=() verdict='' name package old new most bytes start before=() after=()
   deltas_of=([h1]=always)
   say $'\n'"| real release | versions | layer MB | format 1 / layer | sent / layer | at most | came as | |"
@@ -171,7 +170,6 @@ pairs_measure() {
     row "$name" "$package $old to $new" "$(over "$bytes" 1000000)" "${before[-1]}" "${after[-1]}" "$most" "$(deltas h1)"
     lab_down
   done 3<<<"$real_releases"
-  # shellcheck disable=SC2034 # read by lab.sh
   deltas_of=()
   [[ -z ${PAIRS:-} ]] || return 0
   keeps bytes "$(median_of "${after[@]}")" '<=' "$max_median_share"

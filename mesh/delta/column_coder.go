@@ -29,7 +29,9 @@ func newColumnCoder() *columnCoder {
 func (n *columnCoder) reset() {
 	n.model.reset()
 	for _, p := range []*history{&n.entries, &n.runs, &n.values} {
-		*p = history{}
+		if p.n > 0 { // Patches uses only the first history, and clearing the others would touch their pages
+			*p = history{}
+		}
 	}
 }
 

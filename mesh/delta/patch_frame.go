@@ -35,7 +35,8 @@ type codecState struct {
 
 // selectCodec prepares for a new delta.
 func (s *codecState) selectCodec(codec Codec) {
-	if s.patches = nil; codec != Patches {
+	if codec != Patches {
+		s.patches = nil
 		return
 	}
 	if s.spare == nil {

@@ -81,7 +81,7 @@ func TestPatchesPredictPointers(t *testing.T) {
 	}
 	// Both nodes run the same model, so a change to it needs a new codec.
 	columns := patches[:12+binary.BigEndian.Uint32(patches)]
-	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "FROZEN" {
+	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "c2eff9b14144fec8" {
 		t.Errorf("the coded columns have the digest %s", got)
 	}
 }

@@ -167,8 +167,10 @@ func (d *Reader) readFrame() error {
 		}
 		d.columns = newColumnCoder()
 		d.buffered = bufio.NewReader(&d.section)
-		// Untouched pages of these buffers use no physical memory.
-		d.decoded[colDiff], d.decoded[colLiteral] = make([]byte, 0, FrameSize), make([]byte, 0, FrameSize)
+		d.decoded[colLiteral] = make([]byte, 0, FrameSize) // untouched pages use no physical memory
+	}
+	if d.patches == nil && d.decoded[colDiff] == nil {
+		d.decoded[colDiff] = make([]byte, 0, FrameSize)
 	}
 	d.decoded.reset()
 	d.section = sectionReader{r: d.delta, left: int(columnsSize)}

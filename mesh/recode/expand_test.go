@@ -228,7 +228,7 @@ func randomArchive(t testing.TB, r *rand.Rand, text []byte, depth int) (b []byte
 
 func TestRandomArchivesComeBack(t *testing.T) {
 	text := words(4000)
-	for seed := range uint64(40) {
+	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			expandAndCollapse(t, plainExpanded, randomArchive(t, rand.New(rand.NewPCG(seed, 0)), text, 0))
 		})

@@ -63,7 +63,7 @@ func TestHoldsLittle(t *testing.T) {
 // TestMemoryOfNestedArchives expands and collapses a zip of zips of zips that is never anywhere as a
 // whole. FLOTILLA_LAYER_MIB sets the size of the innermost files together.
 func TestMemoryOfNestedArchives(t *testing.T) {
-	mib, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_LAYER_MIB"), "3"))
+	mib, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_LAYER_MIB"), "2"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ const (
 	maxRebuiltZstdWindow = 16 << 20
 )
 
-var errOtherZstdEncoder = fmt.Errorf("%w: its zstd blocks are not those of klauspost/compress at levels 1 to 9", ErrUnknown)
+var errOtherZstdEncoder = fmt.Errorf("%w: its zstd blocks are not those of a supported level of klauspost/compress", ErrUnknown)
 
 // zstdSplitter is the zstdVisitor that splits a blob into data and layout. It rebuilds each block as
 // the receiver will, and puts a block that differs into the layout.
