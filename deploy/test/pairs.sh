@@ -72,7 +72,7 @@ pair_flotilla() {
 }
 
 # Real releases: name, source, package, old and new version, the largest share of the layer that may cross, and the paths that
-# the layer has. Each pair was the two latest adjacent versions on offer, and was chosen before it was measured. Do not replace
+# the layer has. Each pair was the latest one on offer within a release series, and was chosen before it was measured. Do not replace
 # one because of its result.
 real_releases='
 web       npm   monaco-editor                0.57.0       0.58.0       -    min
