@@ -267,6 +267,7 @@ func (n *Node) peerRoutes() *http.ServeMux {
 	mux.Handle("/metadata/", n.catalog.PeerHandler())
 	blobs := n.blobs.PeerHandler()
 	mux.Handle("/blobs/", blobs)
+	mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
 	mux.Handle("/uploads/", blobs)
 	mux.Handle("/node/", n.memberHandler())
 	mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
@@ -276,6 +277,7 @@ func (n *Node) peerRoutes() *http.ServeMux {
 
 func (n *Node) servePeers() {
 	n.peerServer = newServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
+	n.peerServer.ConnContext = trust.ConnContext
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 

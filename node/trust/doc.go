@@ -7,6 +7,7 @@
 //	port.go     the peer port: accepts connections and routes them by protocol
 //	dialer.go   dials nodes by ID, and provides the HTTP client for peers
 //	deflate.go  compresses Raft streams
+//	batch.go    sends the TLS records of a large write together
 //	conns.go    tracks open connections, and closes those of removed members
 //	id.go       UUIDs of nodes and meshes
 //

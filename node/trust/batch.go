@@ -1,0 +1,106 @@
+package trust
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"sync"
+)
+
+const (
+	maxRecordSize = 16<<10 + 256 // of an encrypted TLS 1.3 record
+	// batchSize holds eight records. crypto/tls passes each record to the kernel alone, which costs the
+	// sender a system call and the receiver a wake-up.
+	batchSize = 8 * maxRecordSize
+)
+
+// recordBatch gathers the TLS records of one large write.
+type recordBatch struct {
+	mu      sync.Mutex // never held during I/O, so that closing the connection does not wait for it
+	records []byte     // nil unless a large write is running
+}
+
+// swap replaces the gathered records, and returns the previous ones.
+func (b *recordBatch) swap(records []byte) []byte {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	previous := b.records
+	b.records = records
+	return previous
+}
+
+// add gathers p if a large write is running. If the batch is then full, add empties it and returns its
+// records, which stay valid until the next call.
+func (b *recordBatch) add(p []byte) (full []byte, isAdded bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.records == nil {
+		return nil, false
+	}
+	if b.records = append(b.records, p...); len(b.records)+maxRecordSize > batchSize {
+		full, b.records = b.records, b.records[:0]
+	}
+	return full, true
+}
+
+// Write implements net.Conn. crypto/tls never calls it concurrently.
+func (c *peerConn) Write(p []byte) (int, error) {
+	full, isAdded := c.batch.add(p)
+	if !isAdded {
+		return c.Conn.Write(p)
+	}
+	if len(full) > 0 {
+		if _, err := c.Conn.Write(full); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
+}
+
+type connKey struct{}
+
+// ConnContext is the http.Server.ConnContext that BatchLargeWrites requires.
+func ConnContext(ctx context.Context, conn net.Conn) context.Context {
+	if secure, ok := conn.(*tls.Conn); ok {
+		return context.WithValue(ctx, connKey{}, secure.NetConn())
+	}
+	return ctx
+}
+
+// BatchLargeWrites returns a handler for the peer port whose large writes take fewer system calls. No
+// byte is held back after a Write has returned.
+func BatchLargeWrites(h http.Handler) http.Handler {
+	buffers := &sync.Pool{New: func() any { return new([batchSize]byte) }}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if conn, ok := r.Context().Value(connKey{}).(*peerConn); ok {
+			w = batchingWriter{w, conn, buffers}
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+type batchingWriter struct {
+	http.ResponseWriter
+	conn    *peerConn
+	buffers *sync.Pool
+}
+
+// Unwrap returns the underlying writer, for http.ResponseController.
+func (w batchingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w batchingWriter) Write(p []byte) (int, error) {
+	if len(p) < 2*maxRecordSize {
+		return w.ResponseWriter.Write(p)
+	}
+	buf := w.buffers.Get().(*[batchSize]byte)
+	w.conn.batch.swap(buf[:0])
+	n, err := w.ResponseWriter.Write(p)
+	if rest := w.conn.batch.swap(nil); err == nil && len(rest) > 0 {
+		if _, err = w.conn.Conn.Write(rest); err != nil {
+			_ = w.conn.Conn.Close() // TLS believes that these records were sent
+		}
+	}
+	w.buffers.Put(buf)
+	return n, err
+}
