@@ -3,6 +3,7 @@ package textfile
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -47,6 +48,12 @@ func ExplainYAML(text string, err error) error {
 		before, _, _ := strings.Cut(text, "*"+name)
 		return fmt.Errorf("line %d: unknown anchor; put text that begins with * in quotes", 1+strings.Count(before, "\n"))
 	}
+	if strings.HasSuffix(reason, "did not find expected key") || strings.HasSuffix(reason, "did not find expected '-' indicator") {
+		// The parser names the line at which the enclosing block begins.
+		if n := findMisalignedLine(text); n > 0 {
+			return fmt.Errorf("line %d: the indentation matches no key or dash above it", n)
+		}
+	}
 	if strings.HasSuffix(reason, "did not find expected alphabetic or numeric character") { // the name of an alias or anchor
 		reason = strings.Replace(reason, "did not find expected alphabetic or numeric character", `put text that begins with * or & in quotes, as in ["*"]`, 1)
 	}
@@ -54,4 +61,29 @@ func ExplainYAML(text string, err error) error {
 		reason = "line 1: " + reason
 	}
 	return errors.New(reason)
+}
+
+// findMisalignedLine returns the number of the first line that is indented less than the line before
+// it, but not like any enclosing key or dash. It returns 0 if there is none.
+func findMisalignedLine(text string) int {
+	var open []int // columns of the enclosing keys and dashes, ascending
+	n := 0
+	for line := range strings.Lines(text) {
+		n++
+		words := strings.TrimLeft(line, " ")
+		if strings.TrimSpace(words) == "" || words[0] == '#' {
+			continue
+		}
+		column := len(line) - len(words)
+		at, isOpen := slices.BinarySearch(open, column)
+		if at < len(open) && !isOpen {
+			return n
+		}
+		open = append(open[:at], column)
+		for strings.HasPrefix(words, "- ") {
+			words = strings.TrimLeft(words[1:], " ")
+			open = append(open, len(line)-len(words))
+		}
+	}
+	return 0
 }

@@ -75,6 +75,9 @@ user and against its sandbox. It starts no node and changes no file.`,
 			for _, u := range unknown {
 				fmt.Fprintln(c.ErrOrStderr(), u)
 			}
+			if len(unknown) > 1 && len(args) == 1 && normalizeKeyword(filepath.Ext(args[0])) != ".env" {
+				fmt.Fprintln(c.ErrOrStderr(), "if this is the mesh's configuration document, validate it with --apply FILE")
+			}
 			if len(unknown) > 0 {
 				return usageError{errors.New(pluralize(len(unknown), "unknown setting"))}
 			}

@@ -296,7 +296,7 @@ func (a *Applier) publishResult(err error) {
 	a.status.Store(&status)
 }
 
-var linePattern = regexp.MustCompile(`\bline [0-9]{1,6}:`)
+var linePattern = regexp.MustCompile(`\bline [0-9]{1,6}\b`)
 
 // summarizeError returns what every account may know of err. The full text may name accounts and
 // private repositories, or quote a secret that stands in the wrong place.
@@ -308,7 +308,7 @@ func (a *Applier) summarizeError(err error) string {
 	if IsTemporary(err) {
 		place += " the mesh cannot take changes now;"
 	} else if line := linePattern.FindString(err.Error()); line != "" {
-		place += " " + line
+		place += " " + line + ":"
 	}
 	return place + " see the node's log for the reason"
 }
