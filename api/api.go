@@ -93,7 +93,7 @@ type Config struct {
 	// Fleet serves and manages the sites that follow this mesh. If it is nil, there are none.
 	Fleet Fleet
 	// MaxClients is how many requests the public port serves at once; zero means 16,384. The polls of
-	// sites may take half of them and their downloads an eighth, so other clients always find room.
+	// sites may take three quarters and their downloads an eighth, so other clients always find room.
 	MaxClients int
 
 	// Audit receives an entry for each change and each refusal, and with AuditPulls for each read.
@@ -169,7 +169,7 @@ func New(cfg Config) (http.Handler, error) {
 		uploadsByAccount: newConcurrencyLimiter(), largeManifestsByAccount: newConcurrencyLimiter(),
 	}
 	maxClients := cmp.Or(cfg.MaxClients, defaultMaxClients)
-	s.sitePolls, s.siteDownloads = newSiteLimiter(maxClients/2, maxPollsPerSite), newSiteLimiter(maxClients/8, maxDownloadsPerSite)
+	s.sitePolls, s.siteDownloads = newSiteLimiter(maxClients*3/4, maxPollsPerSite), newSiteLimiter(maxClients/8, maxDownloadsPerSite)
 	var err error
 	if s.pages, err = web.New(); err != nil {
 		return nil, err

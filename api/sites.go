@@ -183,6 +183,7 @@ func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site strin
 		return oci.ErrUnsupported.Because("have must be the hash of a site list")
 	}
 	if err := s.sitePolls.acquire(site, "polls"); err != nil {
+		w.Header().Set("Connection", "close") // a load balancer may give the next connection to a node with room
 		return err
 	}
 	defer s.sitePolls.release(site)

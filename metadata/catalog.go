@@ -128,6 +128,9 @@ type Config struct {
 	OnLinkChange func(repo string, isReleased bool)
 	// OnSites, if set, is like OnBlobs, for the keys of site records that were written or deleted.
 	OnSites func(keys []string)
+	// OnTags, if set, is called with a repository whose tags or manifests may have changed, and with "" when
+	// settings have changed or a snapshot was restored. Like OnBlobs, it precedes Applied.
+	OnTags func(repo string)
 	// OnBlobs, if set, is called with blobs whose BlobUse may have changed, before Applied covers the
 	// change. It is called with nil when a snapshot was restored. It must not block or call the
 	// Catalog.

@@ -130,7 +130,8 @@ func (c *Catalog) stateConfig(fatal func(error)) state.Config {
 			wake(c.membersChanged)
 			wake(c.reconcileDue)
 		},
-		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnSites: c.cfg.OnSites, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
+		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
+		OnSites: c.cfg.OnSites, OnTags: c.cfg.OnTags,
 	}
 }
 

@@ -198,9 +198,10 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnMembers:     n.onMembersChanged,
 		OnSlowTagRead: func(leader string) { n.blobs.CheckZoneOf(leader) }, // nothing reads tags before n.blobs is set
 		IsStopping:    n.isStopping.Load,
-		OnNamed:       n.onNamed,
-		OnLinkChange:  n.onLinkChange,
+		OnNamed:       n.prefetch.OnNamed,
+		OnLinkChange:  n.prefetch.OnLinkChange,
 		OnSites:       n.fleet.OnSites,
+		OnTags:        n.fleet.OnTags,
 		OnBlobs:       n.census.OnBlobs,
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.latency.observeLogWrite,

@@ -3,8 +3,6 @@ package node
 import (
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 )
@@ -25,18 +23,4 @@ func (n *Node) fleetConfig() fleet.Config {
 		cfg.EvaluationInterval, cfg.SummaryInterval = 50*time.Millisecond, time.Second
 	}
 	return cfg
-}
-
-// onNamed is metadata.Config.OnNamed.
-func (n *Node) onNamed(repo string, d digest.Digest) {
-	n.prefetch.OnNamed(repo, d)
-	n.fleet.OnRepositoryChanged(repo)
-}
-
-// onLinkChange is metadata.Config.OnLinkChange, which also reports deleted tags and manifests.
-func (n *Node) onLinkChange(repo string, isReleased bool) {
-	n.prefetch.OnLinkChange(repo, isReleased)
-	if !isReleased {
-		n.fleet.OnRepositoryChanged(repo)
-	}
 }

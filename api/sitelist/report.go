@@ -35,9 +35,10 @@ const (
 // Report is the state of a site. The site is complete if Complete equals the hash of the centre's
 // current list for it.
 type Report struct {
-	// Instance is random for each start of the reporting process. Instances that alternate reveal
-	// a cloned data directory.
+	// Instance is random for each start of the reporting process, and Node is that process's ID in the
+	// site's mesh. Instances of one node that alternate reveal a cloned data directory.
 	Instance string `json:"instance"`
+	Node     string `json:"node,omitempty"`
 	Version  string `json:"version,omitempty"` // of flotilla
 	// Complete is the hash of the last list that the site applied in full, and Current that of the
 	// newest list that it has. Either is empty if there is none.
@@ -92,8 +93,8 @@ func (r Report) Trim() Report {
 // Check validates all fields but Message, which Trim makes safe.
 func (r Report) Check() error {
 	switch {
-	case r.Instance == "" || !isID(r.Instance):
-		return errors.New("the report has no valid instance")
+	case r.Instance == "" || !isID(r.Instance) || !isID(r.Node):
+		return errors.New("the report has no valid instance or node")
 	case !isID(r.Version) || !isID(string(r.Reason)):
 		return errors.New("the report has an invalid version or reason")
 	case r.Complete != "" && !IsHash(r.Complete) || r.Current != "" && !IsHash(r.Current):

@@ -133,6 +133,7 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	if len(t.changedSites) > 0 {
 		s.notifySites(t.changedSites)
 	}
+	s.notifyTags(t.storedManifests, t.linkEvents, t.settingsChanged)
 	s.publishProgress()
 	s.notifyManifests(t.storedManifests, t.settingsChanged)
 	s.notifyLinks(t.linkEvents)

@@ -34,6 +34,7 @@ type model struct {
 	lost      map[string]bool
 	index     uint64 // of the entry at hand
 	settings  map[string]Setting
+	sites     map[string]Setting
 	seen      map[string]modelReceipt
 	ids       []string                // of seen, oldest first
 	marks     map[[2]string]modelMark // of tags
@@ -52,7 +53,7 @@ func newModel() *model {
 		links: map[[2]string]linkRecord{}, manifests: map[[2]string]*wire.Manifest{}, bodies: map[[2]string]string{},
 		tags: map[[2]string]string{}, members: map[string]*wire.Member{}, seen: map[string]modelReceipt{},
 		untagged: map[[2]string]int64{}, placed: map[[2]string]linkRecord{}, lost: map[string]bool{}, settings: map[string]Setting{},
-		marks: map[[2]string]modelMark{},
+		marks: map[[2]string]modelMark{}, sites: map[string]Setting{},
 	}
 }
 
@@ -129,6 +130,8 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		m.policy = op.Policy.UntaggedAfter
 	case *wire.Command_Settings:
 		return m.change(op.Settings), 0
+	case *wire.Command_Sites:
+		return m.changeSites(op.Sites), 0
 	}
 	return nil, 0
 }
@@ -331,6 +334,7 @@ func (m *model) agree(t *rapid.T, s *State) {
 	m.agreeIndexes(t, s)
 	m.agreeStale(t, s)
 	m.agreeSettings(t, s)
+	m.agreeSites(t, s)
 	m.agreeHistory(t, s)
 }
 
@@ -417,7 +421,7 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	}
 	repo := pick("repo", modelRepos...)
 	var op any
-	switch rapid.IntRange(0, 15).Draw(t, "op") {
+	switch rapid.IntRange(0, 16).Draw(t, "op") {
 	case 0, 1:
 		link := pushed(repo, pick("blob", append(modelBlobs, "m0")...))
 		link.Provisional = rapid.Bool().Draw(t, "provisional")
@@ -473,6 +477,8 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = &wire.Policy{UntaggedAfter: rapid.SampledFrom([]int64{-1, 0, 1, int64(time.Hour)}).Draw(t, "policy")}
 	case 15:
 		op = drawChange(t, m)
+	case 16:
+		op = drawSiteChanges(t, m)
 	}
 	c := command(rapid.SampledFrom([]int{0, 1, 5, 16, -10, 60, 60 * 13}).Draw(t, "clock"), op)
 	c.RequestId = pick("request", "", "", "r1", "r2", "r3")

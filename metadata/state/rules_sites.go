@@ -82,3 +82,21 @@ func (s *State) notifySites(keys []string) {
 		s.onSites(keys)
 	}
 }
+
+// notifyTags calls Config.OnTags. It runs on Raft's FSM goroutine, before the applied index advances.
+func (s *State) notifyTags(manifests []manifestEvent, links []linkEvent, hasUnknownChanges bool) {
+	if s.onTags == nil {
+		return
+	}
+	for _, m := range manifests {
+		s.onTags(m.repo)
+	}
+	for _, e := range links {
+		if !e.isReleased { // deleted tags and manifests are among these
+			s.onTags(e.repo)
+		}
+	}
+	if hasUnknownChanges {
+		s.onTags("")
+	}
+}

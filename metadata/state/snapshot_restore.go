@@ -174,6 +174,7 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 	s.tagCache.endWrite()
 	s.notifyBlobs(nil)
 	s.notifySites(nil)
+	s.notifyTags(nil, nil, true)
 	s.setMemState(l)
 	s.mu.Unlock()
 	err := old.Close()

@@ -53,6 +53,7 @@ type State struct {
 	onNamed      func(repo string, d digest.Digest)
 	onBlobs      func(ds []digest.Digest)
 	onSites      func(keys []string)
+	onTags       func(repo string)
 	onLinkChange func(repo string, isReleased bool)
 	linkAge      time.Duration // see Config.LinkAge
 
@@ -109,7 +110,7 @@ type Result struct {
 	Size int64      // blob size for a link; number of deleted links and manifests for an expiry
 }
 
-// Config configures a State. OnMembers, OnNamed, OnBlobs, OnSites, OnLinkChange and LinkAge are optional.
+// Config configures a State. OnMembers, OnNamed, OnBlobs, OnSites, OnTags, OnLinkChange and LinkAge are optional.
 type Config struct {
 	Dir string // created if it does not exist
 	Log *slog.Logger
@@ -131,13 +132,16 @@ type Config struct {
 	OnBlobs func(ds []digest.Digest)
 	// OnSites is like OnBlobs, for the keys of site records that were written or deleted.
 	OnSites func(keys []string)
+	// OnTags is called with a repository whose tags or manifests may have changed, and with "" when
+	// settings have changed or a snapshot was restored. Like OnBlobs, it precedes Applied.
+	OnTags  func(repo string)
 	LinkAge time.Duration // affects only which links reads report as stale; 0 means the constant LinkAge
 }
 
 func newState(cfg Config) *State {
 	return &State{
 		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed, onBlobs: cfg.OnBlobs,
-		onLinkChange: cfg.OnLinkChange, onSites: cfg.OnSites,
+		onLinkChange: cfg.OnLinkChange, onSites: cfg.OnSites, onTags: cfg.OnTags,
 		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
 	}
 }

@@ -47,7 +47,7 @@ func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
 		outcome, err, hash = p.snapshot(), nil, p.list.Hash
 	}
 	f.mu.Unlock()
-	report = sitelist.Report{Instance: f.instance, Version: f.cfg.Version, Current: hash, BytesToday: f.usedToday(), Disk: f.cfg.Disk().Disk}
+	report = sitelist.Report{Instance: f.instance, Node: f.cfg.NodeID, Version: f.cfg.Version, Current: hash, BytesToday: f.usedToday(), Disk: f.cfg.Disk().Disk}
 	report.Reason, report.Message = summarizeOutcome(outcome, err)
 	if _, isUnusable := errors.AsType[unusableListError](pollErr); isUnusable && report.Reason == "" {
 		report.Reason, report.Message = sitelist.ReasonError, pollErr.Error()

@@ -177,7 +177,7 @@ func TestSiteCredential(t *testing.T) {
 }
 
 func TestLimitsAndRevocationOfWaitingRequests(t *testing.T) {
-	m := newTestMesh(t, 8) // four polls and one download
+	m := newTestMesh(t, 8) // six polls and one download
 	content := strings.Repeat("large", 5<<20)
 	blobPath := "/v2/pos/till/blobs/" + m.pushBlob("pos/till", content).String()
 	shop, other := m.addSite("shop-1", "pos/**"), m.addSite("shop-2", "pos/**")
@@ -191,9 +191,9 @@ func TestLimitsAndRevocationOfWaitingRequests(t *testing.T) {
 	m.must(err)
 	defer download.Body.Close()
 	revoked := shop.startPoll(1)
-	stopped := []<-chan reply{other.startPoll(1), other.startPoll(1), other.startPoll(1)}
+	stopped := []<-chan reply{other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1)}
 
-	m.want(other.poll(1, "5m"), 429, "4 polls")
+	m.want(other.poll(1, "5m"), 429, "6 polls")
 	m.want(m.send(1, "GET", blobPath, other.credentials(), ""), 429, "1 downloads")
 	m.want(m.send(1, "GET", blobPath, basic("root", rootPassword), "", "Range", "bytes=0-4"), 206, "large")
 

@@ -80,7 +80,7 @@ func New() *Centre {
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
 	c.hasLeader.Store(true)
-	c.OnRepositoryChanged("")
+	c.OnTags("")
 	return c
 }
 
@@ -121,12 +121,12 @@ func (c *Centre) OnSites(keys []string) {
 	}
 }
 
-// OnRepositoryChanged must be called after a tag or manifest of repo was stored or deleted, and with ""
-// after a change of settings. It does not block.
-func (c *Centre) OnRepositoryChanged(repo string) {
+// OnTags is metadata.Config.OnTags. It ignores a repository only if the published pins are the current
+// ones, and none of them covers it.
+func (c *Centre) OnTags(repo string) {
 	if repo == "" {
 		c.settingsChanges.Add(1)
-	} else if p := c.published.Load(); p.settingsChanges == c.settingsChanges.Load() && !p.evaluation.coversRepository(repo) {
+	} else if p := c.published.Load(); p.err == nil && p.settingsChanges == c.settingsChanges.Load() && !p.evaluation.coversRepository(repo) {
 		return
 	}
 	c.tagChanges.Add(1)

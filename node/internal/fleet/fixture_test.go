@@ -141,16 +141,15 @@ func (m *testMesh) openCatalog() {
 	m.must(err)
 	onChange := func(repo string) {
 		for _, n := range m.nodes {
-			n.OnRepositoryChanged(repo)
+			n.OnTags(repo)
 		}
 	}
 	m.catalog, err = metadata.Open(metadata.Config{
 		Dir: filepath.Join(m.TempDir(), "catalog"), ID: raftID, Listener: ln, Client: http.DefaultClient,
-		Dial:         func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other replica") },
-		Alive:        func() []string { return []string{raftID} },
-		OnMembers:    func([]metadata.Member, metadata.Cluster) {},
-		OnNamed:      func(repo string, _ digest.Digest) { onChange(repo) },
-		OnLinkChange: func(repo string, _ bool) { onChange(repo) },
+		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other replica") },
+		Alive:     func() []string { return []string{raftID} },
+		OnMembers: func([]metadata.Member, metadata.Cluster) {},
+		OnTags:    onChange,
 		OnSites: func(keys []string) {
 			m.entries.Add(1)
 			for _, n := range m.nodes {

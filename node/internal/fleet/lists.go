@@ -25,8 +25,9 @@ type content struct {
 	hash   string           // sitelist.HashImages
 	err    error            // why there is no list
 
-	encodedMu sync.Mutex
-	encoded   map[encodingKey][]byte
+	encodedMu    sync.Mutex
+	encoded      map[encodingKey][]byte
+	encodedBytes int
 }
 
 func (c *content) find(name sitelist.Name) (sitelist.Image, bool) {

@@ -76,8 +76,9 @@ func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s
 	}
 }
 
-// maxEncodings limits the answers that are cached for one content.
-const maxEncodings = 16
+// maxEncodedBytes limits the answers that are cached for one content. A change to all sites needs one
+// answer for each of its Raft entries, because their indexes differ.
+const maxEncodedBytes = 256 << 10
 
 // encodingKey identifies an answer. The hashes cover images and settings.
 type encodingKey struct {
@@ -108,9 +109,11 @@ func (c *Centre) encodeList(e *evaluation, s *site, list, base siteList) ([]byte
 	if err := cmp.Or(json.NewEncoder(w).Encode(answer), w.Close()); err != nil {
 		return nil, err
 	}
-	if shared.encoded == nil || len(shared.encoded) >= maxEncodings {
-		shared.encoded = map[encodingKey][]byte{}
+	const minEncodings = 4 // however large they are
+	if shared.encoded == nil || shared.encodedBytes >= maxEncodedBytes && len(shared.encoded) >= minEncodings {
+		shared.encoded, shared.encodedBytes = map[encodingKey][]byte{}, 0
 	}
+	shared.encodedBytes += encoded.Cap()
 	shared.encoded[key] = encoded.Bytes()
 	return encoded.Bytes(), nil
 }

@@ -28,8 +28,8 @@ type observation struct {
 	// IsItemized says that the site serves every tag of Report.Current that Report.Incomplete does not
 	// name. In an answer to a survey, this holds only for the repository that was asked about.
 	IsItemized bool `json:"itemized,omitempty"`
-	// FormerInstances reported before Report.Instance. A process never returns, so a report from one of
-	// them comes from a second machine.
+	// FormerInstances were each followed by another instance of the same node. A process never returns,
+	// so a report from one of them comes from a second machine. The nodes of one site may take turns.
 	FormerInstances []string  `json:"formerInstances,omitempty"`
 	Cloned          time.Time `json:"cloned,omitzero"` // when that last happened
 
@@ -120,7 +120,7 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	heard := c.touchContact(s)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances, heard.Cloned = before.FormerInstances, before.Cloned
-	if previous := before.Report.Instance; previous != "" && previous != report.Instance {
+	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
 		if slices.Contains(before.FormerInstances, report.Instance) {
 			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {
 				c.cfg.Log.Warn("two machines report as one site; give one of them a name and a token of its own", "site", name)

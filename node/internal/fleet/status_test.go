@@ -107,6 +107,10 @@ func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
 		shop.report(node, sitelist.Report{Instance: instance, Complete: shop.list.Hash, Current: shop.list.Hash})
 		m.nodes[node].storeSummaries(t.Context(), 0)
 	}
+	for _, node := range []string{"a", "b", "a"} { // the site's poller fails over and back
+		shop.report(0, sitelist.Report{Instance: "process-" + node, Node: node, Complete: shop.list.Hash, Current: shop.list.Hash})
+		shop.wantState(admin.SiteComplete)
+	}
 	report(0, "earlier")
 	report(0, "original")
 	report(1, "clone")
@@ -118,4 +122,39 @@ func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
 	m.skew.Store(int64(cloneTTL))
 	report(0, "original")
 	shop.wantState(admin.SiteComplete)
+}
+
+func TestTheNewestReportCountsAlthoughItRepeatsTheSummary(t *testing.T) {
+	m := newTestMesh(t, 0)
+	m.push("pos/till", "stable", "till", "")
+	shop := m.addSite("shop-1", "**")
+	m.pin(admin.SitePin{Site: "*", Repo: "**"})
+	shop.update()
+	failure := sitelist.Report{Current: shop.list.Hash, Reason: sitelist.ReasonError}
+	shop.report(1, failure)
+	m.nodes[1].storeSummaries(t.Context(), 0)
+	shop.reportComplete(0)
+	m.skew.Store(int64(time.Second))
+	shop.report(1, failure)
+	list, err := m.nodes[0].ListSites(t.Context(), admin.SiteQuery{SiteSelector: admin.SiteSelector{Site: "*"}})
+	if m.must(err); list.Counts[admin.SiteFailing] != 1 {
+		t.Errorf("states %v, want one failing site", list.Counts)
+	}
+}
+
+func TestARarePollIsStoredBeforeTheNodeStops(t *testing.T) {
+	m := newTestMesh(t, 0)
+	shop := m.addSite("ship-1", "**")
+	_, err := m.admin.EditSites(t.Context(), admin.SiteSelector{Site: "*"}, admin.SiteEdit{Every: new(time.Hour)})
+	m.must(err)
+	shop.apply(shop.poll(1, "0"))
+	shop.reportComplete(1)
+	m.nodes[1].storeSummaries(t.Context(), 0)
+	m.skew.Store(int64(3 * time.Hour))
+	m.want(shop.poll(1, "0"), 204, "")
+	m.nodes[1].Stop(t.Context())
+	m.nodes[1].contactsMu.Lock()
+	clear(m.nodes[1].contacts) // as a restart does
+	m.nodes[1].contactsMu.Unlock()
+	shop.wantState(admin.SiteEmpty)
 }

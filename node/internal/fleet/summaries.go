@@ -33,7 +33,7 @@ func (c *Centre) runSummaries(ctx context.Context) {
 }
 
 // storeSummaries writes, in one entry, the summaries of which this node knows better, and returns their
-// number. A change of state waits until the stored summary is minAge old.
+// number. A change of state waits until the stored summary is minAge old, which is 0 when the node stops.
 func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 	now := c.cfg.Now().UTC()
 	var changes []metadata.SiteChange
@@ -54,7 +54,9 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 			age := now.Sub(stored.Stored)
 			isChanged := !next.hasSameState(stored) || next.IsOffline != stored.IsOffline || next.IsOffline && hasNewContact
 			isFirstReport := stored.Reported.IsZero() && !next.Reported.IsZero()
-			if isFirstReport || isChanged && age >= minAge || hasNewContact && age >= maxSummaryAge {
+			// A site that polls at intervals does not turn to another node when this one stops.
+			isLastChance := minAge == 0 && s.Settings.Every > 0
+			if isFirstReport || isChanged && age >= minAge || hasNewContact && (age >= maxSummaryAge || isLastChance) {
 				if changes = append(changes, putSummary(s, next, now)); len(changes) == maxSummariesPerEntry {
 					return
 				}

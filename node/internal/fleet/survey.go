@@ -71,7 +71,7 @@ func (c *Centre) answerSurvey(request surveyRequest) (surveyResponse, error) {
 				}
 				continue
 			case isForOneSite:
-			case heard.Report.IncompleteCount == 0 && heard.hasSameState(r.summaryOf(s)): // the caller has that summary too
+			case heard.Report.IncompleteCount == 0 && !heard.Reported.After(r.summaryOf(s).Reported): // the caller has that summary too
 				heard = observation{Generation: heard.Generation, LastContact: heard.LastContact}
 			case request.Repo != "":
 				heard.Report.Incomplete = slices.DeleteFunc(slices.Clone(heard.Report.Incomplete), func(i sitelist.IncompleteImage) bool { return i.Repo != request.Repo })
