@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross mirror migration web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -136,6 +136,9 @@ delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several b
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/scale.sh $(BASE)
+
+edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
+	@deploy/test/edge-scale.sh $(EDGE_SITES)
 
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)

@@ -58,6 +58,7 @@ var (
 		"cmd/upstreams":    {"api/oci", "mesh/upstream/registrytest"},
 
 		"deploy/test/meshbench": {},
+		"deploy/test/edgescale": {"api/sitelist"},
 		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
 
 		"mesh":                       {"api/progress", "api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring"},
