@@ -52,7 +52,7 @@ count_incomplete() {
 
 start_centre() {
   mesh_start
-  manage user add root --password-stdin <<<"$password" >/dev/null
+  manage user add root --admin --password-stdin <<<"$password" >/dev/null
   mkfifo "$work/commands" "$work/answers"
   "$work/edgescale" "$FLOTILLA_CA" "$password" "$sites" "${public[@]}" <"$work/commands" >"$work/answers" 2>"$work/sites.log" &
   pid[sites]=$!
