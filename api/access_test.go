@@ -179,6 +179,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		{"history", "GET", "/flotilla/v1/history", ok, ok, ok, ok, ok},
 		{"details of tags", "GET", "/flotilla/v1/tags?repo=team-a/app", ok, ok, denied, denied, login},
 		{"a tag to set", "PUT", "/flotilla/v1/tags?repo=team-a/app&ref=nothing&tag=x", 404, 404, denied, denied, login},
+		{"several tags, which this node cannot set", "POST", "/flotilla/v1/tags/batch", 400, 400, 400, 400, 400},
 		{"a tag to remove", "DELETE", "/flotilla/v1/tags?repo=team-a/app&ref=nothing", 404, 404, denied, denied, login},
 		{"health", "GET", "/healthz", ok, ok, ok, ok, ok},
 	} {

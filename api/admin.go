@@ -82,6 +82,7 @@ type Admin struct {
 
 	Broken BrokenImages   // optional
 	Switch UpstreamSwitch // optional
+	Tags   TagSetter      // optional
 	Site   EdgeSite       // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The

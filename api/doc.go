@@ -41,6 +41,7 @@
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
+//	admin_tag_batch.go  setting several tags at once
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
 //	admin_sites.go      sites, their tokens and their pins

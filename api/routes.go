@@ -76,6 +76,7 @@ func (s *server) newRouter() http.Handler {
 			"GET": s.requireActionOrOperator(auth.List, s.listTagDetails), "PUT": s.requireActionOrOperator(auth.Push, s.setTags),
 			"DELETE": s.requireActionOrOperator(auth.Delete, s.deleteManifest),
 		}},
+		{"tags", "/flotilla/v1/tags/batch", methodHandlers{"POST": s.branchOnOperatorToken(s.setTagBatch, s.authenticateAndSetTagBatch)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}/drain", methodHandlers{"PUT": s.requireAdmin(s.drainMember), "DELETE": s.requireAdmin(s.cancelDrain)}},
 		{"admin", "/flotilla/v1/broken", methodHandlers{"GET": s.requireAdmin(s.listBrokenImages)}},

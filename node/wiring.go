@@ -315,6 +315,7 @@ func (n *Node) servePublic() (err error) {
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImages(),
 			Switch:    n.mirror,
+			Tags:      n.catalog,
 			Site:      n.site,
 			Sections:  n.featureSections(),
 		},

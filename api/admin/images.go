@@ -45,6 +45,19 @@ type Tagged struct {
 	Digest digest.Digest `json:"digest"` // the manifest that the tags now point to
 }
 
+// TagBatch is the request and the response of POST /flotilla/v1/tags/batch.
+type TagBatch struct {
+	Tags []BatchTag `json:"tags"`
+}
+
+// BatchTag is one tag of a TagBatch.
+type BatchTag struct {
+	Repository string        `json:"repository"`
+	Image      string        `json:"image"` // a tag or a digest in the repository
+	Tag        string        `json:"tag"`
+	Digest     digest.Digest `json:"digest,omitempty"` // only in the response: what Image resolved to
+}
+
 // ImageOutline is the response of GET /flotilla/v1/tags?ref=. It lists what refers to
 // a manifest and what the manifest refers to, so that a client can delete it safely.
 type ImageOutline struct {

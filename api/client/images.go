@@ -65,6 +65,11 @@ func (c *Client) SetTag(ctx context.Context, repo, ref, tag string) (digest.Dige
 	return tagged.Digest, err
 }
 
+// SetTags sets up to 256 tags, of any repositories, in one transaction, and returns them with their digests.
+func (c *Client) SetTags(ctx context.Context, batch admin.TagBatch) (admin.TagBatch, error) {
+	return callJSON[admin.TagBatch](ctx, c, request{method: http.MethodPost, path: tagsPath + "/batch", json: batch, tokenOptional: true})
+}
+
 // DeleteManifest removes only the tag if ref is a tag. If ref is a digest, it deletes the
 // manifest with all its tags.
 func (c *Client) DeleteManifest(ctx context.Context, repo, ref string) error {

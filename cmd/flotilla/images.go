@@ -276,20 +276,26 @@ func tagCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
-		Use:   "tag IMAGE TAG",
+		Use:   "tag IMAGE... TAG",
 		Short: "Point a tag at an image in the same repository",
 		Long: `Point a tag at an image in the same repository. IMAGE is NAME@DIGEST or NAME:TAG.
 TAG may also be written as NAME:TAG, as with docker tag.
 
+Several images, each of another repository, get the tag in one step: all or none.
+
 To undo a push that overwrote a tag, run the command that flotilla history prints.`,
-		Example: `  flotilla tag team/app:1.4 stable`,
+		Example: `  flotilla tag team/app:1.4 stable
+  flotilla tag pos/till:2.0 pos/printer:1.7 stable`,
 		Args: func(c *cobra.Command, args []string) error {
-			if len(args) != 2 {
+			if len(args) < 2 {
 				return usageError{fmt.Errorf("%s needs two arguments: the image and the tag", c.CommandPath())}
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
+			if last := len(args) - 1; last > 1 {
+				return r.tagSeveralImages(c, args[:last], args[last], asJSON)
+			}
 			i, err := r.parseImageToChange(c.Context(), args[0])
 			if err != nil {
 				return err
@@ -313,6 +319,34 @@ To undo a push that overwrote a tag, run the command that flotilla history print
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
+}
+
+// tagSeveralImages gives the images the same tag in one transaction.
+func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string, asJSON bool) error {
+	if strings.ContainsAny(tag, ":/@") {
+		return usageError{fmt.Errorf("with several images, the last argument is only the tag, such as stable, not %q", tag)}
+	}
+	var batch admin.TagBatch
+	for _, text := range images {
+		i, err := r.parseImageToChange(c.Context(), text)
+		if err == nil {
+			i, err = r.expandShortDigest(c.Context(), i)
+		}
+		if err != nil {
+			return err
+		}
+		batch.Tags = append(batch.Tags, admin.BatchTag{Repository: i.repo, Image: i.ref.String(), Tag: tag})
+	}
+	batch, err := r.client().SetTags(c.Context(), batch)
+	if err != nil {
+		return err
+	}
+	return printResult(c, asJSON, batch, func(out io.Writer, batch admin.TagBatch) (err error) {
+		for _, t := range batch.Tags {
+			_, err = fmt.Fprintf(out, "%s:%s is now %s\n", t.Repository, t.Tag, t.Digest)
+		}
+		return err
+	})
 }
 
 // parseNewTag parses the second argument of `flotilla tag`: TAG, or NAME:TAG where NAME is repo.
