@@ -90,6 +90,9 @@ func (g *authCache) update(repository string, change func(*repoAuth)) {
 // expire. If that fails, it returns the old one, which the registry may still accept.
 func (r *Registry) currentToken(ctx context.Context, repository string) Token {
 	token := r.authCache.get(repository).token
+	if token.Value == "" && r.cfg.SendsPasswordFirst {
+		return Token{Value: credentials{user: r.cfg.Username, password: r.cfg.Password}.basicAuth()}
+	}
 	if token.Value == "" || token.isFresh() {
 		return token
 	}

@@ -46,6 +46,9 @@ type Config struct {
 	// As with Docker's credential helpers, the username "<token>" marks the password as a refresh
 	// token.
 	Username, Password string
+	// SendsPasswordFirst sends the account with the first request, which saves the two round trips of a
+	// challenge and a token. It is for a registry that is known to take Basic authentication.
+	SendsPasswordFirst bool
 	// Helper is the NAME of a program docker-credential-NAME on the PATH. It is run to get the
 	// account, and again whenever its password has expired.
 	Helper string

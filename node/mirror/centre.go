@@ -48,10 +48,11 @@ func (m *Mirror) ReceivedFromCentre() (bytes int64) {
 	return bytes
 }
 
-// HasCentre reports whether the wildcard upstream is a centre.
-func (m *Mirror) HasCentre() bool {
+// HasCentre reports whether the wildcard upstream is a centre, and whether an operator has taken it offline.
+func (m *Mirror) HasCentre() (has, isOffline bool) {
 	u := m.upstreams.Current().ByFolder(upstreams.Wildcard)
-	return u != nil && isCentre(u)
+	has = u != nil && isCentre(u)
+	return has, has && u.Offline && !u.Pending
 }
 
 // Centre is the address of a site's centre, and the site's credentials there.

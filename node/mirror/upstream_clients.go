@@ -61,7 +61,7 @@ func (m *Mirror) newClient(u *upstreamConfig, receiveWindow int) (o *upstreamCli
 	if o.storage, err = upstream.New(cfg); err != nil {
 		return nil, err
 	}
-	cfg.Tokens, cfg.Username, cfg.Helper = nil, u.Username, u.Helper
+	cfg.Tokens, cfg.Username, cfg.Helper, cfg.SendsPasswordFirst = nil, u.Username, u.Helper, isCentre(u)
 	if cfg.Password, err = m.upstreams.Password(u); err != nil {
 		return nil, err
 	}

@@ -21,6 +21,7 @@ const (
 
 var (
 	errNoContact = errors.New("the centre has not answered since this node started")
+	errOffline   = errors.New("the upstream * is offline, so clients may push and tags do not follow the list: run flotilla upstream online '*'")
 	errRevoked   = errors.New("the centre refuses this site")
 )
 
@@ -105,7 +106,9 @@ func (f *follower) checkMayCopy() error {
 	f.mu.Lock()
 	hasContact, isRevoked, schedule := !f.lastContact.IsZero(), f.isRevoked, f.schedule
 	f.mu.Unlock()
-	switch {
+	switch _, isOffline := f.cfg.Mirror.HasCentre(); {
+	case isOffline:
+		return errOffline
 	case isRevoked:
 		return errRevoked
 	case !hasContact:
@@ -150,6 +153,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	}
 	c.conditions = next
 	from := source{pausedBy: next.pausedBy, now: c.clock.now, isClockUnknown: errors.Is(next.pausedBy, errNoContact)}
+	from.isFrozen = errors.Is(next.pausedBy, errOffline)
 	if c.copier == nil && from.pausedBy == nil {
 		c.copier, from.pausedBy = c.cfg.NewCopier(mirror.ListLimits{Rate: next.rate, Allow: c.checkMayCopy, PrefersDeltas: next.isScarce})
 	}

@@ -32,6 +32,8 @@ type source struct {
 	now      func() time.Time
 	// isClockUnknown keeps images from expiring by a clock that may be years off.
 	isClockUnknown bool
+	// isFrozen keeps tags from being switched or removed either, for the reason in pausedBy.
+	isFrozen bool
 }
 
 // pass is one attempt to make the mesh's tags equal to the newest list of a scope. It keeps no state
@@ -181,6 +183,9 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	targets, err := p.listMoves(images)
 	if err != nil || len(targets) == 0 {
 		return err
+	}
+	if p.isFrozen {
+		return p.pausedBy
 	}
 	a := p.applier
 	a.deleting.RLock()

@@ -17,6 +17,9 @@ const (
 	droppedTTL = 7 * 24 * time.Hour
 	// maxDropped limits the dropped images. Beyond it, the oldest go early.
 	maxDropped = 10_000
+	// purgeRetryDelay outlasts the time for which a purge spares a blob that was just used. Without the
+	// retry, further images would be deleted for the same bytes.
+	purgeRetryDelay = 3 * time.Second
 	// maxDeletionDepth bounds the nesting of indexes and attachments that a deletion follows.
 	maxDeletionDepth = 16
 )
@@ -80,7 +83,10 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, mayDeletePrevious b
 		return false, err
 	}
 	a.cfg.Log.Info("old images were deleted to make room", "images", len(plan.roots), "bytes", plan.bytes)
-	return garbage+a.cfg.Purge(ctx)+plan.bytes > 0, nil
+	if a.cfg.Purge(ctx) < plan.bytes && sleep(ctx, purgeRetryDelay, nil) {
+		a.cfg.Purge(ctx)
+	}
+	return garbage+plan.bytes > 0, nil
 }
 
 // planRoom plans the deletion of as many of the first candidates as it takes to free bytes.

@@ -45,7 +45,7 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 			incompleteRepos[e.Repo] = true
 		}
 	}
-	if p.opts.Offline && len(incompleteRepos) > 0 {
+	if p.isFrozen || p.opts.Offline && len(incompleteRepos) > 0 {
 		return nil, nil
 	}
 	for _, name := range p.ledger.listUnlisted(p.opts.Scope) {

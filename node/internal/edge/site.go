@@ -26,7 +26,7 @@ type CentreCopier interface {
 // Mirror is the site's mirror of its centre. mirror.Mirror implements it.
 type Mirror interface {
 	FollowCentre(ctx context.Context, centre mirror.Centre) error
-	HasCentre() bool
+	HasCentre() (has, isOffline bool)
 	ReceivedFromCentre() int64
 }
 

@@ -43,6 +43,7 @@ type testSite struct {
 
 	images     sync.Map // testImage by digest: what the centre has
 	received   atomic.Int64
+	isOffline  atomic.Bool
 	localAhead atomic.Int64 // of the site's clock, as a time.Duration
 
 	mu         sync.Mutex // guards the fields below
@@ -93,7 +94,7 @@ func (s *testSite) start() {
 }
 
 func (s *testSite) FollowCentre(context.Context, mirror.Centre) error { return nil }
-func (s *testSite) HasCentre() bool                                   { return true }
+func (s *testSite) HasCentre() (has, isOffline bool)                  { return true, s.isOffline.Load() }
 func (s *testSite) ReceivedFromCentre() int64                         { return s.received.Load() }
 
 func (s *testSite) locked(f func()) {
@@ -301,6 +302,11 @@ func TestWindowsAndBudgetsUseTheCentresClock(t *testing.T) {
 	s.advance(12 * time.Hour)
 	s.publish(v1, nil) // a rollback needs no bytes, and so no window
 	s.awaitReport("")
+	s.expectTag("app:v", v1)
+
+	s.isOffline.Store(true) // clients may now push, and their tags must stay
+	s.publish(v2, nil)
+	s.awaitState(admin.EdgeFailing, "offline")
 	s.expectTag("app:v", v1)
 }
 

@@ -98,7 +98,7 @@ func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
 // Warnings returns a line for each condition of the site that an operator should know.
 func (s *Site) Warnings(ctx context.Context) (lines []string) {
 	status, err := s.EdgeStatus(ctx)
-	if err != nil || status.Centre == "" && !s.cfg.Mirror.HasCentre() { // no site, or no longer one
+	if hasCentre, _ := s.cfg.Mirror.HasCentre(); err != nil || status.Centre == "" && !hasCentre { // no site, or no longer one
 		return nil
 	}
 	if status.Problem != "" && status.State != admin.EdgeWaiting {
