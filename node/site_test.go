@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -203,6 +204,24 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 		t.Error("the metrics do not show the state")
 	}
 
+	t.Log("an idle site is cheap")
+	sample := func(polls int64) int64 { // returns the bytes up to the start of a poll
+		h.await("a poll", func() error {
+			if h.polls.Load() < polls {
+				return errors.New("none")
+			}
+			return nil
+		})
+		return h.bytes.Load()
+	}
+	next := h.polls.Load() + 1
+	start := sample(next)
+	perPoll := sample(next+1) - start
+	const packetHeaders = 4 * 52 // of the request, the response and their acknowledgements
+	if t.Logf("an idle poll takes %d bytes", perPoll); (perPoll+packetHeaders)*8 > 150*int64(sitelist.DefaultWait.Seconds()) {
+		t.Error("that is more than 150 bit/s")
+	}
+
 	t.Log("a release moves two tags at once, and crosses as a delta")
 	h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":1000000000}`)
 	release := `{"tags":[{"repository":"pos/till","image":"2","tag":"stable"},{"repository":"%s","image":"2","tag":"stable"}]}`
@@ -218,7 +237,7 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	h.expectLocalPull(shop, "pos/till", till1.digest.String(), till1)
 
 	t.Log("the budget stops a download, which resumes after a restart; its group waits")
-	h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"budget":%d,"rate":%d}`, shop.awaitEdgeState(0, admin.EdgeComplete).Report.BytesToday+(2<<20), 4<<20))
+	h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"budget":%d,"rate":%d}`, shop.awaitEdgeState(0, admin.EdgeComplete).Report.BytesToday+(2<<20), 2<<20))
 	h.publish("pos/printer", "2", printer3)
 	h.publish("pos/till", "2", till1)
 	before = h.bytes.Load()
@@ -232,7 +251,7 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":0}`)
 	h.awaitShop(admin.SiteComplete, "", printer3)
 	crossed := h.bytes.Load() - before
-	if t.Logf("%d bytes crossed for a layer of %d", crossed, 3<<20); crossed > (3<<20)*11/10 {
+	if t.Logf("%d bytes crossed for a layer of %d", crossed, 3<<20); crossed > 3<<20+640<<10 { // the stop loses the receive window of 512 KiB at most
 		t.Error("the download did not resume at the byte")
 	}
 	h.expectLocalPull(shop, "pos/till", "stable", till1)
@@ -263,14 +282,9 @@ func TestSiteMakesRoomButKeepsItsCurrentImage(t *testing.T) {
 	const size = 3 << 20
 	h := newHeadOffice(t)
 	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
-	shop := h.newShop(1, func(cfg *Config) { cfg.Capacity = "64MiB" })
-	room, err := shop.nodes[0].disk.Room()
-	if err != nil {
-		t.Fatal(err)
-	}
+	shop := h.newShop(1, func(cfg *Config) { cfg.Capacity = "14MiB" }) // three quarters are for blobs: three versions
 	shop.awaitEdgeState(0, admin.EdgeComplete)
-	shop.operate(0, http.StatusOK, http.MethodPost, "upstreams", fmt.Appendf(nil, `{"host":"*","url":%q,"deny":["local/**"]}`, h.proxy.URL)...)
-	shop.push(0, "local/filler", "v", newImage(int(room)-size*7/2))
+	shop.addUpstream(0, Upstream{Host: "*", URL: h.proxy.URL}) // drops the credentials, which the site restores
 	var versions []image
 	for i := range 5 {
 		versions = append(versions, newImage(size))
