@@ -330,3 +330,16 @@ func TestSiteOfThreeNodesHasOnePoller(t *testing.T) {
 	shop.await("the second image", func() error { return shop.tryPull(other, "pos/till", "stable", second) })
 	shop.awaitEdgeState(other, admin.EdgeComplete)
 }
+
+func TestSiteFlagsAreChecked(t *testing.T) {
+	for want, cfg := range map[string]Config{
+		"need --edge-of":   {EdgeTokenFile: "token"},
+		"the centre's URL": {EdgeOf: "https://registry.example?token=secret"},
+		"--edge-name":      {EdgeOf: "https://registry.example", EdgeName: "Shop 1"},
+		"--outside=false":  {EdgeOf: "https://registry.example", NoOutside: true},
+	} {
+		if err := cfg.Check(); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%v, want an error with %q", err, want)
+		}
+	}
+}
