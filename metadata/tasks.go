@@ -81,10 +81,10 @@ func (t *taskGroup) close() {
 
 const (
 	// maxOverlappingCalls limits the calls that a callBatcher runs at once.
-	maxOverlappingCalls = 16
+	maxOverlappingCalls = 32
 	// overlapsPerCall is how many calls a callBatcher starts within the duration of one. It adds at most
-	// a twelfth of a round trip to a caller's wait.
-	overlapsPerCall = 12
+	// a 24th of a round trip to a caller's wait.
+	overlapsPerCall = 24
 	// minOverlapDelay keeps calls within a zone from overlapping, where larger batches are worth more.
 	minOverlapDelay = 5 * time.Millisecond
 )
