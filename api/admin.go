@@ -80,10 +80,11 @@ type Admin struct {
 	Tuner          // optional
 	ZoneTuner      // optional
 
-	Broken BrokenImages   // optional
-	Switch UpstreamSwitch // optional
-	Tags   TagSetter      // optional
-	Site   EdgeSite       // optional
+	Broken  BrokenImages   // optional
+	Bundles Bundles        // optional
+	Switch  UpstreamSwitch // optional
+	Tags    TagSetter      // optional
+	Site    EdgeSite       // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

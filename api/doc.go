@@ -34,6 +34,7 @@
 //
 //	admin.go            members, garbage collection and scrubbing
 //	admin_backup.go     backup, and restore of a mesh or of one repository
+//	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh

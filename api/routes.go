@@ -95,6 +95,13 @@ func (s *server) newRouter() http.Handler {
 			"PUT": s.requireRestorableRepository(s.restoreBlob), "POST": s.requireRestorableRepository(s.relinkBlob),
 		}},
 		{"admin", "/flotilla/v1/restore/manifest?repo={name}&ref={reference}", methodHandlers{"PUT": s.requireRestorableRepository(s.restoreManifest)}},
+		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireBundles(s.exportBundle)}},
+		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireBundles(s.importBundle)}},
+		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireBundles(s.getInventory)}},
+		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireBundles(s.ensureSigningKey)}},
+		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{
+			"GET": s.requireBundles(s.listTrustedKeys), "PUT": s.requireBundles(s.trustKey), "DELETE": s.requireBundles(s.distrustKey),
+		}},
 		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireAdmin(s.listAccounts), "POST": s.requireAdmin(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methodHandlers{"POST": s.requireAdmin(s.rotateAccountSecret)}},

@@ -13,6 +13,7 @@
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_edge.go            connects package edge
 //	wiring_fleet.go           connects package fleet
+//	wiring_bundles.go         connects package bundle
 //	wiring_rejoin.go          connects package rejoin
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach

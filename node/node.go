@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -69,6 +70,7 @@ type Node struct {
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
 	siteLists  *edge.Applier
+	bundles    *bundle.Service
 	site       *edge.Site
 
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
@@ -219,6 +221,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.mirror.Use(n.blobs)
 	n.siteLists = n.openSiteLists()
+	n.bundles = n.openBundles()
 	if n.site, err = n.openSite(); err != nil {
 		return err
 	}

@@ -314,6 +314,7 @@ func (n *Node) servePublic() (err error) {
 			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImages(),
+			Bundles:   n.bundles,
 			Switch:    n.mirror,
 			Tags:      n.catalog,
 			Site:      n.site,

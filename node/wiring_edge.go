@@ -56,11 +56,12 @@ func (n *Node) openSite() (*edge.Site, error) {
 			}
 			return n.catalog.Writable(ctx)
 		},
-		Settings: api.Settings(n.catalog),
-		Seal:     n.trust.Seal,
-		Unseal:   n.trust.Unseal,
-		Applier:  n.siteLists,
-		Mirror:   n.mirror,
+		Settings:   api.Settings(n.catalog),
+		Seal:       n.trust.Seal,
+		Unseal:     n.trust.Unseal,
+		Applier:    n.siteLists,
+		OnEnrolled: n.bundles.TrustCentre,
+		Mirror:     n.mirror,
 		NewCopier: func(limits mirror.ListLimits) (edge.CentreCopier, error) {
 			copier, err := n.mirror.NewListCopier(limits)
 			if err != nil {

@@ -17,6 +17,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		Alive:           n.members.Alive,
 		FeatureLevel:    func() uint32 { return api.MeshLevel(n.catalog) },
 		PatternResolver: n.mirror.PatternResolver,
+		SigningKeys:     n.bundles.PublicKeys,
 		Log:             n.log,
 	}
 	if n.cfg.Quick {

@@ -7,6 +7,7 @@
 //	traffic.go    traffic between zones
 //	storage.go    garbage collection, restore and the state hash
 //	backup.go     the entries and the report of a backup, and the restore of one repository
+//	bundles.go    bundles, inventories and signing keys
 //	accounts.go   accounts, and the result of applying a configuration document
 //	document.go   accounts, robots and mesh settings in a configuration document
 //	images.go     repositories, tags and their history

@@ -23,7 +23,7 @@ const (
 	apiPrefix      = "/flotilla/v1"
 	defaultTimeout = time.Minute
 
-	// These factors stretch Config.Timeout for callStream. A restore pauses its upload while a blob is
+	// These factors stretch Config.Timeout for callStream. A restore, an import or a push pauses while a blob is
 	// copied to other zones.
 	backupTimeoutFactor, restoreTimeoutFactor = 10, 60
 
@@ -145,7 +145,7 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 // It returns the body of a 2xx response, which the caller closes.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
 	factor := time.Duration(backupTimeoutFactor)
-	if strings.HasPrefix(r.path, restorePath) {
+	if strings.HasPrefix(r.path, restorePath) || r.path == importPath || strings.HasPrefix(r.path, "/v2/") {
 		factor = restoreTimeoutFactor
 	}
 	return c.openResponse(ctx, r, factor*min(c.config.Timeout, math.MaxInt64/factor))

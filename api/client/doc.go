@@ -1,6 +1,6 @@
 // Package client is a Go client for the admin API of a flotilla mesh, the routes under
 // /flotilla/v1. The flotilla command uses it for all its requests. Images themselves are
-// pushed and pulled with any OCI client.
+// pushed and pulled with any OCI client; [Pusher] serves the import of archives.
 //
 // Create a [Client] with the URL of any node; all nodes serve the same API. Requests and
 // responses are the types of package admin. The package links neither Raft nor a database.
@@ -24,4 +24,6 @@
 //	access.go       accounts, tokens and the access policy
 //	storage.go      garbage collection and scrubbing
 //	backup.go       backup, and restore of a mesh or of one repository
+//	bundles.go      export and import of bundles, and their keys
+//	push.go         pushing blobs and manifests
 package client

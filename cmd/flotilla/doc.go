@@ -13,6 +13,7 @@
 //	remote_hints.go       advice that is added to connection errors
 //	remote_progress.go    progress that a node reports for a long request
 //	remote_warnings.go    warnings that a node sends with a response
+//	temporary_file.go     a copy of a pipe, for archives that are read in any order
 //
 //	serve.go              serve, with every flag of a node
 //	serve_settings.go     settings from a YAML file, and unknown settings
@@ -65,6 +66,13 @@
 //	backup_output.go      what a backup holds and lacks, for both commands
 //	backup_progress.go    their progress bar
 //	recover.go            recover
+//
+//	bundle.go             bundle, with its subcommands key, trust and inventory
+//	bundle_export.go      bundle export
+//	bundle_import.go      bundle import of a signed bundle
+//	bundle_unsigned.go    bundle import --unsigned
+//	bundle_inspect.go     bundle inspect
+//	bundle_archive.go     opens the folder, file or pipe that they read; their progress bar
 //
 //	chart.go              chart: the commands for the jobs of the Helm chart
 //	chart_secrets.go      chart create-secrets

@@ -31,23 +31,11 @@ func (o *restoreOptions) checkRepositoryFlags(c *cobra.Command) error {
 // restoreRepositoryFromStream copies the archive to a temporary file first, because only its last
 // entry tells which blobs belong to the repository.
 func (o *restoreOptions) restoreRepositoryFromStream(c *cobra.Command, name string, r io.Reader) error {
-	f, err := os.CreateTemp("", "flotilla-restore-")
+	f, discard, err := copyToTemporaryFile(name, r)
 	if err != nil {
 		return err
 	}
-	if os.Remove(f.Name()) != nil { // Windows cannot delete an open file
-		defer os.Remove(f.Name())
-	}
-	defer f.Close()
-	stream := newProgressReader(r, "read", 0)
-	_, err = io.Copy(f, stream)
-	stream.bar.End()
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		return fmt.Errorf("copy %s to a temporary file, whose directory TMPDIR selects: %w", name, err)
-	}
+	defer discard()
 	return o.restoreRepositoryFromFile(c, name, f)
 }
 

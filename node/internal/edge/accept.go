@@ -1,12 +1,12 @@
 package edge
 
 import (
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -43,7 +43,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 	s := l.Scopes[opts.Scope]
 	if s == nil {
 		if len(l.Scopes) >= maxScopes {
-			return false, oci.ErrDenied.Because("this mesh has taken lists for %d different sites or patterns, which is the maximum", maxScopes)
+			l.forgetOldestScope()
 		}
 		s = &scope{Centre: list.Centre}
 		l.Scopes[opts.Scope] = s
@@ -61,11 +61,30 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 	if s.Hold == "" {
 		s.Baseline = countTags(list)
 	}
+	if opts.IsBase && s.Hold != holdCentre {
+		s.Base = nil
+		for _, image := range list.Images {
+			s.Base = append(s.Base, imageRef{image.Repo, image.Digest})
+		}
+	}
 	allowed, _ := l.splitEntries(opts)
 	for _, image := range allowed {
 		l.setWanted(opts.Scope, image, now)
 	}
 	return false, nil
+}
+
+// forgetOldestScope makes room for another series of lists, since a bundle for each version tag starts
+// one. The tags of the forgotten series stay, as if a client had pushed them. The site's own series is kept.
+func (l *ledger) forgetOldestScope() {
+	oldest := ""
+	for _, name := range slices.Sorted(maps.Keys(l.Scopes)) {
+		if oldest == "" || l.Scopes[name].Index < l.Scopes[oldest].Index {
+			oldest = name
+		}
+	}
+	delete(l.Scopes, oldest)
+	maps.DeleteFunc(l.Tags, func(_ string, t *ownedTag) bool { return t.Scope == oldest })
 }
 
 // recordSwitchedTags enters the switches that a crash has kept out of the ledger.

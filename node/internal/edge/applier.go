@@ -80,6 +80,9 @@ type ApplyOptions struct {
 	// Scope names the series of lists that this one continues: "" for the site's own, or for example the
 	// patterns of a bundle. A list removes only tags that its series has set.
 	Scope string
+	// IsBase keeps the list's images beyond droppedTTL, until the next such list of the scope. Behind a
+	// one-way link, all later bundles assume the blobs of the last full one.
+	IsBase bool
 }
 
 // ApplyResult says what applying a list has done.

@@ -213,6 +213,7 @@ func TestTheLargestLedgerFitsIntoOneTransaction(t *testing.T) {
 			Current: version{random("current", i), random("a", i).Encoded()[:32]}, Previous: version{random("previous", i), random("b", i).Encoded()[:32]},
 		}
 		l.Dropped = append(l.Dropped, droppedImage{imageRef: imageRef{image.Repo, random("dropped", i)}})
+		l.Scopes[""].Base = append(l.Scopes[""].Base, imageRef{image.Repo, random("dropped", i)})
 	}
 	text, err := json.Marshal(l)
 	if err == nil {

@@ -29,6 +29,8 @@ type scope struct {
 	Baseline map[string]int `json:"baseline,omitempty"`
 	Hold     hold           `json:"hold,omitempty"`
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
+	// Base holds the images of the last list with ApplyOptions.IsBase.
+	Base []imageRef `json:"base,omitempty"`
 }
 
 // ownedTag is a tag that a list names, or that an earlier list has set.

@@ -33,8 +33,14 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 		return err
 	}
 	plan := a.newDeletionPlan(view.ledger)
+	isBase := map[imageRef]bool{}
+	for _, s := range view.Scopes {
+		for _, image := range s.Base {
+			isBase[image] = true
+		}
+	}
 	for i, image := range view.Dropped {
-		if now.Sub(image.Since) >= droppedTTL || len(view.Dropped)-i > maxDropped {
+		if now.Sub(image.Since) >= droppedTTL && !isBase[image.imageRef] || len(view.Dropped)-i > maxDropped {
 			if err := plan.addImage(ctx, image.imageRef); err != nil {
 				return err
 			}

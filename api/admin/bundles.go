@@ -1,0 +1,80 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// BundleRequest is the body of POST /flotilla/v1/bundles/export. It has Site or Repos.
+type BundleRequest struct {
+	Site      string          `json:"site,omitempty"`
+	Repos     []string        `json:"repos,omitempty"`     // patterns
+	Tags      []string        `json:"tags,omitempty"`      // patterns; empty selects all tags
+	Platforms []string        `json:"platforms,omitempty"` // empty selects all
+	Have      []digest.Digest `json:"have,omitempty"`      // blobs that the site has, and the bundle omits
+	// OmitBlobs ends the archive after the manifests, which is enough for a preview.
+	OmitBlobs bool `json:"omitBlobs,omitempty"`
+	// ClientSigns says that the client replaces the signature, so the mesh's key is not used.
+	ClientSigns bool `json:"clientSigns,omitempty"`
+}
+
+// InventoryFormat is the version of Inventory, and MaxInventoryBlobs the limit of its list.
+const (
+	InventoryFormat   = 1
+	MaxInventoryBlobs = 200_000
+)
+
+// Inventory is the response of GET /flotilla/v1/bundles/inventory: the blobs that a site has, and
+// will keep. Readers ignore unknown fields.
+type Inventory struct {
+	Format  int             `json:"format"`
+	Created time.Time       `json:"created"`
+	Blobs   []digest.Digest `json:"blobs"`
+}
+
+// BundleKey is a public key that signs bundles.
+type BundleKey struct {
+	Key   string   `json:"key"`
+	ID    string   `json:"id,omitempty"`    // the short name that messages show
+	Allow []string `json:"allow,omitempty"` // of a trusted key: the repositories that its bundles may change
+}
+
+// TrustedKeys is the response of GET /flotilla/v1/bundles/trust.
+type TrustedKeys struct {
+	Keys []BundleKey `json:"keys"`
+}
+
+// ImportOptions are the parameters of POST /flotilla/v1/bundles/import.
+type ImportOptions struct {
+	DryRun bool
+	// AllowOlder applies a bundle that is older than the newest one, is from another centre or for
+	// another site, or drops most tags.
+	AllowOlder bool
+}
+
+// BundleImport is what an import has done, or for a dry run would do.
+type BundleImport struct {
+	Tags int `json:"tags"` // on the bundle's list
+	// Blobs are those of the bundle that the mesh needed, and Bytes is their size.
+	Blobs []digest.Digest `json:"blobs,omitempty"`
+	Bytes int64           `json:"bytes"`
+	// LacksBytes is, in a dry run, the space that deleting old images would have to free.
+	LacksBytes int64 `json:"lacksBytes,omitempty"`
+
+	Switched   []string        `json:"switched,omitempty"` // tags that were created or moved, as REPO:TAG
+	Removed    []string        `json:"removed,omitempty"`
+	Incomplete []UnchangedTag  `json:"incomplete,omitempty"`
+	Missing    []digest.Digest `json:"missing,omitempty"` // blobs that neither the mesh nor the bundle has
+	// Held says why the bundle may not move or remove tags without AllowOlder, or is empty.
+	Held string `json:"held,omitempty"`
+	// Older is set if the mesh has a newer list. The bundle then only supplies the blobs that this list
+	// lacks, and the other fields describe the newer list.
+	Older bool `json:"older,omitempty"`
+}
+
+// UnchangedTag is a tag that does not point to the image that the list names.
+type UnchangedTag struct {
+	Name   string `json:"name"` // REPO:TAG
+	Reason string `json:"reason"`
+}

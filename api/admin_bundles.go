@@ -1,0 +1,137 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net/http"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Bundles exports and imports bundles, and keeps the keys that sign them.
+type Bundles interface {
+	// Export writes a bundle as a tar archive. host is the name under which clients reach this mesh.
+	Export(ctx context.Context, w io.Writer, actor, host string, req admin.BundleRequest) error
+	// Import reads a bundle as a tar archive, which may omit the blobs that the mesh has.
+	Import(ctx context.Context, r io.Reader, actor string, opts admin.ImportOptions) (admin.BundleImport, error)
+	Inventory(ctx context.Context, matches func(repo string) bool) (admin.Inventory, error)
+	// SigningKey returns the mesh's public key. It creates one on first use, and with replaces.
+	SigningKey(ctx context.Context, actor string, replaces bool) (admin.BundleKey, error)
+	TrustedKeys(ctx context.Context) (admin.TrustedKeys, error)
+	Trust(ctx context.Context, actor, key string, patterns []string) error
+	Distrust(ctx context.Context, actor, key string) error
+}
+
+// maxBundleRequestSize has room for the digests of the largest inventory.
+const maxBundleRequestSize = 32 << 20
+
+// requireBundles allows administrators, if this node supports bundles.
+func (s *server) requireBundles(h handler) handler {
+	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
+		if s.Admin.Bundles == nil {
+			return oci.ErrUnsupported
+		}
+		return h(w, r)
+	})
+}
+
+// exportBundle handles POST /flotilla/v1/bundles/export. A failure after the first byte aborts the
+// connection, and readers refuse the truncated archive.
+func (s *server) exportBundle(w http.ResponseWriter, r *http.Request) error {
+	requireMinBodyRate(r, maxBundleRequestSize)
+	var req admin.BundleRequest
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBundleRequestSize))
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(body, &req); err != nil {
+		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects, or is larger than %d MiB", maxBundleRequestSize>>20).Wrap(err)
+	}
+	if err := recheckAuthorization(r); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	state.subject = truncateForLog("export " + req.Site + strings.Join(req.Repos, " "))
+	host := s.RegistryName
+	if host == "" {
+		origin, _ := s.Auth.Origin(r)
+		_, host, _ = strings.Cut(origin, "://")
+	}
+	w.Header().Set("Content-Type", "application/x-tar")
+	return s.Admin.Bundles.Export(r.Context(), w, state.accountName, host, req)
+}
+
+// importBundle handles POST /flotilla/v1/bundles/import?dry-run=&allow-older=.
+func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
+	state, query := requestStateFrom(r), r.URL.Query()
+	opts := admin.ImportOptions{DryRun: query.Has("dry-run"), AllowOlder: query.Has("allow-older")}
+	state.subject = "import"
+	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
+	result, err := s.Admin.Bundles.Import(contextWithActor(r), r.Body, state.accountName, opts)
+	if err != nil {
+		return err
+	}
+	state.auditAttrs = append(state.auditAttrs, slog.Int("switched", len(result.Switched)), slog.Int("removed", len(result.Removed)))
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// getInventory handles GET /flotilla/v1/bundles/inventory?repo=PATTERN.
+func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
+	matches, err := parseRepositoryPattern(r)
+	if err != nil {
+		return err
+	}
+	inventory, err := s.Admin.Bundles.Inventory(r.Context(), matches)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, inventory)
+}
+
+// ensureSigningKey handles POST /flotilla/v1/bundles/key?replace=.
+func (s *server) ensureSigningKey(w http.ResponseWriter, r *http.Request) error {
+	state, replaces := requestStateFrom(r), r.URL.Query().Has("replace")
+	key, err := s.Admin.Bundles.SigningKey(r.Context(), state.accountName, replaces)
+	if err != nil {
+		return err
+	}
+	state.subject, state.auditAttrs = "signing key "+key.ID, append(state.auditAttrs, slog.Bool("replaced", replaces))
+	return writeJSON(w, http.StatusOK, key)
+}
+
+// listTrustedKeys handles GET /flotilla/v1/bundles/trust.
+func (s *server) listTrustedKeys(w http.ResponseWriter, r *http.Request) error {
+	list, err := s.Admin.Bundles.TrustedKeys(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// trustKey handles PUT /flotilla/v1/bundles/trust.
+func (s *server) trustKey(w http.ResponseWriter, r *http.Request) error {
+	var key admin.BundleKey
+	if err := decodeJSONBody(r, &key); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	if err := s.Admin.Bundles.Trust(r.Context(), state.accountName, key.Key, key.Allow); err != nil {
+		return err
+	}
+	state.subject, state.auditAttrs = "trusted key "+key.Key, append(state.auditAttrs, slog.Any("allow", key.Allow))
+	return writeJSON(w, http.StatusOK, struct{}{})
+}
+
+// distrustKey handles DELETE /flotilla/v1/bundles/trust?key=.
+func (s *server) distrustKey(w http.ResponseWriter, r *http.Request) error {
+	state, key := requestStateFrom(r), r.URL.Query().Get("key")
+	if err := s.Admin.Bundles.Distrust(r.Context(), state.accountName, key); err != nil {
+		return err
+	}
+	state.subject = "trusted key " + key
+	return writeJSON(w, http.StatusOK, struct{}{})
+}

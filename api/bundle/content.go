@@ -1,0 +1,116 @@
+package bundle
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// Manifest is a parsed manifest with its bytes.
+type Manifest struct {
+	oci.Manifest
+	Body []byte
+}
+
+// ManifestSource supplies the manifests of images: a mesh during an export, and a Bundle afterwards.
+type ManifestSource interface {
+	// LoadManifest returns oci.ErrManifestUnknown if there is no such manifest.
+	LoadManifest(ctx context.Context, repo string, d digest.Digest) (Manifest, error)
+	ListReferrers(ctx context.Context, repo string, subject digest.Digest) ([]digest.Digest, error)
+}
+
+// Content is what one entry of a site list needs: the image for the entry's platforms, and all
+// referrers of its manifests.
+type Content struct {
+	// Manifests ends with the entry's own manifest. If they are stored in this order, a repository
+	// that has the last one has them all.
+	Manifests []Manifest
+	Blobs     []oci.Descriptor // may repeat
+	// Optional are the non-distributable layers, without which the image is still complete.
+	Optional []oci.Descriptor
+}
+
+// CollectContent returns the content of an image. A child that source lacks is left out, because an
+// index may list manifests that were never pushed.
+func CollectContent(ctx context.Context, source ManifestSource, image sitelist.Image) (c Content, _ error) {
+	var filter oci.WalkFilter
+	for _, name := range image.Platforms {
+		platform, _ := oci.ParsePlatform(name) // List.Check has validated it
+		filter.Platforms = append(filter.Platforms, platform)
+	}
+	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		m, err := source.LoadManifest(ctx, image.Repo, d)
+		return m.Manifest, m.Body, err
+	}
+	seen := map[digest.Digest]bool{}
+	for roots := []digest.Digest{image.Digest}; len(roots) > 0; roots = roots[1:] {
+		for v, err := range oci.Walk(ctx, roots[0], load, filter) {
+			if err == nil && v.Digest == roots[0] && v.State == oci.VisitOtherPlatform { // the tag still needs its index
+				v.Manifest, v.Body, err = load(ctx, v.Digest)
+			}
+			if err != nil {
+				return c, fmt.Errorf("%s: %w", image.Name(), err)
+			}
+			if v.Body == nil || seen[v.Digest] {
+				continue
+			}
+			if seen[v.Digest] = true; len(seen) > oci.MaxWalkManifests {
+				return c, oci.ErrUnsupported.Because("%s has more than %d manifests and referrers", image.Name(), oci.MaxWalkManifests)
+			}
+			c.Manifests = append(c.Manifests, Manifest{v.Manifest, v.Body})
+			c.Blobs, c.Optional = append(c.Blobs, v.Blobs...), append(c.Optional, v.Manifest.Optional...)
+			referrers, err := source.ListReferrers(ctx, image.Repo, v.Digest)
+			if err != nil {
+				return c, fmt.Errorf("%s: %w", image.Name(), err)
+			}
+			roots = append(roots, referrers...)
+		}
+		filter = oci.WalkFilter{} // referrers are taken whole
+	}
+	slices.Reverse(c.Manifests)
+	return c, nil
+}
+
+// LoadManifest implements ManifestSource.
+func (b *Bundle) LoadManifest(_ context.Context, _ string, d digest.Digest) (Manifest, error) {
+	m, ok := b.manifests[d]
+	if !ok {
+		return m, oci.ErrManifestUnknown.Because("the bundle lacks the manifest %.160s", d)
+	}
+	return m, nil
+}
+
+// ListReferrers implements ManifestSource.
+func (b *Bundle) ListReferrers(_ context.Context, repo string, subject digest.Digest) ([]digest.Digest, error) {
+	return b.referrers[subjectKey{repo, subject}], nil
+}
+
+type subjectKey struct {
+	repo    string
+	subject digest.Digest
+}
+
+// AssumedBlobs returns the blobs that the images need and the bundle does not hold.
+func (b *Bundle) AssumedBlobs(ctx context.Context) (assumed []File, _ error) {
+	seen := make(map[digest.Digest]bool, len(b.Blobs))
+	for _, blob := range b.Blobs {
+		seen[blob.Digest] = true
+	}
+	for _, image := range b.List.Images {
+		content, err := CollectContent(ctx, b, image)
+		if err != nil {
+			return nil, err
+		}
+		for _, blob := range content.Blobs {
+			if !seen[blob.Digest] {
+				seen[blob.Digest], assumed = true, append(assumed, File{Digest: blob.Digest, Size: min(blob.Size, maxBlobBytes)})
+			}
+		}
+	}
+	return assumed, nil
+}

@@ -1,0 +1,190 @@
+package main
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+func bundleCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "bundle",
+		Short: "Carry images in files to a site that has no link",
+		Long: `Carry images in files to a site that has no link. A bundle is a signed OCI image layout
+with the list of tags that the site must hold, and the blobs that it lacks.`,
+		Example: `  flotilla bundle key                                  # at the centre
+  flotilla bundle export /media/usb/b1 --repo 'pos/**'
+  flotilla bundle trust KEY --allow 'pos/**'           # at the site, once
+  flotilla bundle import /media/usb/b1`,
+		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(bundleExportCommand(), bundleImportCommand(), bundleInspectCommand(), bundleInventoryCommand(), bundleKeyCommand(), bundleTrustCommand())
+	return c
+}
+
+// explainMissingBundleRoute replaces the answer of a node that has no routes for bundles.
+func explainMissingBundleRoute(err error) error {
+	if refusal := (*client.Error)(nil); errors.As(err, &refusal) && refusal.StatusCode == http.StatusNotFound && refusal.Message == oci.ErrNotFound.Message {
+		return errors.New("the node runs an earlier version, which has no bundles: upgrade it, or choose another with --server")
+	}
+	return err
+}
+
+func bundleInventoryCommand() *cobra.Command {
+	var r remote
+	var pattern string
+	c := &cobra.Command{
+		Use:   "inventory",
+		Short: "Print the blobs that this site has, as JSON for bundle export --have",
+		Args:  noArguments,
+		RunE: func(c *cobra.Command, _ []string) error {
+			inventory, err := r.client().Inventory(c.Context(), pattern)
+			if err != nil {
+				return explainMissingBundleRoute(err)
+			}
+			return json.NewEncoder(c.OutOrStdout()).Encode(inventory)
+		},
+	}
+	r.addFlags(c)
+	c.Flags().StringVar(&pattern, "repo", "", "list only the blobs of repositories that match this pattern")
+	c.Flags().Bool("json", true, "print the result as JSON, which is its only form")
+	return c
+}
+
+func bundleKeyCommand() *cobra.Command {
+	var r remote
+	var keyFile string
+	var replace, yes, asJSON bool
+	c := &cobra.Command{
+		Use:   "key",
+		Short: "Print the public key with which this mesh signs bundles",
+		Long: `Print the public key with which this mesh signs bundles. The key is created on first use,
+is encrypted with the mesh's secret, and is in backups.`,
+		Args: noArguments,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if replace && keyFile != "" {
+				return usageError{errors.New("--replace changes the mesh's own key, and cannot be used with --key-file")}
+			}
+			if replace && !yes {
+				fmt.Fprintln(messageWriter(c, asJSON), "The signing key would be discarded. Each site must trust the new key before it can import another bundle.")
+				return errNotConfirmed
+			}
+			key, err := findPublicKey(c.Context(), &r, keyFile, replace)
+			if err != nil {
+				return err
+			}
+			return printResult(c, asJSON, key, func(out io.Writer, key admin.BundleKey) error {
+				_, err := fmt.Fprintln(out, key.Key)
+				return err
+			})
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().StringVar(&keyFile, "key-file", "", "print the public key of this private key instead; needs no node")
+	c.Flags().BoolVar(&replace, "replace", false, "discard the mesh's key, and create a new one")
+	c.Flags().BoolVar(&yes, "yes", false, "confirm --replace")
+	return c
+}
+
+func findPublicKey(ctx context.Context, r *remote, keyFile string, replace bool) (admin.BundleKey, error) {
+	if keyFile == "" {
+		key, err := r.client().SigningKey(ctx, replace)
+		return key, explainMissingBundleRoute(err)
+	}
+	private, err := readSigningKey(keyFile)
+	if err != nil {
+		return admin.BundleKey{}, err
+	}
+	public := bundle.PublicKeyOf(private)
+	return admin.BundleKey{Key: public.String(), ID: public.ID()}, nil
+}
+
+func readSigningKey(name string) (ed25519.PrivateKey, error) {
+	text, err := readAtMost(name, 64<<10)
+	if err != nil {
+		return nil, usageError{fmt.Errorf("--key-file: %w", err)}
+	}
+	key, err := bundle.ParsePrivateKey(text)
+	if err != nil {
+		return nil, usageError{fmt.Errorf("--key-file %s: %w", name, err)}
+	}
+	return key, nil
+}
+
+// readAtMost returns the first bytes of a file.
+func readAtMost(name string, limit int64) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit))
+}
+
+func bundleTrustCommand() *cobra.Command {
+	var r remote
+	var patterns []string
+	var remove, asJSON bool
+	c := &cobra.Command{
+		Use:   "trust [KEY --allow PATTERN | KEY --remove]",
+		Short: "Accept bundles that a key has signed, or list the trusted keys",
+		Long: `Accept bundles that a key has signed, for the repositories that match --allow. Take the key
+from "flotilla bundle key" at the centre, and not from the drive that holds the bundle.
+Trusting a key again replaces its patterns. Without a key, list the trusted keys.`,
+		Args: atMostOneArgument("key"),
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			switch hasPatterns := len(patterns) > 0; {
+			case len(args) == 0 && (remove || hasPatterns):
+				return usageError{errors.New("--allow and --remove need a key")}
+			case len(args) == 0:
+			case remove == hasPatterns:
+				return usageError{errors.New("give either --allow with the repositories that the key may change, such as 'pos/**', or --remove")}
+			case remove:
+				err = r.client().DistrustKey(c.Context(), strings.TrimSpace(args[0]))
+			default:
+				err = r.client().TrustKey(c.Context(), strings.TrimSpace(args[0]), patterns)
+			}
+			if err != nil {
+				return explainMissingBundleRoute(err)
+			}
+			list, err := r.client().TrustedKeys(c.Context())
+			if err != nil {
+				return explainMissingBundleRoute(err)
+			}
+			return printResult(c, asJSON, list, printTrustedKeys)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().StringSliceVar(&patterns, "allow", nil, "pattern of the repositories that the key's bundles may change; repeatable")
+	c.Flags().BoolVar(&remove, "remove", false, "stop trusting the key, which may be given by its ID")
+	return c
+}
+
+func printTrustedKeys(out io.Writer, list admin.TrustedKeys) error {
+	if len(list.Keys) == 0 {
+		_, err := fmt.Fprintln(out, "no trusted keys")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "ID\tKEY\tREPOSITORIES")
+	for _, key := range list.Keys {
+		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(key.ID), printable(key.Key), printable(strings.Join(key.Allow, ", ")))
+	}
+	return w.Flush()
+}

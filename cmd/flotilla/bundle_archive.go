@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/flotilla-registry/flotilla/api/bundle"
+)
+
+// archiveInput is a folder, a file or standard input that a bundle command reads.
+type archiveInput struct {
+	bundle.Archive
+	name  string // for messages
+	close func()
+}
+
+// openArchiveInput opens path. With needsAnyOrder, a pipe is first copied to a temporary file. Reads fail
+// once the command is interrupted.
+func openArchiveInput(c *cobra.Command, path string, needsAnyOrder bool) (*archiveInput, error) {
+	in := &archiveInput{name: path, close: func() {}}
+	var err error
+	if path != standardStream {
+		err = in.openPath(c.Context(), path, needsAnyOrder)
+	} else if in.name = "standard input"; term.IsTerminal(int(os.Stdin.Fd())) {
+		return nil, usageError{errors.New("standard input is a terminal: pipe the archive into the command")}
+	} else {
+		err = in.openPipe(c.Context(), c.InOrStdin(), needsAnyOrder)
+	}
+	if err != nil {
+		in.close()
+		return nil, in.explain(err)
+	}
+	return in, nil
+}
+
+func (in *archiveInput) openPath(ctx context.Context, path string, needsAnyOrder bool) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if info.IsDir() {
+		root, err := os.OpenRoot(path)
+		if err == nil {
+			in.Archive = bundle.OpenFolder(root)
+			in.closeOnInterrupt(ctx, root)
+		}
+		return err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	in.closeOnInterrupt(ctx, f)
+	if !info.Mode().IsRegular() {
+		return in.openPipe(ctx, f, needsAnyOrder)
+	}
+	in.Archive, err = bundle.OpenTar(f)
+	return err
+}
+
+func (in *archiveInput) openPipe(ctx context.Context, r io.Reader, needsAnyOrder bool) (err error) {
+	if !needsAnyOrder {
+		in.Archive, err = bundle.OpenStream(r)
+		return err
+	}
+	f, discard, err := copyToTemporaryFile(in.name, r)
+	if err != nil {
+		return err
+	}
+	in.closeOnInterrupt(ctx, closerFunc(discard))
+	in.Archive, err = bundle.OpenTar(f)
+	return err
+}
+
+// closerFunc is a function as an io.Closer.
+type closerFunc func()
+
+// Close implements io.Closer.
+func (f closerFunc) Close() error {
+	f()
+	return nil
+}
+
+// closeOnInterrupt closes file when ctx ends, or with the input.
+func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
+	stop, closeEarlier := context.AfterFunc(ctx, func() { _ = file.Close() }), in.close
+	in.close = func() {
+		if stop() {
+			_ = file.Close()
+		}
+		closeEarlier()
+	}
+}
+
+// explain names the input in an error about its content, and says what to do.
+func (in *archiveInput) explain(err error) error {
+	switch {
+	case errors.Is(err, bundle.ErrUnsigned):
+		return fmt.Errorf("%s: %w; for a docker save file or a plain OCI layout, add --unsigned", in.name, err)
+	case errors.Is(err, bundle.ErrTruncated), errors.Is(err, bundle.ErrDamaged), errors.Is(err, bundle.ErrNewerFormat), errors.Is(err, errors.ErrUnsupported):
+		return fmt.Errorf("%s: %w", in.name, err)
+	case errors.Is(err, os.ErrClosed):
+		return errors.New("interrupted")
+	}
+	return explainMissingBundleRoute(err)
+}
+
+// blobProgress shows one progress bar for many blobs. It implements imagearchive.Progress.
+type blobProgress struct{ *progressReader }
+
+// newBlobProgress returns a bar for the given blobs. The caller calls bar.End when it is done.
+func newBlobProgress(verb string, totalBytes int64) blobProgress {
+	return blobProgress{newProgressReader(nil, verb, totalBytes)}
+}
+
+// Track returns content as a reader that advances the bar. The reader of the previous call must be done.
+func (p blobProgress) Track(content io.Reader) io.Reader {
+	p.Reader = content
+	return p.progressReader
+}
+
+// Skip takes a blob out of the total, so that the rate and the time left count only real transfers.
+func (p blobProgress) Skip(size int64) { p.totalBytes -= size }

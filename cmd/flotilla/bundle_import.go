@@ -1,0 +1,170 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/imagearchive"
+)
+
+// importOptions holds the flags of bundle import.
+type importOptions struct {
+	remote
+	admin.ImportOptions
+	naming             imagearchive.Naming
+	isUnsigned, asJSON bool
+}
+
+func bundleImportCommand() *cobra.Command {
+	var o importOptions
+	c := &cobra.Command{
+		Use:   "import FOLDER | FILE | -",
+		Short: "Import a bundle, a docker save file or an OCI layout",
+		Long: `Import a bundle that a trusted key has signed. Tags switch once their images are complete,
+and tags that the bundle's list has dropped are removed. Blobs that the mesh has are not
+read, so repeating an interrupted import resumes it.
+
+With --unsigned, push the images of a docker save file or of an OCI layout, which may be
+compressed with gzip. That needs only the right to push, and removes nothing.`,
+		Example: `  flotilla bundle import /media/usb/b1
+  flotilla bundle import --unsigned app.tar.gz`,
+		Args: oneArgument("bundle"),
+		RunE: func(c *cobra.Command, args []string) error {
+			switch {
+			case !o.isUnsigned && o.naming != imagearchive.Naming{}:
+				return usageError{errors.New("--repo, --tag and --keep-host need --unsigned; a bundle's names are signed")}
+			case o.isUnsigned && o.AllowOlder:
+				return usageError{errors.New("--allow-older cannot be used with --unsigned")}
+			}
+			in, err := openArchiveInput(c, args[0], o.isUnsigned)
+			if err != nil {
+				return err
+			}
+			defer in.close()
+			if o.isUnsigned {
+				return in.explain(o.importUnsigned(c, in))
+			}
+			return in.explain(o.importBundle(c, in))
+		},
+	}
+	o.addFlags(c)
+	addJSONFlag(c, &o.asJSON)
+	f := c.Flags()
+	f.BoolVar(&o.DryRun, "dry-run", false, "show what would change, and change nothing")
+	f.BoolVar(&o.AllowOlder, "allow-older", false, "apply a bundle that is older than the last, is from another centre or for another site, or drops most tags")
+	f.BoolVar(&o.isUnsigned, "unsigned", false, "read a docker save file or a plain OCI layout")
+	f.StringVar(&o.naming.Repo, "repo", "", "with --unsigned: the repository for all images (default: their names in the archive)")
+	f.StringVar(&o.naming.Tag, "tag", "", "with --unsigned: the tag for the image (default: its tag in the archive)")
+	f.BoolVar(&o.naming.KeepsHost, "keep-host", false, "with --unsigned: keep the registry in each name, as in docker.io/library/nginx")
+	return c
+}
+
+// importBundle first sends the bundle without blobs, as a dry run. The node then refuses it before any
+// bytes move, or names the blobs that it needs.
+func (o *importOptions) importBundle(c *cobra.Command, archive bundle.Archive) error {
+	b, err := bundle.Read(archive, nil) // the node decides whether it trusts the key
+	if err != nil {
+		return err
+	}
+	result, err := o.sendBundle(c.Context(), b, admin.ImportOptions{DryRun: true, AllowOlder: o.AllowOlder}, func(w bundle.Writer) error {
+		return cmp.Or(b.WriteHead(w), w.Finish())
+	})
+	if err == nil && !o.DryRun {
+		result, err = o.sendNeededBlobs(c.Context(), b, archive, result)
+	}
+	if err != nil {
+		return err
+	}
+	err = printResult(c, o.asJSON, result, func(out io.Writer, r admin.BundleImport) error { return printImport(out, r, o.DryRun) })
+	return cmp.Or(err, checkImport(result))
+}
+
+func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, archive bundle.Archive, plan admin.BundleImport) (admin.BundleImport, error) {
+	isNeeded := make(map[digest.Digest]bool, len(plan.Blobs))
+	for _, d := range plan.Blobs {
+		isNeeded[d] = true
+	}
+	progress := newBlobProgress("imported", plan.Bytes)
+	defer progress.bar.End()
+	result, err := o.sendBundle(ctx, b, o.ImportOptions, func(w bundle.Writer) error {
+		return copyBundle(w, b, archive, func(d digest.Digest) bool { return !isNeeded[d] }, progress)
+	})
+	switch {
+	case errors.Is(err, bundle.ErrDamaged), errors.Is(err, bundle.ErrTruncated):
+		return result, fmt.Errorf("%w; no tag was changed, and an intact copy resumes the import", err)
+	case err != nil:
+		return result, fmt.Errorf("%w; repeating the command resumes the import", err)
+	}
+	return result, nil
+}
+
+// sendBundle sends what write writes as the body of an import.
+func (o *importOptions) sendBundle(ctx context.Context, b *bundle.Bundle, opts admin.ImportOptions, write func(bundle.Writer) error) (admin.BundleImport, error) {
+	body, pipe := io.Pipe()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		pipe.CloseWithError(write(bundle.NewTarWriter(pipe, b.Created)))
+	}()
+	result, err := o.client().ImportBundle(ctx, body, opts)
+	body.Close()
+	select {
+	case <-done:
+	case <-ctx.Done(): // a read of standard input cannot be interrupted, and the process is about to end
+	}
+	return result, err
+}
+
+func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
+	would, verb := "", "imported"
+	if isDryRun {
+		would, verb = "would be ", "would import"
+	}
+	for _, name := range r.Switched {
+		fmt.Fprintf(out, "%sset: %s\n", would, printable(name))
+	}
+	for _, name := range r.Removed {
+		fmt.Fprintf(out, "%sremoved: %s\n", would, printable(name))
+	}
+	for _, tag := range r.Incomplete {
+		fmt.Fprintf(out, "not set: %s\n", printable(tag.Name+": "+tag.Reason))
+	}
+	for _, d := range r.Missing[:min(len(r.Missing), maxListedBlobs)] {
+		fmt.Fprintln(out, "missing:", printable(d.String()))
+	}
+	if more := len(r.Missing) - maxListedBlobs; more > 0 {
+		fmt.Fprintf(out, "missing: %d more; see --json\n", more)
+	}
+	if r.LacksBytes > 0 {
+		fmt.Fprintf(out, "The node's disk lacks %s; the import would delete old images, and fail if that is not enough.\n", formatSize(r.LacksBytes))
+	}
+	if r.Older && len(r.Blobs) > 0 {
+		fmt.Fprintln(out, "The bundle is older than the site's list, so it only supplies blobs that this list lacks.")
+	}
+	_, err := fmt.Fprintf(out, "%s %s (%s); %s set, %d removed\n", verb, pluralize(len(r.Blobs), "blob"), formatSize(r.Bytes), pluralize(len(r.Switched), "tag"), len(r.Removed))
+	return err
+}
+
+// checkImport returns an error unless the site holds what the list names.
+func checkImport(r admin.BundleImport) error {
+	switch {
+	case r.Older && len(r.Blobs)+len(r.Switched) == 0:
+		return errors.New("the bundle is outdated: the site has a newer list; to move its tags back, add --allow-older")
+	case r.Held != "":
+		return fmt.Errorf("the bundle is held: %s; if that is intended, add --allow-older", printable(r.Held))
+	case len(r.Missing) > 0:
+		return fmt.Errorf("the site lacks %s that the bundle assumes, so %s did not switch: import the earlier bundle, or export one with --have and a new inventory",
+			pluralize(len(r.Missing), "blob"), pluralize(len(r.Incomplete), "tag"))
+	case len(r.Incomplete) > 0:
+		return fmt.Errorf("%s did not switch", pluralize(len(r.Incomplete), "tag"))
+	}
+	return nil
+}

@@ -1,0 +1,108 @@
+package imagearchive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/bundle"
+)
+
+const (
+	maxImages = 10_000
+	// maxParts bounds the manifests and blobs of all images together, counted once for each image.
+	maxParts = 1_000_000
+)
+
+// Image is an image of an archive, with the name that it gets.
+type Image struct {
+	Repo   string        `json:"repo"`
+	Tag    string        `json:"tag,omitempty"` // empty for an image that is pushed by digest, such as a referrer
+	Digest digest.Digest `json:"digest"`
+	// Omitted names the platforms that the image's index lists, and the archive does not hold.
+	Omitted []string `json:"omitted,omitempty"`
+
+	manifests []bundle.Manifest // children first
+	blobs     []blob
+}
+
+// Name returns REPO:TAG, or REPO@DIGEST for an image without a tag.
+func (i Image) Name() string {
+	if i.Tag == "" {
+		return i.Repo + "@" + i.Digest.String()
+	}
+	return i.Repo + ":" + i.Tag
+}
+
+// blob is a config or a layer in an archive.
+type blob struct {
+	bundle.File
+	path     string // empty for a blob of an OCI layout, which is found by its digest
+	position int64
+}
+
+// Contents is what an archive holds.
+type Contents struct {
+	Images []Image
+	// HasNewDigests is true if an image is only in the older format of docker save, so that its manifest is made here.
+	HasNewDigests bool
+
+	archive bundle.Archive
+	parts   int
+}
+
+// Read finds the images of an archive, which must allow reading its files in any order.
+func Read(ctx context.Context, archive bundle.Archive, naming Naming) (*Contents, error) {
+	c := &Contents{archive: archive}
+	// docker save writes both lists. Only index.json keeps the digests, but some versions leave images out of it.
+	var hasLayers map[digest.Digest]bool
+	index, err := bundle.ReadFile(archive, bundle.IndexFile, maxListBytes)
+	if err == nil {
+		hasLayers, err = c.readLayout(ctx, index, naming)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	legacy, err := bundle.ReadFile(archive, legacyManifestFile, maxListBytes)
+	switch {
+	case err == nil:
+		err = c.readLegacy(legacy, hasLayers, naming)
+	case errors.Is(err, fs.ErrNotExist) && index == nil:
+		err = errors.New("the archive has neither index.json nor manifest.json, so it holds no images; it may come from docker export, where docker save is needed")
+	case errors.Is(err, fs.ErrNotExist):
+		err = nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(c.Images) == 0 {
+		return nil, errors.New("the archive holds no images")
+	}
+	return c, c.sortAndCheckNames()
+}
+
+func (c *Contents) addImage(image Image) error {
+	if c.parts += len(image.manifests) + len(image.blobs); c.parts > maxParts || len(c.Images) == maxImages {
+		return fmt.Errorf("the archive has more than %d images, or more than %d manifests and layers", maxImages, maxParts)
+	}
+	c.Images = append(c.Images, image)
+	return nil
+}
+
+func (c *Contents) sortAndCheckNames() error {
+	slices.SortFunc(c.Images, func(a, b Image) int {
+		return cmp.Or(cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Tag, b.Tag), cmp.Compare(a.Digest, b.Digest))
+	})
+	c.Images = slices.CompactFunc(c.Images, func(a, b Image) bool { return a.Name() == b.Name() && a.Digest == b.Digest })
+	for i := 1; i < len(c.Images); i++ {
+		if name := c.Images[i].Name(); name == c.Images[i-1].Name() {
+			return fmt.Errorf("two different images of the archive would be called %s; check --repo, --tag and --keep-host", name)
+		}
+	}
+	return nil
+}

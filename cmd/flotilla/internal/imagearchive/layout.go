@@ -1,0 +1,242 @@
+package imagearchive
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxListBytes limits index.json and manifest.json.
+const maxListBytes = 16 << 20
+
+// layoutReader reads the images of an OCI layout.
+type layoutReader struct {
+	*Contents
+	sizes         map[digest.Digest]int64 // of manifests, from the entries that list them
+	mediaTypes    map[digest.Digest]string
+	manifests     map[digest.Digest]bundle.Manifest
+	manifestBytes int64
+	reposOf       map[digest.Digest][]string // the repositories that get each manifest
+}
+
+// decodeList parses a JSON array, after it has counted the elements without allocating them.
+func decodeList[T any](name string, body []byte) (list []T, err error) {
+	var outline []struct{}
+	if err = json.Unmarshal(body, &outline); len(outline) > maxImages {
+		return nil, fmt.Errorf("%s has more than %d entries", name, maxImages)
+	}
+	if err == nil {
+		err = json.Unmarshal(body, &list)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s is not valid: %v", bundle.ErrDamaged, name, err)
+	}
+	return list, nil
+}
+
+// readLayout adds the images of index.json. The result has an entry for the config of each.
+func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Naming) (hasLayers map[digest.Digest]bool, _ error) {
+	index := struct{ Manifests json.RawMessage }{[]byte("[]")}
+	if err := json.Unmarshal(indexBody, &index); err != nil {
+		return nil, fmt.Errorf("%w: %s is not valid: %v", bundle.ErrDamaged, bundle.IndexFile, err)
+	}
+	entries, err := decodeList[oci.Descriptor](bundle.IndexFile, index.Manifests)
+	if err != nil {
+		return nil, err
+	}
+	r := &layoutReader{
+		Contents: c, sizes: map[digest.Digest]int64{}, mediaTypes: map[digest.Digest]string{},
+		manifests: map[digest.Digest]bundle.Manifest{}, reposOf: map[digest.Digest][]string{},
+	}
+	var unnamed []digest.Digest
+	for _, entry := range entries {
+		if _, err := oci.ParseDigest(entry.Digest.String()); err != nil {
+			return nil, fmt.Errorf("%w: %s: %v", bundle.ErrDamaged, bundle.IndexFile, err)
+		}
+		r.sizes[entry.Digest], r.mediaTypes[entry.Digest] = entry.Size, entry.MediaType
+		if repo, tag := nameOf(entry); repo == "" && tag == "" {
+			unnamed = append(unnamed, entry.Digest)
+		} else if err := r.addNamed(ctx, entry.Digest, naming, repo, tag); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.addUnnamed(ctx, unnamed, naming); err != nil {
+		return nil, err
+	}
+	hasLayers = map[digest.Digest]bool{}
+	for _, m := range r.manifests {
+		if len(m.Blobs) > 0 {
+			config := m.Blobs[0].Digest
+			hasLayers[config] = hasLayers[config] || len(m.Blobs)+len(m.Optional) > 1
+		}
+	}
+	return hasLayers, nil
+}
+
+// nameOf returns the name in the annotations of an entry. The standard annotation holds either a
+// whole name or only a tag.
+func nameOf(entry oci.Descriptor) (repo, tag string) {
+	name := entry.Annotations[v1.AnnotationRefName]
+	if !strings.ContainsAny(name, "/:@") {
+		tag, name = name, entry.Annotations[bundle.ContainerdNameAnnotation]
+	}
+	if _, err := oci.ParseDigest(name); err == nil { // containerd names some images by their ID
+		return "", tag
+	}
+	repo, ownTag := splitName(name)
+	return repo, cmp.Or(ownTag, tag)
+}
+
+func (r *layoutReader) addNamed(ctx context.Context, d digest.Digest, naming Naming, repo, tag string) error {
+	repo, tag, err := naming.resolve(repo, tag)
+	if err != nil {
+		return err
+	}
+	return r.addTree(ctx, Image{Repo: repo, Tag: tag, Digest: d})
+}
+
+// addUnnamed adds the entries without a name. A referrer goes where its subject goes, and a part of
+// another image needs no name. The rest gets the name of naming.
+func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, naming Naming) error {
+	referrers, isChild := map[digest.Digest][]digest.Digest{}, map[digest.Digest]bool{}
+	for _, d := range unnamed {
+		if len(r.reposOf[d]) > 0 {
+			continue
+		}
+		m, _, err := r.loadManifest(ctx, d)
+		if err != nil {
+			return err
+		}
+		for _, child := range m.Children {
+			isChild[child.Digest] = true
+		}
+	}
+	for _, d := range unnamed {
+		if subject := r.manifests[d].Subject; subject != nil {
+			referrers[subject.Digest] = append(referrers[subject.Digest], d)
+		} else if len(r.reposOf[d]) == 0 && !isChild[d] {
+			if err := r.addNamed(ctx, d, naming, "", ""); err != nil {
+				return err
+			}
+		}
+	}
+	for i := 0; i < len(r.Images); i++ { // the list grows, since referrers can have referrers
+		image := r.Images[i]
+		for _, m := range image.manifests {
+			for _, d := range referrers[m.Digest] {
+				if slices.Contains(r.reposOf[d], image.Repo) {
+					continue
+				}
+				if err := r.addTree(ctx, Image{Repo: image.Repo, Digest: d}); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	for _, d := range unnamed {
+		if r.manifests[d].Subject != nil && len(r.reposOf[d]) == 0 && !isChild[d] { // its subject is not in the archive
+			naming.Tag = ""
+			if err := r.addNamed(ctx, d, naming, "", ""); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addTree adds an image with its manifests and blobs. Programs save an index with the content of only
+// some platforms, so a child that is not whole is left out.
+func (r *layoutReader) addTree(ctx context.Context, image Image) error {
+	hasImage := false
+	for v, err := range oci.Walk(ctx, image.Digest, r.loadManifest, oci.WalkFilter{}) {
+		if err != nil {
+			return fmt.Errorf("%s: %w", image.Name(), err)
+		}
+		blobs, missing, err := r.findBlobs(v)
+		isAttestation := v.Platform != nil && v.Platform.OS == "unknown"
+		switch {
+		case err != nil:
+			return err
+		case missing != "" && v.Digest == image.Digest:
+			return fmt.Errorf("%s is incomplete: the archive lacks its blob %s", image.Name(), missing)
+		case missing == "" && v.State == oci.VisitLoaded:
+			image.manifests, image.blobs = append(image.manifests, bundle.Manifest{Manifest: v.Manifest, Body: v.Body}), append(image.blobs, blobs...)
+			hasImage = hasImage || v.IsImage() && !isAttestation
+		case !isAttestation:
+			image.Omitted = append(image.Omitted, cmp.Or(oci.PlatformName(v.Platform), v.Digest.String()))
+		}
+		if len(image.blobs) > maxParts {
+			break // addImage refuses it
+		}
+	}
+	if !hasImage && len(image.Omitted) > 0 {
+		return fmt.Errorf("%s is incomplete: the archive holds the layers of none of its platforms", image.Name())
+	}
+	slices.Reverse(image.manifests)
+	for _, m := range image.manifests {
+		if !slices.Contains(r.reposOf[m.Digest], image.Repo) {
+			r.reposOf[m.Digest] = append(r.reposOf[m.Digest], image.Repo)
+		}
+	}
+	return r.addImage(image)
+}
+
+// findBlobs locates the blobs of a manifest. missing is a required one that the archive lacks.
+func (r *layoutReader) findBlobs(v oci.Visit) (found []blob, missing digest.Digest, _ error) {
+	for i, b := range slices.Concat(v.Blobs, v.Manifest.Optional) {
+		switch _, position, err := bundle.FindBlob(r.archive, b.Digest); {
+		case err == nil:
+			found = append(found, blob{File: bundle.File{Digest: b.Digest, Size: b.Size}, position: position})
+		case !errors.Is(err, fs.ErrNotExist):
+			return nil, "", err
+		case i < len(v.Blobs):
+			return nil, b.Digest, nil
+		}
+	}
+	return found, "", nil
+}
+
+// loadManifest implements oci.ManifestLoader.
+func (r *layoutReader) loadManifest(_ context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+	if m, ok := r.manifests[d]; ok {
+		return m.Manifest, m.Body, nil
+	}
+	content, err := bundle.OpenBlob(r.archive, bundle.File{Digest: d, Size: r.sizes[d]})
+	if errors.Is(err, fs.ErrNotExist) {
+		return oci.Manifest{}, nil, oci.ErrManifestUnknown.Because("the archive lacks the manifest %s", d)
+	} else if err != nil {
+		return oci.Manifest{}, nil, err
+	}
+	defer content.Close()
+	if r.sizes[d] > oci.MaxManifest {
+		return oci.Manifest{}, nil, oci.ErrManifestTooLarge
+	}
+	body, err := io.ReadAll(content)
+	if err != nil {
+		return oci.Manifest{}, nil, err
+	}
+	if r.manifestBytes += int64(len(body)); r.manifestBytes > bundle.MaxManifestBytes {
+		return oci.Manifest{}, nil, fmt.Errorf("the manifests of the archive take more than %d MiB", bundle.MaxManifestBytes>>20)
+	}
+	m, err := oci.ParseManifest(r.mediaTypes[d], d, body)
+	if err != nil {
+		return oci.Manifest{}, nil, fmt.Errorf("%s: %w", d, err)
+	}
+	for _, child := range m.Children {
+		r.sizes[child.Digest], r.mediaTypes[child.Digest] = child.Size, child.MediaType
+	}
+	r.manifests[d] = bundle.Manifest{Manifest: m, Body: body}
+	return m, body, nil
+}

@@ -1,0 +1,75 @@
+package imagearchive
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const dockerHub = "docker.io"
+
+// Naming decides the names that images get. The zero value uses their names in the archive, without
+// the host of the registry.
+type Naming struct {
+	Repo string // replaces every repository
+	Tag  string // replaces every tag, except those of signatures
+	// KeepsHost gives images the names of a mirror, such as docker.io/library/nginx.
+	KeepsHost bool
+}
+
+var errNoRepository = errors.New("the archive has an image without the name of a repository: give one with --repo, and a tag with --tag")
+
+// resolve returns the repository and tag for an image whose name in the archive has these parts,
+// each of which may be empty. A repository without a tag is the name of an image that was saved by digest.
+func (n Naming) resolve(repo, tag string) (string, string, error) {
+	if repo != "" {
+		repo = n.localRepository(repo)
+	}
+	if repo = cmp.Or(n.Repo, repo); repo == "" {
+		return "", "", errNoRepository
+	}
+	if err := oci.CheckName(repo); err != nil {
+		return "", "", fmt.Errorf("%w; choose another name with --repo", err)
+	}
+	if oci.AttachedTo(tag) == "" {
+		tag = cmp.Or(n.Tag, tag)
+	}
+	if err := oci.CheckTag(tag); err != nil && tag != "" {
+		return "", "", fmt.Errorf("%w; choose another tag with --tag", err)
+	}
+	return repo, tag, nil
+}
+
+// localRepository gives the same name for all spellings of an image: docker writes nginx where
+// containerd writes docker.io/library/nginx.
+func (n Naming) localRepository(repo string) string {
+	host, path, found := strings.Cut(repo, "/")
+	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {
+		host, path = dockerHub, repo
+	}
+	if host = strings.ToLower(host); host == "index."+dockerHub {
+		host = dockerHub
+	}
+	if official, ok := strings.CutPrefix(path, "library/"); host == dockerHub && ok && !strings.Contains(official, "/") {
+		path = official
+	}
+	switch {
+	case !n.KeepsHost:
+		return path
+	case host == dockerHub && !strings.Contains(path, "/"):
+		path = "library/" + path
+	}
+	return strings.ReplaceAll(host, ":", "_") + "/" + path
+}
+
+// splitName splits REPO[:TAG][@DIGEST]. A colon before the last slash belongs to a port.
+func splitName(name string) (repo, tag string) {
+	name, _, _ = strings.Cut(name, "@")
+	if colon := strings.LastIndexByte(name, ':'); colon > strings.LastIndexByte(name, '/') {
+		return name[:colon], name[colon+1:]
+	}
+	return name, ""
+}

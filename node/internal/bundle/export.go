@@ -1,0 +1,174 @@
+package bundle
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Export writes a bundle as a tar archive. It resolves the tags once, and writes nothing until it has
+// all manifests. host is the name under which clients reach this mesh.
+func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, req admin.BundleRequest) error {
+	scope := format.Scope{Site: req.Site, Repos: req.Repos, Tags: req.Tags, Platforms: req.Platforms}
+	if err := scope.Check(); err != nil {
+		return oci.ErrUnsupported.Because("%v", err)
+	}
+	release, err := acquireSlot(s.exportSlots, "exports")
+	if err != nil {
+		return err
+	}
+	defer release()
+	key, err := s.keyForExport(ctx, actor, req)
+	if err != nil {
+		return err
+	}
+	progress.BeginWait(ctx, "collecting the manifests", progress.MaxWait)
+	list, err := s.computeList(ctx, scope)
+	if err != nil {
+		return err
+	}
+	draft := format.Draft{Scope: scope, List: list, Created: time.Now(), Host: host, Have: map[digest.Digest]bool{}}
+	for _, d := range req.Have {
+		draft.Have[d] = true
+	}
+	source := &exportSource{cfg: s.cfg, unlinkedIn: map[digest.Digest]string{}}
+	b, err := format.Build(ctx, source, draft)
+	if err != nil {
+		return err
+	}
+	b.Sign(key)
+	archive := format.NewTarWriter(w, b.Created)
+	if err := b.WriteHead(archive); err != nil {
+		return err
+	}
+	for i := 0; i < len(b.Blobs) && !req.OmitBlobs; i++ {
+		progress.BeginWait(ctx, "reading the blobs", progress.MaxWait) // an upstream may be slow to begin
+		if err := source.writeBlob(ctx, b, archive, b.Blobs[i]); err != nil {
+			return fmt.Errorf("export %s: %w", b.Blobs[i].Digest, err)
+		}
+	}
+	return archive.Finish()
+}
+
+// keyForExport returns the mesh's key, or one that nobody trusts if the client will not keep the signature.
+func (s *Service) keyForExport(ctx context.Context, actor string, req admin.BundleRequest) (ed25519.PrivateKey, error) {
+	if req.OmitBlobs || req.ClientSigns {
+		return newPrivateKey(), nil
+	}
+	stored, err := s.loadSigningKey(ctx, actor, false)
+	if err != nil {
+		return nil, err
+	}
+	return s.unsealKey(stored)
+}
+
+func (s *Service) computeList(ctx context.Context, scope format.Scope) (list sitelist.List, err error) {
+	if err := s.cfg.Catalog.Sync(ctx); err != nil { // a lagging node would export old tags
+		return list, err
+	}
+	if scope.Site != "" {
+		list, err = s.cfg.Lists.ListForSite(ctx, scope.Site)
+	} else {
+		list, err = s.cfg.Lists.ListForPatterns(ctx, scope.Repos, scope.Tags, scope.Platforms)
+	}
+	switch {
+	case err != nil || len(list.Images) > 0:
+		return list, err
+	case scope.Site != "":
+		return list, oci.ErrNotFound.Because("no tag is pinned for the site %s, so its bundle would be empty; see flotilla pin add --site", scope.Site)
+	default:
+		return list, oci.ErrNotFound.Because("no tag matches the patterns, so the bundle would be empty; flotilla images lists the repositories")
+	}
+}
+
+// exportSource implements format.Source for a mesh. A mirrored repository may hold only a part of an
+// image, so the mirror is asked for what the metadata lacks.
+type exportSource struct {
+	cfg        Config
+	unlinkedIn map[digest.Digest]string // the mirrored repository of each blob that has no link
+}
+
+func (e *exportSource) isMirrored(repo string) bool {
+	_, ok := e.cfg.Mirror.Resolve("", repo)
+	return ok
+}
+
+// LoadManifest implements format.Source.
+func (e *exportSource) LoadManifest(ctx context.Context, repo string, d digest.Digest) (format.Manifest, error) {
+	stored, err := e.cfg.Catalog.ManifestHere(repo, d)
+	if errors.Is(err, oci.ErrManifestUnknown) && e.isMirrored(repo) {
+		if _, _, err = e.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Digest: d}); err == nil {
+			stored, err = e.cfg.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d})
+		}
+	}
+	if err == nil && stored.Body == nil {
+		stored.Body, err = e.cfg.ReadManifest(ctx, d)
+	}
+	if err != nil {
+		return format.Manifest{}, err
+	}
+	if d.Algorithm().FromBytes(stored.Body) != d {
+		return format.Manifest{}, oci.ErrUnavailable.Because("this node's copy of the manifest %s is damaged: export at another node", d)
+	}
+	parsed, err := oci.ParseManifest(stored.MediaType, d, stored.Body)
+	return format.Manifest{Manifest: parsed, Body: stored.Body}, err
+}
+
+// ListReferrers implements format.Source.
+func (e *exportSource) ListReferrers(ctx context.Context, repo string, subject digest.Digest) (referrers []digest.Digest, _ error) {
+	for page := (metadata.Page{N: -1}); ; {
+		list, err := e.cfg.Catalog.Referrers(ctx, repo, subject, "", page)
+		for _, referrer := range list.Items {
+			referrers, page.Last = append(referrers, referrer.Digest), referrer.Digest.String()
+		}
+		if err != nil || !list.More || len(referrers) > oci.MaxWalkManifests { // the caller refuses so many
+			return referrers, err
+		}
+	}
+}
+
+// StatBlob implements format.Source.
+func (e *exportSource) StatBlob(ctx context.Context, repo string, d digest.Digest) (int64, error) {
+	link, err := e.cfg.Catalog.BlobHere(repo, d)
+	if errors.Is(err, oci.ErrBlobUnknown) && e.isMirrored(repo) {
+		if link.Size, err = e.cfg.Mirror.Blob(ctx, repo, d); err == nil {
+			e.unlinkedIn[d] = repo
+		}
+	}
+	return link.Size, err
+}
+
+func (e *exportSource) writeBlob(ctx context.Context, b *format.Bundle, w format.Writer, blob format.File) (err error) {
+	var content io.ReadCloser
+	if repo, ok := e.unlinkedIn[blob.Digest]; ok {
+		content, _, err = e.cfg.Mirror.Open(ctx, repo, blob.Digest)
+	} else {
+		content, _, err = e.cfg.Blobs.OpenUncached(ctx, blob.Digest)
+	}
+	if err != nil {
+		return err
+	}
+	stopClosing := context.AfterFunc(ctx, func() { _ = content.Close() }) // unblocks a Read that waits for another node
+	defer func() {
+		if stopClosing() {
+			_ = content.Close()
+		}
+	}()
+	err = b.WriteBlob(w, blob, format.NewVerifyingReader(content, blob))
+	if errors.Is(err, format.ErrDamaged) { // quarantines a local copy, so that the next export takes another
+		err = errors.Join(err, e.cfg.Disk.Check(ctx, blob.Digest))
+	}
+	return err
+}

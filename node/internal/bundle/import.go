@@ -1,0 +1,186 @@
+package bundle
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/edge"
+)
+
+// importRun is one import.
+type importRun struct {
+	*Service
+	bundle *format.Bundle
+	opts   edge.ApplyOptions
+	plan   blobPlan
+}
+
+// Import reads a bundle as a tar archive, and applies its list. The archive may omit the blobs that a
+// dry run does not ask for, and a dry run needs none. No tag changes before the archive has ended
+// properly.
+func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts admin.ImportOptions) (result admin.BundleImport, err error) {
+	release, err := acquireSlot(s.importSlots, "imports")
+	if err != nil {
+		return result, err
+	}
+	defer release()
+	defer func() { err = toClientError(err) }()
+	archive, err := format.OpenStream(r)
+	if err != nil {
+		return result, err
+	}
+	b, err := format.Read(archive, func(key format.PublicKey) error {
+		_, err := s.findAllowedPatterns(ctx, key)
+		return err
+	})
+	if err != nil {
+		return result, err
+	}
+	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder, Scope: nameScope(b.Scope)}}
+	preview, err := run.prepare(ctx)
+	if err != nil {
+		return result, err
+	}
+	if opts.DryRun {
+		return run.describePreview(ctx, preview)
+	}
+	if err := run.storeContent(ctx, archive, preview.IsOlder); err != nil {
+		return result, err
+	}
+	if b.Scope.Site != "" && !preview.IsOlder {
+		if err := s.recordSiteName(ctx, actor, b.Scope.Site); err != nil {
+			return result, err
+		}
+	}
+	progress.BeginWait(ctx, "switching the tags", progress.MaxWait)
+	applied, err := s.cfg.Applier.Apply(ctx, b.List, run.opts)
+	if err != nil {
+		return result, err
+	}
+	s.cfg.Log.Info("a bundle was imported", "key", b.Key.ID(), "centre", b.List.Centre, "index", b.List.Index, "older", applied.IsOlder,
+		"switched", len(applied.Switched), "removed", len(applied.Removed), "incomplete", len(applied.Incomplete))
+	return run.describeResult(applied), nil
+}
+
+// prepare checks that the bundle may be imported, and plans it. It changes nothing.
+func (r *importRun) prepare(ctx context.Context) (preview edge.ApplyResult, err error) {
+	if err := r.checkPatterns(ctx); err != nil {
+		return preview, err
+	}
+	if err := r.checkSiteName(); err != nil {
+		return preview, err
+	}
+	dryRun := r.opts
+	dryRun.DryRun = true
+	if preview, err = r.cfg.Applier.Apply(ctx, r.bundle.List, dryRun); err != nil {
+		return preview, err
+	}
+	return preview, r.planBlobs(ctx, preview.IsOlder)
+}
+
+// storeContent stores the blobs, and then the manifests. An older bundle stores no manifests, because
+// no list would ever delete them.
+func (r *importRun) storeContent(ctx context.Context, archive format.Archive, isOlder bool) error {
+	if err := r.makeRoom(ctx, isOlder); err != nil {
+		return err
+	}
+	if err := r.storeBlobs(ctx, archive); err != nil {
+		return err
+	}
+	if err := r.checkPatterns(ctx); err != nil { // the key may have lost its trust while the blobs arrived
+		return err
+	}
+	if !isOlder {
+		if err := r.storeManifests(ctx); err != nil {
+			return err
+		}
+	}
+	return r.cfg.Catalog.Sync(ctx) // the applier reads this node's replica
+}
+
+// nameScope returns the series of lists that a bundle continues. A bundle for a site continues the
+// lists that the site polls. A bundle for patterns removes only tags that the same patterns have brought.
+func nameScope(scope format.Scope) string {
+	if scope.Site != "" {
+		return ""
+	}
+	join := func(patterns []string) string {
+		return strings.Join(slices.Compact(slices.Sorted(slices.Values(patterns))), ",")
+	}
+	if len(scope.Tags) == 0 {
+		scope.Tags = []string{"*"}
+	}
+	return join(scope.Repos) + ":" + join(scope.Tags)
+}
+
+// checkPatterns refuses a bundle that would change a repository for which its key is not trusted. That
+// includes the list that it replaces, whose tags it would remove.
+func (r *importRun) checkPatterns(ctx context.Context) error {
+	patterns, err := r.findAllowedPatterns(ctx, r.bundle.Key)
+	if err != nil {
+		return err
+	}
+	isAllowed, err := compilePatterns(patterns)
+	if err != nil {
+		return err
+	}
+	refuse := func(verb string, name any) error {
+		return oci.ErrDenied.Because("the bundle would %s %s, but its key %s is trusted only for %s; see flotilla bundle trust",
+			verb, name, r.bundle.Key.ID(), strings.Join(patterns, ", "))
+	}
+	for _, image := range r.bundle.List.Images {
+		if !isAllowed(image.Repo) {
+			return refuse("set", image.Name())
+		}
+	}
+	replaced, _ := r.cfg.Applier.Listed(r.opts.Scope)
+	for _, image := range replaced.Images {
+		if !isAllowed(image.Repo) {
+			return refuse("remove", image.Name())
+		}
+	}
+	return nil
+}
+
+func (s *Service) siteNames() settings.Table[string] {
+	return settings.Table[string]{Prefix: "bundle-site/", Noun: "site names", Max: 1, Log: s.cfg.Log}
+}
+
+// checkSiteName refuses a bundle for another site, whose list would replace this site's images.
+func (r *importRun) checkSiteName() error {
+	rows, err := r.siteNames().Rows(r.cfg.Settings)
+	if site := r.bundle.Scope.Site; len(rows) > 0 && site != "" && site != rows[0].Value && !r.opts.AllowOlder {
+		return oci.ErrDenied.Because("the bundle is for the site %s, and this is %s; to make it %[1]s, add --allow-older", site, rows[0].Value)
+	}
+	return err
+}
+
+// recordSiteName makes imports refuse bundles for sites of another name.
+func (s *Service) recordSiteName(ctx context.Context, actor, name string) error {
+	_, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
+		rows, err := s.siteNames().Rows(p)
+		if err != nil || len(rows) > 0 && rows[0].Value == name {
+			return err
+		}
+		return s.siteNames().Put(p, "name", name)
+	})
+	return err
+}
+
+// toClientError makes a defect of the archive an error that the client sees.
+func toClientError(err error) error {
+	for _, defect := range []error{format.ErrDamaged, format.ErrTruncated, format.ErrUnsigned, format.ErrNewerFormat, errors.ErrUnsupported} {
+		if errors.Is(err, defect) {
+			return oci.ErrUnsupported.Because("%v", err)
+		}
+	}
+	return err
+}

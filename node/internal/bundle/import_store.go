@@ -1,0 +1,192 @@
+package bundle
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// blobPlan compares the blobs of a bundle's images with those of the mesh.
+type blobPlan struct {
+	needed  []format.File              // in the bundle, and not in the mesh
+	reposOf map[digest.Digest][]string // the repositories that use each needed blob
+	// missing holds, for each entry that cannot be completed, the blobs that neither has.
+	missing map[sitelist.Name][]digest.Digest
+}
+
+// planBlobs fills r.plan. An older bundle supplies only blobs that the mesh's manifests are waiting for.
+func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
+	r.plan = blobPlan{reposOf: map[digest.Digest][]string{}, missing: map[sitelist.Name][]digest.Digest{}}
+	isIncluded, isHeld := map[digest.Digest]bool{}, map[digest.Digest]bool{}
+	for _, blob := range r.bundle.Blobs {
+		isIncluded[blob.Digest] = true
+	}
+	r.opts.IsBase = true
+	for _, image := range r.bundle.List.Images {
+		content, err := format.CollectContent(ctx, r.bundle, image)
+		if err != nil {
+			return err
+		}
+		for i, blob := range slices.Concat(content.Blobs, content.Optional) {
+			d, isRequired := blob.Digest, i < len(content.Blobs)
+			if _, isKnown := isHeld[d]; !isKnown {
+				if isHeld[d], err = r.holdsBlob(ctx, d); err != nil {
+					return err
+				}
+			}
+			r.opts.IsBase = r.opts.IsBase && (isIncluded[d] || !isRequired)
+			switch repos := r.plan.reposOf[d]; {
+			case isHeld[d]:
+			case !isIncluded[d] && isRequired:
+				r.plan.missing[image.Name()] = append(r.plan.missing[image.Name()], d)
+			case isIncluded[d] && (len(repos) == 0 || repos[len(repos)-1] != image.Repo): // the list is sorted by repository
+				r.plan.reposOf[d] = append(repos, image.Repo)
+			}
+		}
+	}
+	for _, blob := range r.bundle.Blobs {
+		if isOlder && r.plan.reposOf[blob.Digest] != nil {
+			if isAwaited, err := r.cfg.Catalog.Referenced([]digest.Digest{blob.Digest}); err != nil {
+				return err
+			} else if !isAwaited[0] {
+				delete(r.plan.reposOf, blob.Digest)
+			}
+		}
+		if r.plan.reposOf[blob.Digest] != nil {
+			r.plan.needed = append(r.plan.needed, blob)
+		}
+	}
+	return nil
+}
+
+// holdsBlob reports whether any repository links d, and a member that is up has it. The applier links
+// such a blob where it is needed.
+func (s *Service) holdsBlob(ctx context.Context, d digest.Digest) (bool, error) {
+	repos, err := s.cfg.Catalog.Linking(d, "", 1)
+	if err != nil || len(repos) == 0 {
+		return false, err
+	}
+	if _, err = s.cfg.Catalog.BlobHere(repos[0], d); errors.Is(err, oci.ErrBlobUnknown) { // recorded as lost
+		return false, nil
+	}
+	return err == nil && s.cfg.Blobs.HasLiveCopy(ctx, d), err
+}
+
+// lackingBytes returns the space that this node lacks for its share of the needed blobs.
+func (r *importRun) lackingBytes() int64 {
+	share, _ := r.cfg.Storage()
+	want := int64(share * float64(format.SumSizes(r.plan.needed)))
+	room, err := r.cfg.Disk.Room()
+	if want == 0 || err != nil { // a disk that cannot be measured reports its fault at the first write
+		return 0
+	}
+	return max(0, want-room)
+}
+
+// makeRoom has old images deleted if the needed blobs do not fit, and refuses a bundle that then
+// certainly does not. The new manifests are stored first, so that the layers that they share with old
+// images stay.
+func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
+	lacking := r.lackingBytes()
+	if lacking == 0 {
+		return nil
+	}
+	if _, hasOldImages := r.cfg.Applier.Listed(r.opts.Scope); hasOldImages && !isOlder {
+		if err := errors.Join(r.storeManifests(ctx), r.cfg.Catalog.Sync(ctx)); err != nil {
+			return err
+		}
+		if _, err := r.cfg.Applier.MakeRoom(ctx, lacking); err != nil {
+			return err
+		}
+	}
+	if _, hasCache := r.cfg.Storage(); !hasCache {
+		if lacking = r.lackingBytes(); lacking > 0 {
+			return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
+		}
+	}
+	return nil
+}
+
+func (r *importRun) storeBlobs(ctx context.Context, archive format.Archive) error {
+	return r.bundle.ReadBlobs(archive, format.BlobHandler{
+		Skips: func(d digest.Digest) bool { return r.plan.reposOf[d] == nil },
+		Use: func(blob format.File, content io.Reader) error {
+			err := r.storeAndCommit(ctx, blob, content, func(placed time.Time) error {
+				for _, repo := range r.plan.reposOf[blob.Digest] {
+					if err := r.cfg.Catalog.LinkBlob(ctx, repo, blob.Digest, blob.Size, placed); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+			if err != nil {
+				return fmt.Errorf("import %s: %w", blob.Digest, err)
+			}
+			return nil
+		},
+	})
+}
+
+// storeAndCommit stores a blob on its owners, and then commits what names it. Log time jumps at the
+// first write after a long pause, as between two bundles, so a commit that is overdue is repeated.
+func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, content io.Reader, commit func(placed time.Time) error) error {
+	const maxAttempts = 3
+	placed := r.cfg.Catalog.LogTime()
+	err := r.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content)
+	for attempt := 1; err == nil; attempt++ {
+		if err = commit(placed); attempt == maxAttempts || !errors.Is(err, oci.ErrOverdue) {
+			break
+		}
+		placed = r.cfg.Catalog.LogTime()
+		err = r.cfg.Blobs.Renew(ctx, blob.Digest)
+	}
+	return err
+}
+
+// storeManifests stores the manifests of all entries, without tags. Those of an incomplete image keep its
+// blobs from garbage collection, and tell a later import which blobs are awaited.
+func (r *importRun) storeManifests(ctx context.Context) error {
+	progress.Begin(ctx, "storing the manifests")
+	for i, image := range r.bundle.List.Images {
+		content, err := format.CollectContent(ctx, r.bundle, image)
+		if err != nil {
+			return err
+		}
+		for _, m := range content.Manifests {
+			progress.Set(ctx, int64(i), int64(len(r.bundle.List.Images)))
+			if stored, err := r.cfg.Catalog.ManifestHere(image.Repo, m.Digest); err == nil && !stored.Stale && stored.Body != nil {
+				continue
+			}
+			if err := r.storeManifest(ctx, image.Repo, m); err != nil {
+				return fmt.Errorf("import %s: %w", image.Name(), err)
+			}
+		}
+	}
+	return nil
+}
+
+// storeManifest requires none of the manifest's blobs. The applier sets a tag only once it has linked all.
+func (r *importRun) storeManifest(ctx context.Context, repo string, m format.Manifest) error {
+	put := metadata.Put{Repo: repo, Manifest: m.Manifest}
+	put.Manifest.Optional, put.Manifest.Blobs = slices.Concat(m.Blobs, m.Optional), nil
+	if len(m.Body) <= r.cfg.Catalog.InlineLimit() {
+		put.Body = m.Body
+		return r.cfg.Catalog.PutManifest(ctx, put)
+	}
+	return r.storeAndCommit(ctx, format.File{Digest: m.Digest, Size: m.Size}, bytes.NewReader(m.Body), func(placed time.Time) error {
+		put.Placed = placed
+		return r.cfg.Catalog.PutManifest(ctx, put)
+	})
+}

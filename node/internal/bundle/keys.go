@@ -1,0 +1,218 @@
+package bundle
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+const (
+	signingKeyID   = "current"
+	sealPurpose    = "bundle signing key"
+	maxTrustedKeys = 256
+	maxKeyPatterns = 256
+)
+
+// signingKey is the stored form of the mesh's key. It is in backups, where only the mesh's secret
+// can decrypt it.
+type signingKey struct {
+	Public     string `json:"public"`
+	SealedSeed []byte `json:"sealedSeed"`
+}
+
+// trustedKey is a key whose bundles may change the repositories that match Allow.
+type trustedKey struct {
+	Public string   `json:"public"`
+	Allow  []string `json:"allow"`
+}
+
+func (s *Service) signingKeys() settings.Table[signingKey] {
+	return settings.Table[signingKey]{Prefix: "bundle-key/", Noun: "signing keys", Max: 1, Log: s.cfg.Log}
+}
+
+func (s *Service) trustedKeys() settings.Table[trustedKey] {
+	return settings.Table[trustedKey]{Prefix: "bundle-trust/", Noun: "trusted keys", Max: maxTrustedKeys, Log: s.cfg.Log}
+}
+
+func newPrivateKey() ed25519.PrivateKey {
+	seed := make([]byte, ed25519.SeedSize)
+	rand.Read(seed) // never fails
+	return ed25519.NewKeyFromSeed(seed)
+}
+
+// loadSigningKey returns the stored key. It creates one if there is none, or if replaces is set.
+func (s *Service) loadSigningKey(ctx context.Context, actor string, replaces bool) (stored signingKey, err error) {
+	_, err = settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
+		rows, err := s.signingKeys().Rows(p)
+		if err != nil {
+			return err
+		}
+		if len(rows) > 0 && !replaces {
+			stored = rows[0].Value
+			return nil
+		}
+		key := newPrivateKey()
+		stored.Public = format.PublicKeyOf(key).String()
+		if stored.SealedSeed, err = s.cfg.Sealer.Seal(sealPurpose, string(key.Seed())); err != nil {
+			return err
+		}
+		return s.signingKeys().Put(p, signingKeyID, stored)
+	})
+	return stored, err
+}
+
+func (s *Service) unsealKey(stored signingKey) (ed25519.PrivateKey, error) {
+	seed, _, err := s.cfg.Sealer.Unseal(sealPurpose, stored.SealedSeed)
+	if err != nil || len(seed) != ed25519.SeedSize {
+		return nil, oci.ErrDenied.Because("the signing key was encrypted with another secret of the mesh: add that secret to the secret file, or make a new key with flotilla bundle key --replace").Wrap(err)
+	}
+	return ed25519.NewKeyFromSeed([]byte(seed)), nil
+}
+
+// SigningKey returns the public key of the mesh, and creates the pair on first use. With replaces it
+// discards the current pair.
+func (s *Service) SigningKey(ctx context.Context, actor string, replaces bool) (admin.BundleKey, error) {
+	stored, err := s.loadSigningKey(ctx, actor, replaces)
+	if err != nil {
+		return admin.BundleKey{}, err
+	}
+	key, err := s.unsealKey(stored) // nobody should carry a key to sites that cannot sign
+	if err != nil {
+		return admin.BundleKey{}, err
+	}
+	public := format.PublicKeyOf(key)
+	return admin.BundleKey{Key: public.String(), ID: public.ID()}, nil
+}
+
+// PublicKeys returns the keys that a site of this mesh should trust. It creates the signing key if
+// there is none, so that a site that enrols today can import a bundle later.
+func (s *Service) PublicKeys(ctx context.Context) ([]string, error) {
+	if rows, err := s.signingKeys().Rows(s.cfg.Settings); err == nil && len(rows) > 0 { // spares each enrolment a Sync
+		return []string{rows[0].Value.Public}, nil
+	}
+	stored, err := s.loadSigningKey(ctx, "", false)
+	if err != nil {
+		return nil, err
+	}
+	return []string{stored.Public}, nil
+}
+
+// ResealKey encrypts the signing key with this node's first secret if it depends on the second, so
+// that the second can be retired. A node calls it once after each start.
+func (s *Service) ResealKey(ctx context.Context) error {
+	_, err := settings.Update(ctx, s.cfg.Settings, "", func(p *settings.Plan) error {
+		rows, err := s.signingKeys().Rows(p)
+		if err != nil || len(rows) == 0 {
+			return err
+		}
+		stored := rows[0].Value
+		seed, isCurrent, err := s.cfg.Sealer.Unseal(sealPurpose, stored.SealedSeed)
+		if err != nil || isCurrent { // an export reports a key that cannot be read
+			return nil
+		}
+		if stored.SealedSeed, err = s.cfg.Sealer.Seal(sealPurpose, seed); err != nil {
+			return err
+		}
+		return s.signingKeys().Put(p, rows[0].ID, stored)
+	})
+	return err
+}
+
+// Trust accepts bundles that key has signed, for the repositories that match patterns. It replaces the
+// patterns of a key that is trusted already.
+func (s *Service) Trust(ctx context.Context, actor, key string, patterns []string) error {
+	public, err := format.ParsePublicKey(key)
+	if err != nil {
+		return oci.ErrUnsupported.Because("%v", err)
+	}
+	if len(patterns) == 0 || len(patterns) > maxKeyPatterns {
+		return oci.ErrUnsupported.Because("a trusted key needs 1 to %d patterns of repositories", maxKeyPatterns)
+	}
+	if _, err := compilePatterns(patterns); err != nil {
+		return err
+	}
+	_, err = settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
+		return s.trustedKeys().Put(p, public.ID(), trustedKey{Public: key, Allow: patterns})
+	})
+	return err
+}
+
+// TrustCentre trusts the keys in a site's enrolment for what the site may pull, and records its name. It
+// skips a key of a kind that only a newer version reads, which must not prevent the enrolment.
+func (s *Service) TrustCentre(ctx context.Context, enrolment sitelist.EnrolResponse) error {
+	for _, key := range enrolment.SigningKeys {
+		if err := s.Trust(ctx, "", key, enrolment.Allow); errors.Is(err, oci.ErrUnsupported) {
+			s.cfg.Log.Warn("a signing key of the centre is not trusted; see flotilla bundle trust", "reason", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return s.recordSiteName(ctx, "", enrolment.Name)
+}
+
+// Distrust removes a trusted key, which is given whole or by its ID. Imported images stay.
+func (s *Service) Distrust(ctx context.Context, actor, key string) error {
+	_, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
+		rows, err := s.trustedKeys().Rows(p)
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			if row.ID == key || row.Value.Public == key {
+				return s.trustedKeys().Delete(p, row.ID)
+			}
+		}
+		return oci.ErrNotFound.Because("the key %.80q is not trusted; flotilla bundle trust lists the keys", key)
+	})
+	return err
+}
+
+// TrustedKeys lists the trusted keys, after this node has caught up with the leader.
+func (s *Service) TrustedKeys(ctx context.Context) (admin.TrustedKeys, error) {
+	list := admin.TrustedKeys{Keys: []admin.BundleKey{}}
+	if err := s.cfg.Settings.Sync(ctx); err != nil {
+		return list, err
+	}
+	rows, err := s.trustedKeys().Rows(s.cfg.Settings)
+	for _, row := range rows {
+		list.Keys = append(list.Keys, admin.BundleKey{Key: row.Value.Public, ID: row.ID, Allow: row.Value.Allow})
+	}
+	return list, err
+}
+
+// findAllowedPatterns returns the patterns for which key is trusted, or ErrDenied.
+func (s *Service) findAllowedPatterns(ctx context.Context, key format.PublicKey) ([]string, error) {
+	trusted, err := s.TrustedKeys(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, k := range trusted.Keys {
+		if k.Key == key.String() {
+			return k.Allow, nil
+		}
+	}
+	return nil, oci.ErrDenied.Because("the bundle is signed with the key %s, which this mesh does not trust: run flotilla bundle key at the centre, and flotilla bundle trust here", key.ID())
+}
+
+// compilePatterns returns a function that reports whether one of the patterns matches a repository.
+func compilePatterns(texts []string) (func(repo string) bool, error) {
+	patterns := make([]oci.Pattern, len(texts))
+	for i, text := range texts {
+		var err error
+		if patterns[i], err = oci.ParsePattern(text); err != nil {
+			return nil, oci.ErrUnsupported.Because("invalid repository pattern %.255q: %v", text, err)
+		}
+	}
+	return func(repo string) bool {
+		name := oci.Components(repo)
+		return slices.ContainsFunc(patterns, func(p oci.Pattern) bool { return p.Match(name) })
+	}, nil
+}

@@ -1,0 +1,29 @@
+package node
+
+import (
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/node/internal/bundle"
+)
+
+// openBundles connects package bundle to the lists of the centre and to the applier of the site.
+func (n *Node) openBundles() *bundle.Service {
+	return bundle.New(bundle.Config{
+		Catalog:      n.catalog,
+		Settings:     api.Settings(n.catalog),
+		Blobs:        n.blobs,
+		Disk:         n.disk,
+		Mirror:       n.mirror,
+		Lists:        n.fleet,
+		Applier:      n.siteLists,
+		Sealer:       n.trust,
+		ReadManifest: n.readManifest,
+		IsImmutable:  func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
+		Storage: func() (share float64, hasCache bool) {
+			members := max(1, len(n.catalog.Members()))
+			share = min(1, float64(n.catalog.Cluster().Replicas)/float64(members))
+			return share, members > 1 || len(n.mirror.UpstreamRevisions()) > 0
+		},
+		FormatSize: FormatSize,
+		Log:        n.log,
+	})
+}
