@@ -57,14 +57,15 @@ func (w *repairWorkers) open(ctx context.Context) (closeWorkers func()) {
 }
 
 // startEarlyRepairs lets the free workers empty the queue while the scan goes on. A search for a blob
-// without a known copy waits until all others are safe.
+// without a known copy waits until all others are safe. On a full disk the queue stays as it is: a pass
+// tries each repair only once, and the rest of the scan may delete garbage.
 func (p *reconcilePass) startEarlyRepairs() {
 	for range maxConcurrentRepairs {
 		if !p.repairs.hasAny() {
 			return
 		}
 		p.workers.start(func(ctx context.Context) {
-			for ctx.Err() == nil && !p.workers.isScanOver.Load() {
+			for ctx.Err() == nil && !p.workers.isScanOver.Load() && p.b.local.Full() == nil {
 				r, ok := p.repairs.pop(rankNoCopy - 1)
 				if !ok {
 					return

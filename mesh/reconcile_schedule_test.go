@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -91,11 +92,9 @@ func TestFillIsLinear(t *testing.T) {
 	}
 }
 
-// TestRepairBeginsDuringScan: the end of a long scan waits for a copy that its first batch has asked for.
-func TestRepairBeginsDuringScan(t *testing.T) {
-	t.Parallel()
-	names := &unsizedNames{metadata: newMetadata()}
-	c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a", "a")
+// prepareLongScan returns a node of c whose scan takes two batches, and which lacks one blob of the first.
+func prepareLongScan(t *testing.T, c *cluster, names *unsizedNames) *peer {
+	t.Helper()
 	fresh, content := c.nodes[1], bytesOf(1, 100)
 	c.nodes[0].hold(t, content)
 	names.want(digest.FromBytes(content), len(content))
@@ -106,6 +105,15 @@ func TestRepairBeginsDuringScan(t *testing.T) {
 		}
 		names.want(d, 0)
 	}
+	return fresh
+}
+
+// TestRepairBeginsDuringScan: the end of a long scan waits for a copy that its first batch has asked for.
+func TestRepairBeginsDuringScan(t *testing.T) {
+	t.Parallel()
+	names := &unsizedNames{metadata: newMetadata()}
+	c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a", "a")
+	fresh := prepareLongScan(t, c, names)
 	names.beforeEnd = func() {
 		until(t, "the copy is made", func() bool { return fresh.blobs.Stats().Repaired == 1 })
 		if h := fresh.blobs.Health(); !h.At.IsZero() || h.HeldBlobs != 0 {
@@ -115,5 +123,38 @@ func TestRepairBeginsDuringScan(t *testing.T) {
 	fresh.reconcile(t)
 	if h := fresh.blobs.Health(); h.Repaired != 1 || h.BytesToMove != 0 || h.ShortBytes != 0 {
 		t.Errorf("health %+v", h)
+	}
+}
+
+// fullUntilFreed is a disk that is full until isFreed is set.
+type fullUntilFreed struct {
+	*disk.Store
+	isFreed, hasRefused *atomic.Bool
+}
+
+func (s fullUntilFreed) Full() error {
+	if s.isFreed.Load() {
+		return nil
+	}
+	s.hasRefused.Store(true)
+	return oci.ErrDiskFull
+}
+
+// TestRepairWaitsForRoomFromScan: a pass that frees a full disk during its scan also makes the missing copies.
+func TestRepairWaitsForRoomFromScan(t *testing.T) {
+	t.Parallel()
+	var isFreed, hasRefused atomic.Bool
+	names := &unsizedNames{metadata: newMetadata()}
+	c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		cfg.Names, cfg.Local = names, fullUntilFreed{cfg.Local.(*disk.Store), &isFreed, &hasRefused}
+	}}, "a", "a")
+	fresh := prepareLongScan(t, c, names)
+	names.beforeEnd = func() {
+		until(t, "a repair finds the disk full", hasRefused.Load)
+		isFreed.Store(true)
+	}
+	fresh.reconcile(t)
+	if h := fresh.blobs.Health(); h.Repaired != 1 || h.Failed != 0 {
+		t.Errorf("%d repaired, %d failed", h.Repaired, h.Failed)
 	}
 }
