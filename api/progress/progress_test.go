@@ -192,3 +192,36 @@ func FuzzFrames(f *testing.F) {
 		}
 	})
 }
+
+// A report between a handler's deadline and its write must not let a client that has stopped reading
+// hold the handler forever.
+func TestReportLeavesWriteLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		written := make(chan error, 1)
+		transport := listen(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w, r, finish := progress.Serve(w, r)
+			defer finish(false)
+			w.WriteHeader(http.StatusOK)
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute))
+			progress.Begin(r.Context(), "reading")
+			time.Sleep(1500 * time.Millisecond)
+			_, err := w.Write(make([]byte, 1<<20))
+			written <- err
+		}), func(c net.Conn) net.Conn { return c })
+		req, _ := http.NewRequest(http.MethodGet, "http://node/", nil)
+		req.Header.Set(progress.RequestHeader, "1")
+		resp, err := transport.RoundTrip(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		select {
+		case err := <-written:
+			if err == nil {
+				t.Error("a write that nobody read has succeeded")
+			}
+		case <-time.After(time.Hour):
+			t.Error("the write has no deadline")
+		}
+	})
+}

@@ -78,6 +78,9 @@ type frameWriter struct {
 	hasStatus bool // the handler has written its header
 	isFramed  bool
 	hasData   bool // the handler has written since the last report was due
+	// hasClearedDeadline is set if a report has cleared the write deadline since the last Write. The
+	// handler may have set that deadline for a Write that was waiting for mu.
+	hasClearedDeadline bool
 }
 
 // Header implements http.ResponseWriter.
@@ -121,7 +124,12 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 	if !w.isFramed || len(p) == 0 {
 		return w.to.Write(p)
 	}
-	w.hasData = true
+	if w.hasData = true; w.hasClearedDeadline {
+		w.hasClearedDeadline = false
+		control := http.NewResponseController(w.to)
+		_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
+		defer control.SetWriteDeadline(time.Time{})
+	}
 	if err := w.writeFrame(frame{Data: int64(len(p))}, p); err != nil {
 		return 0, err
 	}
@@ -140,7 +148,7 @@ func (w *frameWriter) writeReport(report Report) {
 	if !w.hasData {
 		_ = w.writeFrame(frame{Progress: &report}, nil) // a broken connection cancels the request
 	}
-	w.hasData = false
+	w.hasData, w.hasClearedDeadline = false, true
 	_ = control.Flush()
 	_ = control.SetWriteDeadline(time.Time{})
 }
