@@ -24,6 +24,7 @@ const (
 // base. Each is encoded once, however many nodes request it, and they read it while it grows.
 type deltaCache struct {
 	selectSlot chan struct{} // semaphore: one base selection at a time
+	recipeSlot chan struct{} // semaphore: one recipe check at a time
 	encodeSlot chan struct{} // semaphore: one encoding at a time
 	indexes    sync.Pool     // reuses *delta.Index values, which are large
 	progress   progressMeter // advances while any encoding does
@@ -47,6 +48,7 @@ type cachedDelta struct {
 	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
 	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
 	wasCancelled  atomic.Bool   // the encoding ended because this node stops
+	lacksEnd      atomic.Bool   // the encoding failed, and the spool has no recEnd that says so
 
 	// deltaCache.mu guards the fields below.
 	failure   string // the delta result that says why encoding failed, or ""
@@ -58,8 +60,8 @@ type cachedDelta struct {
 
 func newDeltaCache() deltaCache {
 	return deltaCache{
-		selectSlot: make(chan struct{}, 1), encodeSlot: make(chan struct{}, 1), entries: map[deltaKey]*cachedDelta{},
-		indexes: sync.Pool{New: func() any { return new(delta.Index) }},
+		selectSlot: make(chan struct{}, 1), recipeSlot: make(chan struct{}, 1), encodeSlot: make(chan struct{}, 1),
+		entries: map[deltaKey]*cachedDelta{}, indexes: sync.Pool{New: func() any { return new(delta.Index) }},
 	}
 }
 

@@ -18,6 +18,18 @@ func (f deltaFormat) recognise(blob io.ReaderAt, size int64) (recode.Recipe, err
 	return recode.RecogniseExpanded(blob, size)
 }
 
+// recogniseInTurn calls format.recognise for one blob at a time. The trial of a zstd encoder takes
+// tens of MiB, and every delta in the queue begins with one.
+func (c *deltaCache) recogniseInTurn(ctx context.Context, format deltaFormat, blob io.ReaderAt, size int64) (recode.Recipe, error) {
+	select {
+	case c.recipeSlot <- struct{}{}:
+		defer func() { <-c.recipeSlot }()
+		return format.recognise(blob, size)
+	case <-ctx.Done():
+		return recode.Recipe{}, context.Cause(ctx)
+	}
+}
+
 // uncompress returns the stream of a layer that deltas of this format compare. The older part of a
 // large zstd window goes to scratch files, which Close deletes.
 func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch NewScratch) (io.ReadCloser, error) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -147,6 +148,21 @@ func TestCostGate(t *testing.T) {
 			t.Errorf("seed %d: a delta of %d bytes cost %d: %v", seed, total, cost, err)
 		}
 		gate.discard()
+	}
+}
+
+// TestUnreadBytesAreBounded: a delta cannot make the receiver hold a whole blob in memory.
+func TestUnreadBytesAreBounded(t *testing.T) {
+	t.Parallel()
+	piece := make([]byte, minPieceSize)
+	sum := sha256.Sum256(piece)
+	v := pieceVerifier{size: 1 << 30, checksums: bytes.NewReader(bytes.Repeat(sum[:checksumLen], 32))}
+	var err error
+	for err == nil {
+		_, err = v.Write(piece)
+	}
+	if !errors.Is(err, errMalformedDelta) {
+		t.Errorf("after %d bytes: %v", len(v.ready), err)
 	}
 }
 

@@ -57,6 +57,7 @@ type partialDelta struct {
 	limit    int64     // most bytes to save
 	sum      hash.Hash // of the saved bytes
 	framing  recordFraming
+	restarts int // how often this download has lost saved bytes, because a sender began anew
 
 	receiverDone chan struct{} // closed when the last deltaInbox has stopped; nil if there was none
 }
@@ -134,6 +135,9 @@ func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
 // their hash.
 func (p *partialDelta) continueAt(label deltaLabel, offset int64, isVerified bool) error {
 	if offset == 0 {
+		if p.saved > 0 {
+			p.restarts++
+		}
 		p.discard()
 	} else if offset != p.saved || !isVerified && (label.Base != p.label.Base || label.Format != p.label.Format) {
 		return fmt.Errorf("%w: it goes on at %d", errMalformedDelta, offset)

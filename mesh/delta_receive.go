@@ -29,6 +29,12 @@ const (
 	// maxEmptyAttemptsWhenWaiting replaces it for a download that waits for the delta. It allows for a
 	// load balancer whose nodes each defer the delta once.
 	maxEmptyAttemptsWhenWaiting = 16
+	// maxDeltaRestarts is how often a download's delta may begin anew before the next interruption
+	// ends it. Each restart saves new bytes, so the limits on empty attempts never apply.
+	maxDeltaRestarts = 3
+	// maxUnreadBytes limits the rebuilt bytes that wait for the reader, besides one piece. A layout can
+	// supply any number of bytes within a single write to the compressor.
+	maxUnreadBytes = 24 << 20
 	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
 	// this fraction of the time that the link would need for the rest of the blob.
 	computeBudgetDivisor = 4
@@ -166,6 +172,9 @@ func (v *pieceVerifier) Write(p []byte) (int, error) {
 
 // verifyPiece compares the complete piece with its checksum, and appends it to ready.
 func (v *pieceVerifier) verifyPiece() error {
+	if len(v.ready) > pieceSize(v.size)+maxUnreadBytes {
+		return fmt.Errorf("%w: it yields over %d bytes at once", errMalformedDelta, maxUnreadBytes)
+	}
 	var checksum [checksumLen]byte
 	if _, err := io.ReadFull(v.checksums, checksum[:]); err != nil {
 		return unexpectedIfEOF(err)
@@ -454,7 +463,7 @@ func (r *rebuildReader) countInterruption() bool {
 		delete(dl.tried, r.node)
 	}
 	dl.delta.emptyAttempts++
-	return dl.delta.emptyAttempts < limit
+	return dl.delta.emptyAttempts < limit && dl.delta.partial.restarts < maxDeltaRestarts
 }
 
 // Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases

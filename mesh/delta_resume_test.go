@@ -318,6 +318,49 @@ func TestDeltaWithoutJournal(t *testing.T) {
 	}
 }
 
+// TestSenderWithoutRoomEndsDelta: a sender that cannot store the delta cannot store its last record
+// either. The receiver still learns why the delta ends, and does not ask for it again.
+func TestSenderWithoutRoomEndsDelta(t *testing.T) {
+	t.Parallel()
+	old := bytesOf(1, 300_000)
+	u := upgrade{old, slices.Concat(old, bytesOf(2, 1_100_000))}
+	var parts atomic.Int32
+	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+		alwaysDeltas(cfg)
+		write := cfg.Scratch
+		cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+			if most == 1<<20 && parts.Add(1)%2 == 0 { // the first part of each encoding has the records that are held back
+				return nil, oci.ErrDiskFull
+			}
+			return write(ctx, r, most)
+		}
+	}})
+	ship.mustRead(t, u.v2)
+	if got := ship.results(); got != "disk_full 1" || parts.Load() != 2 {
+		t.Errorf("results after %d parts: %s", parts.Load(), got)
+	}
+}
+
+// TestDeltaThatAlwaysRestarts: if a delta begins anew after each break, the layer itself crosses.
+func TestDeltaThatAlwaysRestarts(t *testing.T) {
+	t.Parallel()
+	u := resumableUpgrade(t)
+	hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
+	var attempts atomic.Int32
+	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if r.Header.Get("A-IM") != "" && attempts.Add(1) < 20 {
+			asReleasedNode(r)
+			r.Header.Del("Flotilla-Delta-Mark")
+			w = &cutAfter{w, newResumeText / 2}
+		}
+		next.ServeHTTP(w, r)
+	})
+	ship.mustRead(t, u.v2)
+	if got := ship.results(); got != "broken 1" {
+		t.Errorf("results after %d attempts: %s", attempts.Load(), got)
+	}
+}
+
 // TestWaitingForFullQueue: a member with --deltas=always and a site with a budget wait for a sender
 // whose queue is full. Both hear at once, and then each second, whether it makes progress.
 func TestWaitingForFullQueue(t *testing.T) {

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -146,8 +147,8 @@ func (b *Blobs) produceDelta(ctx context.Context, m *cachedDelta, size int64, fr
 		}
 		b.log.Debug("no delta", "digest", m.blob, "base", m.base, "why", failure, "error", err)
 		p := recordWriter{w: spoolWriter{ctx, m.spool}}
-		if m.spool.length() > 0 {
-			_ = p.writeRecord(recEnd, []byte(failure)) // if this write fails, the receiver sees a truncated stream
+		if m.spool.length() == 0 || p.writeRecord(recEnd, []byte(failure)) != nil {
+			m.lacksEnd.Store(!m.wasCancelled.Load())
 		}
 	} else {
 		b.log.Debug("made a delta", "digest", m.blob, "base", m.base, "bytes", m.spool.length(), "size", size, "took", time.Since(began))
@@ -172,7 +173,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 		io.Reader
 		io.Seeker
 	}{meterProgress(ctx, file), file}
-	recipe, err := m.format.recognise(seekingReaderAt{blob}, size)
+	recipe, err := b.deltas.recogniseInTurn(ctx, m.format, seekingReaderAt{blob}, size)
 	if err != nil {
 		return err
 	}
@@ -318,6 +319,8 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 		case err == nil:
 			n, err = out.Write(buf[:n])
 			sent += int64(n)
+		case err == io.EOF && m.lacksEnd.Load(): // a receiver would take the silence for a broken link, and ask again
+			err = cmp.Or(keepAlives.records.writeRecord(recEnd, []byte(b.deltas.failureOf(m))), io.EOF)
 		}
 	}
 	if err != io.EOF {

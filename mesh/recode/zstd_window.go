@@ -42,8 +42,9 @@ func (w *zstdWindow) startFrame(size int64) {
 		size = min(size, maxWindowInMemory)
 	}
 	w.kept = int(size)
-	// Untouched pages use no physical memory, and a single allocation leaves no garbage.
-	if need := max(w.kept, maxWindowInMemory) + spillSize + maxZstdBlockSize; cap(w.recent) < need {
+	// Untouched pages use no physical memory, and a single allocation leaves no garbage. The size
+	// is rounded up, so that frames with ever larger windows do not each cause an allocation.
+	if need := (max(w.kept, maxWindowInMemory)+spillSize-1)/spillSize*spillSize + spillSize + maxZstdBlockSize; cap(w.recent) < need {
 		w.recent = make([]byte, 0, need)
 	}
 }
