@@ -23,6 +23,8 @@ type Fleet interface {
 	// ResumeSites releases the sites' current lists from a hold.
 	ResumeSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
 	RemoveSite(ctx context.Context, actor, name string) (admin.SitesChanged, error)
+	// CountSites asks no other node.
+	CountSites() int
 	ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error)
 	DescribeSite(ctx context.Context, name string) (admin.SiteDetails, error)
 	// LocateImage counts the selected sites that serve an image.

@@ -61,6 +61,7 @@
 //	page_images.go      the pages of repositories and images
 //	page_history.go     the activity page, and the forms that change tags or prefetch
 //	page_mesh.go        the access and upstreams pages
+//	page_sites.go       the list of sites, and the page of one
 //
 // A handler validates its input with package oci before it reads or writes anything. It
 // returns an error instead of writing an error response.

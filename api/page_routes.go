@@ -28,6 +28,7 @@ const (
 	localRefreshSeconds = 5
 	meshRefreshSeconds  = 15
 	homeRefreshSeconds  = 30 // the home page queries every node's status and the locations of recent images
+	siteRefreshSeconds  = 30 // a site's report can have 16 KiB
 )
 
 // addPageRoutes adds the web pages to the router. Page routes match only requests that accept HTML,
@@ -39,12 +40,14 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	m.Path("/web/{file:[a-z.]+}").Handler(s.wrapEndpoint(webFileRoute, methodHandlers{"GET": s.serveStaticFile}))
 	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
 	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositoryPage)}))
+	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
 	for path, on := range map[string]methodHandlers{
 		"/":          {"GET": s.serveHomePage},
 		"/images":    {"GET": s.withOptionalLogin(s.serveImagesPage)},
 		"/images/":   {"GET": s.withOptionalLogin(s.serveImagesPage)},
 		"/activity":  {"GET": s.withOptionalLogin(s.serveActivityPage)},
 		"/pins":      {"GET": s.requireAdminUnlessOpen(s.servePinsPage)},
+		"/sites":     {"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitesPage))},
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
@@ -82,6 +85,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 		f.Account = principal.Name()
 	}
 	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Admin) == nil
+	f.HasSites = f.Admin && s.Fleet != nil && s.Fleet.CountSites() > 0
 	return f
 }
 

@@ -24,6 +24,7 @@ type Frame struct {
 	Accounts bool   // the registry has accounts
 	Account  string // the client's account; empty if anonymous
 	Admin    bool   // the client may see the mesh's settings
+	HasSites bool   // the mesh has edge sites, and the client may see them
 }
 
 // Home is the home page, with the registry's health and instructions for using it.

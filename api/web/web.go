@@ -53,6 +53,8 @@ func New() (*Pages, error) {
 		"span":  formatDuration,
 		"list":  formatList,
 		"short": shortDigest,
+
+		"siteClass": classOfSiteState,
 	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)

@@ -1,0 +1,54 @@
+package api
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// serveSitesPage handles GET /sites?site=&label=&state=&after=. The page does not refresh itself, because
+// the other nodes' answers grow with the number of sites.
+func (s *server) serveSitesPage(w http.ResponseWriter, r *http.Request) error {
+	query := r.URL.Query()
+	filter := web.SiteFilter{Name: query.Get("site"), Labels: query.Get("label"), State: query.Get("state"), After: query.Get("after")}
+	view := web.Sites{Frame: s.newPageFrame(r, "Sites"), Filter: filter}
+	view.Here = "/sites"
+	var err error
+	view.SiteList, err = s.Fleet.ListSites(r.Context(), newSiteQuery(filter))
+	switch {
+	case errors.Is(err, oci.ErrUnsupported): // keep the form, so that the user can correct it
+		view.Problem = toClientError(err).Message
+		return s.pages.Write(w, http.StatusBadRequest, view)
+	case err != nil:
+		return err
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// newSiteQuery translates the form of the list. A name without "*" is a part of a name.
+func newSiteQuery(filter web.SiteFilter) admin.SiteQuery {
+	query := admin.SiteQuery{States: strings.Fields(filter.State), After: filter.After}
+	query.Labels = strings.Fields(strings.ReplaceAll(filter.Labels, ",", " "))
+	query.Site = strings.ToLower(strings.TrimSpace(filter.Name))
+	if anywhere := "*" + query.Site + "*"; !strings.Contains(query.Site, "*") && admin.CheckSitePattern(anywhere) == nil {
+		query.Site = strings.Replace(anywhere, "**", "*", 1)
+	}
+	return query
+}
+
+// serveSitePage handles GET /sites/NAME.
+func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
+	details, err := s.Fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
+	if err != nil {
+		return err
+	}
+	view := web.Site{Frame: s.newPageFrame(r, details.Name), SiteDetails: details}
+	view.Here, view.Every = "/sites", siteRefreshSeconds
+	return s.pages.Write(w, http.StatusOK, view)
+}

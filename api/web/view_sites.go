@@ -1,0 +1,86 @@
+package web
+
+import (
+	"net/url"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// maxSiteTags limits the listed tags on a site's page; a list may have 10,000.
+const maxSiteTags = 200
+
+// Sites is one page of the sites that follow the mesh.
+type Sites struct {
+	Frame
+	Filter  SiteFilter
+	Problem string // why Filter is invalid; the list is then empty
+	admin.SiteList
+}
+
+// SiteFilter is the query of the list of sites, as the user typed it. Empty fields select all.
+type SiteFilter struct {
+	Name   string // a part of the name, or a pattern
+	Labels string // each KEY=VALUE, separated by commas or spaces
+	State  string
+	After  string // the last site of the previous page
+}
+
+func (f SiteFilter) formatURL() string {
+	query := url.Values{}
+	for key, value := range map[string]string{"site": f.Name, "label": f.Labels, "state": f.State, "after": f.After} {
+		if value != "" {
+			query.Set(key, value)
+		}
+	}
+	return (&url.URL{Path: "/sites", RawQuery: query.Encode()}).String()
+}
+
+// URLOfState returns the first page of the selected sites in a state, or in any state for "".
+func (s Sites) URLOfState(state string) string {
+	return SiteFilter{Name: s.Filter.Name, Labels: s.Filter.Labels, State: state}.formatURL()
+}
+
+// NextURL returns the following page.
+func (s Sites) NextURL() string {
+	s.Filter.After = s.Next
+	return s.Filter.formatURL()
+}
+
+// Total returns the number of selected sites in all states.
+func (s Sites) Total() (n int) {
+	for _, count := range s.Counts {
+		n += count
+	}
+	return n
+}
+
+// States returns the states that have a site, and the one in the filter.
+func (s Sites) States() []string {
+	return slices.DeleteFunc(admin.SiteStates(), func(state string) bool { return s.Counts[state] == 0 && state != s.Filter.State })
+}
+
+// Site is the page of one site.
+type Site struct {
+	Frame
+	admin.SiteDetails
+}
+
+// ShownTags returns how many of the listed tags the page shows.
+func (s Site) ShownTags() int { return min(len(s.Listed), maxSiteTags) }
+
+// classOfSiteState returns the style of a state: a warning if it needs an operator, and none if all is well.
+func classOfSiteState(state string) string {
+	switch state {
+	case admin.SiteComplete:
+		return ""
+	case admin.SiteCopying, admin.SiteWaiting:
+		return "part"
+	case admin.SiteHeld, admin.SiteFailing, admin.SiteCloned, admin.SiteOffline:
+		return "warn"
+	}
+	return "soft"
+}
+
+func (Sites) templateName() string { return "sites" }
+func (Site) templateName() string  { return "site" }
