@@ -44,7 +44,7 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 			for _, mistake := range mistakes {
 				cfg.Log.Warn("a setting is probably a mistake", "reason", mistake)
 			}
-			reduceGCFrequency()
+			defer tuneGC()()
 			limitMemory(cfg.Log)
 			err = explainReadOnlyError(explainPermissionError(runNode(c.Context(), cfg)))
 			if err != nil && normalizeKeyword(logs.format) == "json" {

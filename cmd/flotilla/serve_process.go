@@ -5,8 +5,11 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"runtime"
 	"runtime/debug"
+	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/term"
 
@@ -37,12 +40,41 @@ func runNode(ctx context.Context, cfg node.Config) (err error) {
 // a usage error, after which supervisors are configured not to restart.
 func abortOnPanic() { debug.SetTraceback("crash") }
 
-// reduceGCFrequency lets the heap grow to three times the live size, instead of twice. A node's live
-// heap is a few MiB, so the default collects about 30 times per second under manifest requests;
-// halving that saves an eighth of their CPU time. GOGC in the environment takes precedence.
-func reduceGCFrequency() {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(200)
+// chooseGCPercent returns how far the heap may grow beyond its live size. A node's live heap is usually
+// a few MiB, so Go's default of 100 collects about 30 times per second under manifest requests; halving
+// that saves an eighth of their CPU time. The waiting polls of thousands of sites have three goroutines
+// each, and make the live size so large that collections are rare and memory matters more.
+func chooseGCPercent(goroutines int) int {
+	const manyGoroutines = 4000
+	if goroutines >= manyGoroutines {
+		return 40
+	}
+	return 200
+}
+
+// tuneGC applies chooseGCPercent until stop is called. GOGC in the environment takes precedence.
+func tuneGC() (stop func()) {
+	if os.Getenv("GOGC") != "" {
+		return func() {}
+	}
+	stopped := make(chan struct{})
+	var tuning sync.WaitGroup
+	tuning.Go(func() {
+		for current := 0; ; {
+			if percent := chooseGCPercent(runtime.NumGoroutine()); percent != current { // a change stops all goroutines
+				debug.SetGCPercent(percent)
+				current = percent
+			}
+			select {
+			case <-stopped:
+				return
+			case <-time.After(2 * time.Second):
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		tuning.Wait()
 	}
 }
 
