@@ -6,7 +6,7 @@
 // reads commands from standard input, and answers each with one line:
 //
 //	fill          pushes the images of the list; answers with their number
-//	enrol TOKEN   starts all sites at once; answers with the seconds until all have reported their list
+//	enrol TOKEN   starts all sites; answers with the seconds until all have reported their list
 //	change        moves a tag; answers with the seconds until 99 % and all of the sites have the new list
 //	pull ADDRESS  starts a client that keeps pulling an image there; answers after its first pull
 //	settle        waits until no site is disconnected, and stops the clients; answers with the seconds,
@@ -30,6 +30,9 @@ import (
 
 const (
 	listedImages = 20
+	// maxConnecting limits the sites that connect at one time. Unlike real ones, they share a CPU with each
+	// other and with the centre, so thousands of TLS handshakes at once would all time out.
+	maxConnecting = 300
 	// stepTimeout ends a step that hangs. The script has the targets.
 	stepTimeout = 10 * time.Minute
 )
@@ -93,8 +96,9 @@ func (s *simulation) execute(ctx context.Context, command, argument string) (ans
 		}
 		return strconv.Itoa(listedImages), err
 	case "enrol":
+		connecting := make(chan struct{}, maxConnecting)
 		for _, one := range s.sites {
-			s.running.Go(func() { one.follow(ctx, argument) })
+			s.running.Go(func() { one.follow(ctx, argument, connecting) })
 		}
 		err = s.awaitSites(len(s.sites), siteState.isSettled)
 		return secondsSince(start), err

@@ -71,11 +71,18 @@ func newSite(name string, config *tls.Config, addresses []string) *site {
 	return s
 }
 
-// follow runs the site until ctx ends.
-func (s *site) follow(ctx context.Context, token string) {
+// follow runs the site until ctx ends. While it connects, it takes a place in connecting.
+func (s *site) follow(ctx context.Context, token string, connecting chan struct{}) {
 	var delay time.Duration
 	for ctx.Err() == nil {
+		isConnecting := !s.state.Load().hasReported
+		if isConnecting {
+			connecting <- struct{}{}
+		}
 		err := s.pollAndReport(ctx, token)
+		if isConnecting {
+			<-connecting
+		}
 		if err == nil {
 			delay = 0
 			continue
