@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Holds the alerts and the dashboard of deploy/helm/monitoring against Prometheus: promtool accepts the alerts and their tests,
 # each alert has a row in the manual, and each query of the dashboard returns data from a running mesh of three nodes in two
-# zones, which mirrors a fourth. Then two nodes are killed, and the alert for that becomes due.
+# zones, which mirrors a fourth, or from a centre and its site. Then two nodes are killed, and the alert for that becomes due.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -39,6 +39,19 @@ spawn upstream "$flotilla" serve --name upstream --data "$work/data/upstream" --
 await 30 curl -sf "http://$upstream/readyz" || die "the upstream is not ready"
 manage upstream add outside.example --url "http://$upstream"
 
+# A centre and its site, each a mesh of one node.
+free_port && centre=127.0.0.1:$port
+free_port && site=127.0.0.1:$port
+alone=(--peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0)
+at_centre() { FLOTILLA_CA='' FLOTILLA_SERVER=http://$centre FLOTILLA_SECRET_FILE=$work/data/centre/mesh.secret "$flotilla" "$@"; }
+spawn centre "$flotilla" serve --name centre --data "$work/data/centre" --listen "$centre" "${alone[@]}"
+await 30 curl -sf "http://$centre/readyz?write" || die "the centre is not ready"
+at_centre user add ann --admin --password-stdin <<<'a password of ann'
+at_centre edge add shop --allow 'pos/**' >"$work/token"
+spawn site "$flotilla" serve --name site --data "$work/data/site" --listen "$site" "${alone[@]}" \
+  --edge-of "http://$centre" --edge-token-file "$work/token"
+await 30 curl -sf "http://$site/readyz?write" || die "the site is not ready"
+
 free_port && prometheus=http://127.0.0.1:$port
 cat >"$work/prometheus.yaml" <<END
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -50,6 +63,8 @@ scrape_configs:
     static_configs: [{targets: ["${public[1]}", "${public[3]}"]}]
   - job_name: own-port
     static_configs: [{targets: ["$metrics"], labels: {job: flotilla}}]
+  - {job_name: centre, static_configs: [{targets: ["$centre"]}]}
+  - {job_name: site, static_configs: [{targets: ["$site"]}]}
 END
 spawn prometheus prometheus --config.file "$work/prometheus.yaml" --storage.tsdb.path "$work/prometheus" \
   --web.listen-address "${prometheus#http://}"
@@ -61,7 +76,7 @@ ask_prometheus() {
 
 # answers QUERY: there is such a number.
 answers() { [[ -n $(ask_prometheus "$1") ]]; }
-await 30 answers 'count(up == 1) == 3' || die "Prometheus does not scrape three nodes; $(tail -n 5 "$work/prometheus.log")"
+await 30 answers 'count(up == 1) == 5' || die "Prometheus does not scrape five nodes; $(tail -n 5 "$work/prometheus.log")"
 
 # copy FROM TO: one image, from or to a node.
 copy() { skopeo copy --quiet --src-tls-verify=false --dest-tls-verify=false "$1" "$2"; }

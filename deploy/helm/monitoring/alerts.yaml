@@ -248,3 +248,60 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot write its audit log. The lines are lost.'
           description: The log of the node shows the error.
+
+      # At a centre. In a large fleet some site is always offline or behind, so these two wait for more than 1 % of the sites.
+      - alert: FlotillaSitesOffline
+        expr: |
+          sum by (job) (max by (job, state) (flotilla_sites{state="offline"}))
+            > 0.01 * sum by (job) (max by (job, state) (flotilla_sites{state!="pending"}))
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'Sites that the centre does not hear from: {{ $value }}. They get no new images.'
+          description: '"flotilla edge list --state offline" shows them.'
+      - alert: FlotillaSitesBehind
+        expr: |
+          sum by (job) (max by (job, state) (flotilla_sites{state=~"copying|waiting|unknown"}))
+            > 0.01 * sum by (job) (max by (job, state) (flotilla_sites{state!="pending"}))
+        for: 26h # longer than the wait for a window or a budget
+        labels: {severity: warning}
+        annotations:
+          summary: 'For more than a day, sites have lacked listed images; now {{ $value }}.'
+          description: '"flotilla edge list --state copying,waiting,unknown" shows what they lack.'
+      - alert: FlotillaSitesFailing
+        expr: max by (job) (flotilla_sites{state="failing"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Sites that cannot get their images: {{ $value }}.'
+          description: '"flotilla edge list --state failing" shows the causes.'
+      - alert: FlotillaSitesHeld
+        expr: max by (job) (flotilla_sites{state="held"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Sites that hold back a change of their list: {{ $value }}.'
+          description: '"flotilla edge list --state held" shows why. "flotilla edge resume" releases them.'
+      - alert: FlotillaSitesCloned
+        expr: max by (job) (flotilla_sites{state="cloned"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Sites whose credential is used by several machines: {{ $value }}.'
+          description: '"flotilla edge list --state cloned" shows them.'
+
+      # At a site. Without the labels "state" and "instance", a change of the cause or of the polling node does not restart the wait.
+      - alert: FlotillaEdgeNotFollowing
+        expr: max by (job) (flotilla_edge_state{state=~"held|failing|disconnected|revoked|enrolling"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The site does not follow its centre. It serves the images that it has.
+          description: '"flotilla edge status" at the site shows why.'
+      - alert: FlotillaEdgeBehind
+        expr: max by (job) (flotilla_edge_incomplete_tags) > 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: 'For more than a day, the site has lacked listed tags; now {{ $value }}.'
+          description: '"flotilla edge status" at the site shows them, with the reasons.'
