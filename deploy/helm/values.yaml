@@ -18,6 +18,13 @@ syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
 pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
 settings: null # {copies: 3, survive: zone}
 
+# Makes the mesh a site that follows a centre (docs/edge-site.md).
+edge:
+  of: "" # the centre's URL, such as https://registry.example
+  tokenFrom: null # SECRET with the enrolment token, by default in the key "token"; it may be deleted after the enrolment
+  name: "" # the site's name; required with a reusable token
+  caFrom: null # SECRET with a private CA for the centre's certificate, by default in the key "ca.crt"
+
 # The DaemonSet that configures containerd on every machine, for name and for upstreams.
 machines:
   enabled: null # default: true if name or upstreams is set
@@ -139,6 +146,7 @@ ingress:
   className: ""
   host: registry.example
   tlsSecretName: ""
+  sites: false # at a centre: also pass on the three paths at which sites enrol, poll and report
   # For ingress-nginx: no size limit for layers, and time for the last request of an upload, which waits for a copy on a second
   # node. With tls.secretName above, add nginx.ingress.kubernetes.io/backend-protocol: HTTPS
   annotations:

@@ -245,6 +245,23 @@ refused "an unknown value" "'node'|property node" --set node=3
 refused "a mesh of none" nodes --set nodes=0,founders=0
 refused "a zone that flotilla refuses" zone --set 'zone=new york'
 
+# Sites and their centre.
+understood "a centre" --set ingress.enabled=true,ingress.sites=true
+holds "lets sites through its Ingress" 'path: /flotilla/v1/edge/list$'
+lacks "and is no site itself" 'FLOTILLA_EDGE|name: edge'
+understood "an Ingress for clients" --set ingress.enabled=true
+lacks "has no path for sites" /flotilla/v1
+upgrades "a site" --set edge.of=https://registry.example,edge.tokenFrom=enrolment,edge.caFrom.name=centre,edge.caFrom.key=root.pem
+holds "starts without its token" 'name: "enrolment", items: .*key: "token", path: token .*optional: true'
+holds "but not without its CA" 'name: "centre", items: .*key: "root.pem", path: ca.crt .*optional: false'
+holds "which the node reads" 'FLOTILLA_EDGE_CA, value: "/etc/flotilla/edge/ca.crt"'
+upgrades "an enrolled site" --set edge.of=https://registry.example
+lacks "needs no files" 'FLOTILLA_EDGE_(TOKEN_FILE|CA)|name: edge'
+refused "a token without a centre" 'need edge.of' --set edge.tokenFrom=enrolment
+refused "a token in the values" token --set edge.of=https://registry.example,edge.token=x
+refused "a centre without a scheme" 'edge[./]of' --set edge.of=registry.example
+refused "a site name that flotilla refuses" 'edge[./]name' --set edge.of=https://registry.example,edge.name=Shop
+
 # A real node with the pod's files and environment. Only its addresses differ, and its upstreams are offline.
 cat >"$work/sections.yaml" <<'END'
 nodes: 1
@@ -274,6 +291,24 @@ check "the administrator too" answers 202 POST other/blobs/uploads/ admin flotil
 check "a user may log in" answers 200 GET '' alice people/alice
 check "the machines may pull" answers 404 GET team/app/manifests/v1 machines release-flotilla-machines/machines
 check "but not push" answers 403 POST team/app/blobs/uploads/ machines release-flotilla-machines/machines
+
+# A real site with the pod's files and environment follows that node.
+render --set "nodes=1,edge.of=http://${public[1]},edge.tokenFrom=enrolment,edge.name=shop-7"
+accepts -node "$work/site"
+FLOTILLA_SERVER=http://${public[1]} FLOTILLA_SECRET_FILE=$work/pod/etc/flotilla/secret \
+  "$flotilla" edge token add shops --names 'shop-*' --uses 1 --allow 'team/**' >"$work/site/etc/flotilla/edge/token"
+mapfile -t settings <"$work/site/env"
+free_port && public[2]=127.0.0.1:$port
+spawn node2 env "${settings[@]}" FLOTILLA_JOIN= "$flotilla" serve --listen "${public[2]}" --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0
+node_ready 2
+
+# enrolled NAME: the site follows its centre under this name.
+enrolled() {
+  local status
+  status=$(FLOTILLA_SERVER=http://${public[2]} FLOTILLA_SECRET_FILE=$work/site/etc/flotilla/secret "$flotilla" edge status) &&
+    grep -qE "^site +$1\$" <<<"$status"
+}
+check "the site enrols under its name" await 60 enrolled shop-7
 
 say "helm: $passed passed, $failed failed"
 ((failed == 0))

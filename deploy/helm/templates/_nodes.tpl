@@ -75,6 +75,22 @@ scheduler would then ignore all constraints on machines that have no zone label.
 {{- end -}}
 {{- end -}}
 
+{{- /*
+The sources of the volume with a site's files, or "" without any. The token is optional, so that pods start after it was deleted.
+*/ -}}
+{{- define "flotilla.edgeSources" -}}
+{{- $edge := .Values.edge | default dict -}}
+{{- if and (not $edge.of) (or $edge.tokenFrom $edge.name $edge.caFrom) -}}
+{{- fail "edge.tokenFrom, edge.name and edge.caFrom need edge.of, the centre's URL" -}}
+{{- end -}}
+{{- range $path, $from := dict "token" $edge.tokenFrom "ca.crt" $edge.caFrom -}}
+{{- if $from -}}
+{{- $ref := include "flotilla.secretRef" (list $from $path) | fromJson }}
+- secret: { name: {{ $ref.name | quote }}, items: [{ key: {{ $ref.key | quote }}, path: {{ $path }} }], optional: {{ eq $path "token" }} }
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- /* The environment of a node. Server-side apply refuses a name that occurs twice, so the value "env" replaces entries. */ -}}
 {{- define "flotilla.nodeEnv" -}}
 {{- $suffix := include "flotilla.nameSuffix" . -}}
@@ -101,6 +117,10 @@ scheduler would then ignore all constraints on machines that have no zone label.
   "FLOTILLA_FEATURE_LEVEL" .Values.featureLevel
   "FLOTILLA_REGISTRY_NAME" .Values.name
   "FLOTILLA_RECOVER" (include "flotilla.recoveryRequest" .)
+  "FLOTILLA_EDGE_OF" (.Values.edge).of
+  "FLOTILLA_EDGE_NAME" (.Values.edge).name
+  "FLOTILLA_EDGE_TOKEN_FILE" (and (.Values.edge).tokenFrom "/etc/flotilla/edge/token")
+  "FLOTILLA_EDGE_CA" (and (.Values.edge).caFrom "/etc/flotilla/edge/ca.crt")
 -}}
 {{- range $name, $value := $optional }}{{ if $value }}{{ $_ := set $env $name $value }}{{ end }}{{ end -}}
 {{- $own := .Values.env | default dict -}}

@@ -35,4 +35,14 @@ spec:
               service:
                 name: {{ include "flotilla.name" . }}
                 port: { name: registry }
+          {{- if .Values.ingress.sites }}
+          {{- range list "enrol" "list" "report" }}
+          - path: /flotilla/v1/edge/{{ . }}
+            pathType: Exact
+            backend:
+              service:
+                name: {{ include "flotilla.name" $ }}
+                port: { name: registry }
+          {{- end }}
+          {{- end }}
 {{- end }}

@@ -1,5 +1,6 @@
 {{- include "flotilla.checkVolumeSize" . }}
 {{- $document := include "flotilla.document" . | fromJson }}
+{{- $edgeSources := include "flotilla.edgeSources" . | trim }}
 {{- $scheme := ternary "HTTPS" "HTTP" (ne .Values.tls.secretName "") }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -102,6 +103,9 @@ spec:
             # Without subPath, so that the kubelet updates the files.
             - { name: config, mountPath: /etc/flotilla/config, readOnly: true }
             {{- end }}
+            {{- if $edgeSources }}
+            - { name: edge, mountPath: /etc/flotilla/edge, readOnly: true }
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/flotilla/tls, readOnly: true }
             {{- end }}
@@ -119,6 +123,13 @@ spec:
               {{- range $path, $ref := $document.files }}
               - secret: { name: {{ $ref.name | quote }}, items: [{ key: {{ $ref.key | quote }}, path: {{ $path | quote }} }] }
               {{- end }}
+        {{- end }}
+        {{- with $edgeSources }}
+        - name: edge
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- . | nindent 14 }}
         {{- end }}
         {{- if .Values.tls.secretName }}
         - name: tls
