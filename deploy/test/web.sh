@@ -204,6 +204,33 @@ see team-b/till
 run bash $work/log-out
 see Password
 END
+
+say "web: sites, of which one runs and one has not enrolled"
+manage edge add shop-1 --label ring=1 --allow 'team-b/**' >"$work/token"
+manage edge add shop-2 --label ring=2 --allow 'team-b/**' --window 22:00-06:00 --budget 2GiB >/dev/null
+manage pin add --site 'shop-*' --repo 'team-b/**' --tag 2.8
+spawn shop "$flotilla" serve --name till --data "$work/data/shop" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 \
+  --gossip-listen 127.0.0.1:0 --edge-of "http://${public[1]}" --edge-token-file "$work/token"
+manage where team-b/till:2.8 --site shop-1 --wait 2m
+check account -scripts=false -- <<END
+open /login?to=/images
+type Name=ann
+type Password=a password of ann
+enter
+press Sites
+see shop-2
+press 1 complete
+miss shop-2
+press shop-1
+see team-b/till:2.8
+open /sites
+type Labels=ring=2
+press Show
+see shop-2
+miss shop-1
+END
+check account -login 'ann:a password of ann' -- /sites /sites/shop-1 /sites/shop-2
+
 check open -- /login
 check account -login 'ann:a password of ann' -- / '/images?q=api' /images/team-a/api /images/team-a/api:v1 /activity /pins /upstreams '/access?who=bob&what=team-b/till'
 say "web: the pictures are in $pictures"
