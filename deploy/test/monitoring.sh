@@ -10,10 +10,10 @@ for command in prometheus promtool/prometheus jq curl openssl skopeo; do need "$
 monitoring=$root/deploy/helm/monitoring
 
 promtool check rules "$monitoring/alerts.yaml"
-promtool test rules "$monitoring/alerts_test.yaml"
+promtool test rules "$monitoring"/alerts*_test.yaml
 mapfile -t alerts < <(sed -n 's/^ *- alert: //p' "$monitoring/alerts.yaml")
 for alert in "${alerts[@]}"; do
-  grep -q "alertname=\"$alert\"" "$monitoring/alerts_test.yaml" || die "$alert has no test"
+  grep -q "alertname=\"$alert\"" "$monitoring"/alerts*_test.yaml || die "$alert has no test"
   grep -q "^| \`$alert\` |" "$root/docs/monitoring.md" || die "docs/monitoring.md does not say what to do about $alert"
 done
 
