@@ -37,18 +37,32 @@ type deltaPreferrer interface {
 	PrefersDeltas(d digest.Digest) bool
 }
 
-// updateMetering asks the Outside whether every byte of this download counts.
+// slowLinkAssumer is an Outside that can have single downloads ask for a delta without measuring the
+// link first. A measurement ends by breaking off its response, which costs the bytes in transit and,
+// with HTTP/1.1, the connection.
+type slowLinkAssumer interface {
+	AssumesSlowLink(d digest.Digest) bool
+}
+
+// updateMetering asks the Outside whether every byte of this download counts, and what to assume of its link.
 func (dl *download) updateMetering() {
 	preferrer, ok := dl.b.upstreams.(deltaPreferrer)
 	dl.isMetered = ok && preferrer.PrefersDeltas(dl.digest)
+	assumer, ok := dl.b.upstreams.(slowLinkAssumer)
+	dl.assumesSlowLink = ok && assumer.AssumesSlowLink(dl.digest)
 }
 
-// classifyLink is like Blobs.classifyLink, but to a metered download every link is slow.
+// classifyLink is like Blobs.classifyLink, but to a metered download every link is slow, and to one that
+// assumes a slow link, every unmeasured one.
 func (dl *download) classifyLink(zone string) (linkClass, int64) {
 	if dl.isMetered {
 		return slowLink, 0
 	}
-	return dl.b.classifyLink(zone)
+	link, rate := dl.b.classifyLink(zone)
+	if link == unknownLink && dl.assumesSlowLink {
+		link = slowLink
+	}
+	return link, rate
 }
 
 // progressMeter shows whether work advances. The zero value is ready to use.

@@ -130,6 +130,13 @@ func (m *Mirror) PrefersDeltas(d digest.Digest) bool {
 	return j != nil && j.isOnlyForList() && j.list.limits.PrefersDeltas
 }
 
+// AssumesSlowLink reports whether the download of d should ask for a delta unless the link is known to be
+// fast. A site copies too rarely to know its link from the last time.
+func (m *Mirror) AssumesSlowLink(d digest.Digest) bool {
+	j := m.localFetches.leastTried(d, nil)
+	return j != nil && j.isOnlyForList()
+}
+
 // listBody is the body of a download for a site list. It fails instead of blocking when the list's
 // limits are reached, because the mesh would take a blocked read for a stalled link, and reconnect.
 type listBody struct {
