@@ -11,21 +11,24 @@ const (
 	// readerFlushDelay is how long received bytes may stay in the buffer while a reader waits for them.
 	// Writing each TLS record at once would cost a write, a wake-up and a read for every 16 KiB.
 	readerFlushDelay = 2 * time.Millisecond
+	// downloadFlushDelay is how long they may stay there without a reader. A crash loses them, and on a
+	// slow link the buffer holds many seconds of a download.
+	downloadFlushDelay = 25 * time.Millisecond
 	// undelayedSize is how many bytes at the start of a blob readers get at once, so that the delay adds
 	// nothing to small blobs and to the first byte along a chain.
 	undelayedSize = 256 << 10
 )
 
-// writeBuffer gathers reads into large writes, for one call of copyToFile. While a reader follows the
-// file, a timer writes what has arrived, so a source that stalls holds nothing back.
+// writeBuffer gathers reads into large writes, for one call of copyToFile. For a download, a
+// timer writes what has arrived, so a source that stalls holds nothing back.
 type writeBuffer struct {
 	write func(p []byte) error
 
-	mu      sync.Mutex // held during write, and guards the fields below
-	pending []byte     // the part of the buffer that is filled but not written
-	err     error      // the first error of write
-	timer   *time.Timer
-	isArmed bool
+	mu       sync.Mutex // held during write, and guards the fields below
+	pending  []byte     // the part of the buffer that is filled but not written
+	err      error      // the first error of write
+	timer    *time.Timer
+	armedFor time.Duration // the delay of the running timer; 0 if it is stopped
 }
 
 func (s *Store) newWriteBuffer(ctx context.Context, w *hashingWriter) *writeBuffer {
@@ -46,24 +49,30 @@ func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead
 		b.mu.Lock()
 		b.pending = b.pending[:len(b.pending)+m]
 		switch {
-		case !hasReader || b.isArmed:
+		case onRead == nil:
+		case !hasReader:
+			b.armTimerLocked(downloadFlushDelay)
 		case offset+int64(n) <= undelayedSize:
 			b.flushLocked()
 		default:
-			b.armTimerLocked()
+			b.armTimerLocked(readerFlushDelay)
 		}
 	}
 	b.flushLocked()
 	return n, readErr, b.err
 }
 
-func (b *writeBuffer) armTimerLocked() {
-	b.isArmed = true
-	if b.timer != nil {
-		b.timer.Reset(readerFlushDelay)
+// armTimerLocked schedules a write, unless one is scheduled with at most that delay.
+func (b *writeBuffer) armTimerLocked(delay time.Duration) {
+	if b.armedFor != 0 && b.armedFor <= delay {
 		return
 	}
-	b.timer = time.AfterFunc(readerFlushDelay, func() {
+	b.armedFor = delay
+	if b.timer != nil {
+		b.timer.Reset(delay)
+		return
+	}
+	b.timer = time.AfterFunc(delay, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.flushLocked()
@@ -72,8 +81,8 @@ func (b *writeBuffer) armTimerLocked() {
 
 // flushLocked writes the pending bytes. A Read may meanwhile fill the buffer behind them.
 func (b *writeBuffer) flushLocked() {
-	if b.isArmed {
-		b.isArmed = false
+	if b.armedFor != 0 {
+		b.armedFor = 0
 		b.timer.Stop()
 	}
 	if len(b.pending) > 0 && b.err == nil {

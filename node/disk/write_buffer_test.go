@@ -33,3 +33,26 @@ func TestWriteBufferGathersForReaders(t *testing.T) {
 		}
 	})
 }
+
+// A slow download is written as it arrives although nobody reads it, so that a crash loses next to nothing.
+func TestWriteBufferKeepsNoDownloadInMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var writes []string
+		b := &writeBuffer{write: func(p []byte) error {
+			writes = append(writes, string(p))
+			return nil
+		}}
+		r, w := io.Pipe()
+		go func() {
+			_, _ = w.Write([]byte("a"))
+			time.Sleep(2 * readerFlushDelay)
+			_, _ = w.Write([]byte("b"))
+			time.Sleep(downloadFlushDelay)
+			_, _ = w.Write([]byte("c"))
+		}()
+		n, readErr, writeErr := b.fillAndWrite(r, make([]byte, 3), 0, func(int64) bool { return false })
+		if n != 3 || readErr != nil || writeErr != nil || !slices.Equal(writes, []string{"ab", "c"}) {
+			t.Errorf("%d bytes in the writes %q: %v, %v", n, writes, readErr, writeErr)
+		}
+	})
+}
