@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/opencontainers/go-digest"
@@ -39,7 +40,9 @@ type Report struct {
 	// site's mesh. Instances of one node that alternate reveal a cloned data directory.
 	Instance string `json:"instance"`
 	Node     string `json:"node,omitempty"`
-	Version  string `json:"version,omitempty"` // of flotilla
+	// Uptime is how long Instance has run. Instances of one node whose lives overlap are clones too.
+	Uptime  time.Duration `json:"uptime,omitempty"`
+	Version string        `json:"version,omitempty"` // of flotilla
 	// Complete is the hash of the last list that the site applied in full, and Current that of the
 	// newest list that it has. Either is empty if there is none.
 	Complete string `json:"complete,omitempty"`
@@ -99,7 +102,7 @@ func (r Report) Check() error {
 		return errors.New("the report has an invalid version or reason")
 	case r.Complete != "" && !IsHash(r.Complete) || r.Current != "" && !IsHash(r.Current):
 		return errors.New("the report has an invalid hash")
-	case min(int64(r.IncompleteCount), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0:
+	case min(int64(r.IncompleteCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0:
 		return errors.New("the report has a negative number")
 	}
 	for _, image := range r.Incomplete {

@@ -78,6 +78,7 @@ type SiteConfig struct {
 type Site struct {
 	cfg      SiteConfig
 	instance string
+	started  time.Time // of instance
 	clock    *centreClock
 
 	mu       sync.Mutex // guards the fields below
@@ -91,7 +92,7 @@ func NewSite(cfg SiteConfig) *Site {
 		cfg.Now = time.Now
 	}
 	cfg.Second = cmp.Or(cfg.Second, time.Second)
-	return &Site{cfg: cfg, instance: rand.Text()[:12], clock: &centreClock{local: cfg.Now}}
+	return &Site{cfg: cfg, instance: rand.Text()[:12], started: time.Now(), clock: &centreClock{local: cfg.Now}}
 }
 
 // scale converts an interval to the unit SiteConfig.Second.

@@ -15,6 +15,9 @@ const (
 	// cloneTTL is how long a site counts as cloned. Clones renew the evidence with their hourly reports.
 	cloneTTL           = 3 * sitelist.IdleReportInterval
 	maxFormerInstances = 8
+	// minCloneOverlap is how long two instances must have run side by side. It allows for slow reports,
+	// and for differences between the clocks of this mesh's nodes.
+	minCloneOverlap = time.Minute
 )
 
 // observation is what is known about a site's machine. It is a node's own knowledge, that of several
@@ -41,6 +44,9 @@ type observation struct {
 // merge returns o with whatever other knows that is newer. Of two equally old reports, other's is
 // taken, so other must be the one with more details.
 func (o observation) merge(other observation) observation {
+	if at, isFound := o.findOverlap(other); isFound && at.After(o.Cloned) {
+		o.Cloned = at
+	}
 	if other.LastContact.After(o.LastContact) {
 		o.LastContact = other.LastContact
 	}
@@ -51,6 +57,18 @@ func (o observation) merge(other observation) observation {
 		o.Reported, o.Report, o.IsItemized, o.FormerInstances = other.Reported, other.Report, other.IsItemized, other.FormerInstances
 	}
 	return o
+}
+
+// findOverlap reports whether two reports come from instances of one node that ran side by side, and
+// returns the time of the later. One report of each suffices, which matters behind a load balancer: there
+// no node may see them alternate. Reports far apart prove nothing, because the site's clock drifts.
+func (o observation) findOverlap(other observation) (at time.Time, isFound bool) {
+	earlier, later := o, other
+	if later.Reported.Before(earlier.Reported) {
+		earlier, later = later, earlier
+	}
+	a, b, gap := earlier.Report, later.Report, later.Reported.Sub(earlier.Reported)
+	return later.Reported, a.Instance != b.Instance && a.Node == b.Node && gap < cloneTTL && b.Uptime-gap >= minCloneOverlap
 }
 
 // withoutImages returns o without the names of incomplete images.
@@ -120,8 +138,9 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	heard := c.touchContact(s)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances, heard.Cloned = before.FormerInstances, before.Cloned
+	_, isClone := before.findOverlap(observation{Reported: heard.LastContact, Report: report})
 	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
-		if slices.Contains(before.FormerInstances, report.Instance) {
+		if isClone || slices.Contains(before.FormerInstances, report.Instance) {
 			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {
 				c.cfg.Log.Warn("two machines report as one site; give one of them a name and a token of its own", "site", name)
 			}

@@ -124,6 +124,27 @@ func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
 	shop.wantState(admin.SiteComplete)
 }
 
+func TestClonesAreFoundThatReportToDifferentNodes(t *testing.T) {
+	m := newTestMesh(t, 0)
+	m.push("pos/till", "stable", "till", "")
+	shop := m.addSite("shop-1", "**")
+	m.pin(admin.SitePin{Site: "*", Repo: "**"})
+	shop.update()
+	report := func(node int, instance string, uptime time.Duration) {
+		shop.report(node, sitelist.Report{Instance: instance, Uptime: uptime, Complete: shop.list.Hash, Current: shop.list.Hash})
+	}
+	report(0, "before-restart", 24*time.Hour)
+	m.skew.Store(int64(2 * time.Minute))
+	report(1, "original", 2*time.Minute)
+	shop.wantState(admin.SiteComplete)
+	m.skew.Store(int64(3 * time.Minute))
+	report(0, "clone", time.Second)
+	shop.wantState(admin.SiteComplete) // so far, it may be another restart
+	m.skew.Store(int64(4 * time.Minute))
+	report(1, "original", 4*time.Minute)
+	shop.wantState(admin.SiteCloned)
+}
+
 func TestTheNewestReportCountsAlthoughItRepeatsTheSummary(t *testing.T) {
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "stable", "till", "")
