@@ -146,6 +146,9 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)
 
+edge: ## run a centre and eight edge sites over shaped links and nginx, with faults (as root; EDGE_CASES, EDGE_POLLS, EDGE_MIB)
+	@deploy/test/edge.sh $(EDGE_CASES)
+
 cross: ## build for the other platforms
 	@for p in $(PLATFORMS); do \
 	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \

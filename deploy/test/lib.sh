@@ -315,6 +315,18 @@ certificate() {
       -extfile <(printf 'basicConstraints=critical,CA:FALSE\nextendedKeyUsage=%s\n%s' "$3" "${4:+subjectAltName=$4}")
 }
 
+# proxy_example LANGUAGE: the proxy's configuration in docs/proxies.md.
+proxy_example() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{/^\`\`\`/d;p}" "$root/docs/proxies.md"; }
+
+# nginx_config NAME: makes the http section on the input into the configuration of one process that writes only in $work.
+nginx_config() {
+  local kind
+  printf 'daemon off;\nmaster_process off;\npid %s.pid;\nevents {}\nhttp {\naccess_log off;\n' "$work/$1"
+  for kind in client_body proxy fastcgi uwsgi scgi; do say "${kind}_temp_path $work/$1.$kind;"; done
+  cat
+  say "}"
+}
+
 # isolate has the clients neither read nor write the user's own settings, credentials and images; Go keeps its caches.
 isolate() {
   GOPATH=$(go env GOPATH) GOCACHE=$(go env GOCACHE)

@@ -13,20 +13,14 @@ host=registry.example # which curl is told to look for on loopback
 
 # example LANGUAGE: the proxy's configuration in docs/proxies.md, for this mesh and $port.
 example() {
-  sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{/^\`\`\`/d;p}" "$root/docs/proxies.md" |
+  proxy_example "$1" |
     sed -e "s/a\.example:5000/${public[1]}/; s/b\.example:5000/${public[2]}/; s/c\.example:5000/${public[3]}/" \
       -e "s/listen 443 /listen 127.0.0.1:$port /; s/bind :443 /bind 127.0.0.1:$port /; s|/etc/ssl/|$work/|"
 }
 
 # nginx_start NAME EDIT, haproxy_start NAME EDIT: start the proxy as sed's EDIT changes the example.
 nginx_start() {
-  local kind
-  {
-    printf 'daemon off;\nmaster_process off;\npid %s.pid;\nevents {}\nhttp {\naccess_log off;\n' "$work/$1"
-    for kind in client_body proxy fastcgi uwsgi scgi; do say "${kind}_temp_path $work/$1.$kind;"; done
-    example nginx | sed "$2"
-    say "}"
-  } >"$work/$1.conf"
+  example nginx | sed "$2" | nginx_config "$1" >"$work/$1.conf"
   spawn "$1" nginx -e stderr -c "$work/$1.conf"
 }
 haproxy_start() {
