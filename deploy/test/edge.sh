@@ -168,9 +168,10 @@ case_moved_tag() {
   for shop in "${shops[@]}"; do expect_complete 1 "$shop" pos/till; done
 }
 
-# One shop on each kind of link loses its node when half of the image has come.
+# One shop on each kind of link loses its node when half of the image has come. Headers and repeated packets take 0.06 of
+# the 0.1 that is allowed, and up to 0.6 MiB are in transit, so an image of 12 MiB would miss the bound.
 case_power_cut() {
-  local shop size=$((12 << 20)) crossed victims=(7 1 5) # the fastest first
+  local shop size=$((24 << 20)) crossed victims=(7 1 5) # the fastest first
   local -A crossed_at_cut=()
   for shop in "${victims[@]}"; do
     release "own/shop-$shop" 3 "$size"
