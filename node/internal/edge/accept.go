@@ -48,13 +48,16 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		s = &scope{Centre: list.Centre}
 		l.Scopes[opts.Scope] = s
 	}
+	if !opts.AllowOlder && list.Centre == s.List.Centre && list.Hash == s.List.Hash {
+		list.Index = max(list.Index, s.List.Index) // a bundle is not outdated by a later poll of the same list
+	}
 	if !opts.AllowOlder && (list.Centre == s.List.Centre && list.Index < s.List.Index || list.Centre == s.Centre && list.Index < s.Index) {
 		return true, nil
 	}
 	if err := l.recordSwitchedTags(readTag, now); err != nil {
 		return false, err
 	}
-	s.List, s.Hold = list, l.decideHold(s, list, opts)
+	s.List, s.Hold, s.IsPolled = list, l.decideHold(s, list, opts), !opts.Offline
 	if s.Hold != holdCentre {
 		s.Centre, s.Index = list.Centre, list.Index
 	}
@@ -113,6 +116,8 @@ func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hol
 		return ""
 	case list.Centre != s.Centre && !isResumed && l.wouldChangeTags(opts.Scope, list):
 		return holdCentre
+	case !isResumed && l.wouldMoveTagOfOtherCentre(opts.Scope, list):
+		return holdCentre
 	case dropsMostTags(s.Baseline, countTags(list)) && !list.IsContentResumed():
 		return holdRemoval
 	}
@@ -128,6 +133,15 @@ func (l *ledger) wouldChangeTags(scopeName string, list sitelist.List) bool {
 		}
 	}
 	return slices.ContainsFunc(list.Images, l.wouldMove)
+}
+
+// wouldMoveTagOfOtherCentre reports whether list moves a tag that another scope has from another centre.
+// The indexes of two centres do not tell which image is the newer.
+func (l *ledger) wouldMoveTagOfOtherCentre(scopeName string, list sitelist.List) bool {
+	return slices.ContainsFunc(list.Images, func(image sitelist.Image) bool {
+		t := l.Tags[image.Name().String()]
+		return l.wouldMove(image) && t.Scope != scopeName && l.Scopes[t.Scope].Centre != list.Centre
+	})
 }
 
 // countTags returns the number of tags in each repository, without attachment tags.
@@ -178,15 +192,25 @@ func (l *ledger) splitEntries(opts ApplyOptions) (allowed, held []sitelist.Image
 	return allowed, held
 }
 
-// isNewerElsewhere reports whether another scope has set the entry's tag from a later list of the same centre.
+// isNewerElsewhere reports whether a later list of the same centre, in any other scope, gives the entry's
+// tag another image. The tag's owner does not decide that: an earlier list with the same image takes it over.
 func (l *ledger) isNewerElsewhere(scopeName string, image sitelist.Image) bool {
-	t := l.Tags[image.Name().String()]
-	if t == nil || t.Scope == scopeName {
-		return false
+	own := l.Scopes[scopeName].List
+	for _, other := range l.Scopes {
+		if other.List.Centre != own.Centre || other.List.Index <= own.Index {
+			continue
+		}
+		if entry, isListed := other.List.Find(image.Name()); isListed && entry.Digest != image.Digest {
+			return true
+		}
 	}
-	own, other := l.Scopes[scopeName].List, l.Scopes[t.Scope].List
-	entry, isListed := other.Find(image.Name())
-	return isListed && entry.Digest != image.Digest && other.Centre == own.Centre && other.Index > own.Index
+	return false
+}
+
+// isOverridden reports whether isNewerElsewhere holds for any entry of the scope's list.
+func (l *ledger) isOverridden(scopeName string) bool {
+	s := l.Scopes[scopeName]
+	return s != nil && slices.ContainsFunc(s.List.Images, func(image sitelist.Image) bool { return l.isNewerElsewhere(scopeName, image) })
 }
 
 // groupKey is equal for the entries that switch together.

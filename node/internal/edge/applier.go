@@ -125,6 +125,9 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	if err != nil {
 		return ApplyResult{}, err
 	}
+	if view := a.cfg.Ledger.loadOrLast(); isOlder && view != nil && view.Scopes[opts.Scope] != nil && view.Scopes[opts.Scope].IsPolled {
+		opts.Offline = false // only the centre knows the referrers and children that the newer list needs
+	}
 	from := source{copier: a.cfg.Mesh, now: a.cfg.Now}
 	if !opts.Offline {
 		from.pausedBy = errNotCopied

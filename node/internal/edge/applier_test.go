@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -113,6 +114,54 @@ func TestOlderListsAndOtherCentresDowngradeNothing(t *testing.T) {
 	if result := m.applyList(restored, ApplyOptions{}); result.Held != "" {
 		t.Errorf("a list that changes no tag is held: %+v", result)
 	}
+}
+
+func TestBundlesForOtherPatternsDowngradeNothing(t *testing.T) {
+	m := newTestMesh(t)
+	v1, v2 := newImage("v1"), newImage("v2")
+	m.place("app", v1, v2)
+	first, second, third := m.newList(v2.as("app:v")), m.newList(v1.as("app:v")), m.newList(v2.as("app:v"))
+	m.applyList(third, ApplyOptions{Scope: "a"})
+	m.applyList(first, ApplyOptions{Scope: "b"})
+	m.applyList(second, ApplyOptions{Scope: "b"})
+	m.expectTag("app:v", v2)
+
+	restored := m.newList(v1.as("app:v"))
+	restored.Centre = "centre/2"
+	for range 2 {
+		if result := m.applyList(restored, ApplyOptions{Scope: "c"}); result.Held == "" {
+			t.Fatalf("result: %+v", result)
+		}
+		m.expectTag("app:v", v2)
+	}
+	m.applyList(restored, ApplyOptions{Scope: "c", AllowOlder: true})
+	m.expectTag("app:v", v1)
+}
+
+// interruptedCopier calls interrupt after each blob.
+type interruptedCopier struct {
+	Copier
+	interrupt func()
+}
+
+func (c interruptedCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error {
+	defer c.interrupt()
+	return c.Copier.CopyBlob(ctx, repo, b)
+}
+
+func TestATagDoesNotSwitchToAnIndexThatHasJustLostItsImage(t *testing.T) {
+	m := newTestMesh(t)
+	index := newIndex("app")
+	m.place("app", index)
+	m.cfg.Mesh = interruptedCopier{m.cfg.Mesh, func() {
+		if _, err := m.catalog.DeleteTagged(t.Context(), "app", index.children[0].Digest, nil); err != nil {
+			t.Error(err)
+		}
+	}}
+	entry := index.as("app:v")
+	entry.Platforms = []string{"linux/amd64"}
+	m.apply(entry)
+	m.expectTag("app:v", testImage{})
 }
 
 func TestOnlyTagsThatAListSetAreRemovedAndNeverMostAtOnce(t *testing.T) {

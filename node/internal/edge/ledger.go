@@ -22,6 +22,8 @@ type ledger struct {
 // scope is a series of lists that replace each other; see ApplyOptions.Scope.
 type scope struct {
 	List sitelist.List `json:"list"` // the newest
+	// IsPolled is set if List did not come with its manifests, as it does in a bundle.
+	IsPolled bool `json:"isPolled,omitempty"`
 	// Centre and Index are those of the newest list that was allowed to move tags.
 	Centre string `json:"centre"`
 	Index  uint64 `json:"index"`

@@ -194,7 +194,8 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return err
 	}
 	for _, image := range images {
-		if diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, parsePlatforms(image)); err != nil || len(diff.Unlinked) > 0 {
+		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, parsePlatforms(image))
+		if err != nil || len(diff.Unlinked) > 0 || checkChildren(image, diff) != nil {
 			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
 		}
 	}
@@ -252,7 +253,8 @@ func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
 // record enters the tags that were switched and forgotten into the ledger. isFinished says that the
 // pass has run to its end.
 func (p *pass) record(ctx context.Context, forgotten []sitelist.Name, isFinished bool) error {
-	isComplete := isFinished && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
+	hasAllEntries := len(p.entries) == len(p.list.Images) // see splitEntries
+	isComplete := isFinished && hasAllEntries && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
 	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
 		for _, e := range p.entries {
 			if !e.isDone {

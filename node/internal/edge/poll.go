@@ -142,7 +142,13 @@ func (p *poller) ensureEnrolled(ctx context.Context) (credentials, error) {
 // fetchList polls once, and stores the list if it has changed.
 func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Duration) (isChanged bool, err error) {
 	have := p.storedScope().List
-	received, err := p.centre.poll(ctx, as, have.Hash, wait)
+	knownHash := have.Hash
+	// The centre may have undone what a bundle brought during the break. The list then has its old hash,
+	// and only its new index lets it prevail over the bundle.
+	if view := p.cfg.Applier.cfg.Ledger.loadOrLast(); p.isBroken && view != nil && view.isOverridden("") {
+		knownHash = ""
+	}
+	received, err := p.centre.poll(ctx, as, knownHash, wait)
 	if err != nil || received == nil {
 		return false, err
 	}
