@@ -14,10 +14,10 @@ import (
 const MaxEnrolBytes = 4 << 10
 
 const (
-	// siteUsername is the user name of every site. With the password NAME:SECRET, Basic credentials
-	// read site:NAME:SECRET, although their user name ends at the first colon.
-	siteUsername = "site"
-	// secretPrefix tells a site's secret from the password of an account that is named "site".
+	// siteUsername is the user name of every site, whose password is NAME:SECRET. A mirror recognises its
+	// centre by this name, so no account may have it: an account's name does not begin with _.
+	siteUsername = "_site"
+	// secretPrefix makes a leaked secret easy to recognise.
 	secretPrefix = "fls_"
 	secretBytes  = 32
 )
