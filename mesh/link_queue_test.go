@@ -63,7 +63,7 @@ func TestBurstOverThinLink(t *testing.T) {
 // TestOfferKeepsConnection: who has a blob says so without ending the connection.
 func TestOfferKeepsConnection(t *testing.T) {
 	c := newCluster(t, option{replicas: 2}, "a", "a")
-	content := bytesOf(1, 1<<20)
+	content := bytesOf(1, 1<<20-1) // a larger upload is also streamed, on a connection of its own
 	c.nodes[1].hold(t, content)
 	for range 50 {
 		if err := c.nodes[0].push(t.Context(), content); err != nil {
