@@ -138,6 +138,41 @@ func TestBundlesForOtherPatternsDowngradeNothing(t *testing.T) {
 	m.expectTag("app:v", v1)
 }
 
+func TestBundlesAtASiteThatPolls(t *testing.T) {
+	m := newTestMesh(t)
+	v1, v2 := newImage("v1"), newImage("v2")
+	m.place("app", v1, v2)
+	poll := func(list sitelist.List, wantComplete bool) {
+		t.Helper()
+		_, err := m.Apply(t.Context(), list, ApplyOptions{})
+		m.must(err)
+		if isComplete := m.cfg.Ledger.loadOrLast().Scopes[""].Complete == list.Hash; isComplete != wantComplete {
+			t.Fatalf("list %d is complete: %t", list.Index, isComplete)
+		}
+	}
+	seed, polled := m.newList(v1.as("app:v")), m.newList(v1.as("app:v"))
+	m.applyList(seed, ApplyOptions{}) // links the blobs
+	poll(polled, true)
+	if result := m.applyList(seed, ApplyOptions{}); result.IsOlder {
+		t.Fatal("a bundle with the site's current list counts as older")
+	}
+
+	m.applyList(m.newList(v2.as("app:v")), ApplyOptions{Scope: "app"})
+	poll(polled, false)
+	if !m.cfg.Ledger.loadOrLast().isOverridden("") {
+		t.Fatal("the poller would not ask for the list's new index")
+	}
+	poll(m.newList(v1.as("app:v")), true)
+	m.expectTag("app:v", v1)
+
+	signed := v1.as("app:v")
+	signed.Referrers = "1"
+	polled = m.newList(signed)
+	poll(polled, false)
+	m.applyList(seed, ApplyOptions{}) // it does not have the referrer
+	poll(polled, false)
+}
+
 // interruptedCopier calls interrupt after each blob.
 type interruptedCopier struct {
 	Copier
