@@ -473,3 +473,26 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 		t.Errorf("%d bytes crossed: %s", received, ship.results())
 	}
 }
+
+// unmeasuredBalancer is a balancer behind a link that is assumed to be slow.
+type unmeasuredBalancer struct{ *balancer }
+
+func (unmeasuredBalancer) AssumesSlowLink(digest.Digest) bool { return true }
+
+// TestAssumedSlowLinkIsNotMeasured: the first request asks for the delta, so no byte of the layer crosses.
+func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
+	t.Parallel()
+	u := resumableUpgrade(t)
+	hub := upgrading(t, u, option{}, "hub").nodes[0]
+	hub.hold(t, u.v1)
+	hub.hold(t, u.v2)
+	upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
+	site.hold(t, u.v1)
+	if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+		t.Fatal(err)
+	}
+	if received, _ := site.came(); received > newResumeText*102/100 {
+		t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.results())
+	}
+}
