@@ -43,7 +43,7 @@ func (k PublicKey) ID() string {
 func ParsePublicKey(text string) (k PublicKey, _ error) {
 	raw, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(text, keyPrefix))
 	if copy(k[:], raw); k.String() != text {
-		return PublicKey{}, errors.New("invalid public key: use the line that flotilla bundle key prints at the centre, which begins with " + keyPrefix)
+		return PublicKey{}, fmt.Errorf("invalid public key: use the line that begins with %q, which flotilla bundle key prints at the centre", keyPrefix)
 	}
 	return k, nil
 }

@@ -29,5 +29,5 @@ func run(args []string) error {
 	case n == 1 && args[0] == "hash":
 		return printHashCPU()
 	}
-	return errors.New("usage: meshbench bare|delay|cpu|hash ARGUMENT...")
+	return errors.New("usage: meshbench bare|delay|cpu|hash ARGUMENTS")
 }
