@@ -251,6 +251,7 @@ holds "lets sites through its Ingress" 'path: /flotilla/v1/edge/list$'
 lacks "and is no site itself" 'FLOTILLA_EDGE|name: edge'
 understood "an Ingress for clients" --set ingress.enabled=true
 lacks "has no path for sites" /flotilla/v1
+understood "a mesh that is no site yet"
 upgrades "a site" --set edge.of=https://registry.example,edge.tokenFrom=enrolment,edge.caFrom.name=centre,edge.caFrom.key=root.pem
 holds "starts without its token" 'name: "enrolment", items: .*key: "token", path: token .*optional: true'
 holds "but not without its CA" 'name: "centre", items: .*key: "root.pem", path: ca.crt .*optional: false'
