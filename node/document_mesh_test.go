@@ -124,7 +124,7 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 		t.Errorf("the cluster record is %+v", got)
 	}
 
-	wantSchemaFields(t, api.Document(catalog, c.nodes[0].auth, append(c.nodes[0].mirror.Sections(), c.nodes[0].prefetch.Section())))
+	wantSchemaFields(t, api.Document(catalog, c.nodes[0].auth, c.nodes[0].featureSections()))
 	c.nodes[0].Stop()
 	if events, err := os.ReadFile(audit); err != nil || strings.Contains(string(events), "hunter2") || !strings.Contains(string(events), "robot: ci") {
 		t.Errorf("the audit log: %v\n%s", err, events)

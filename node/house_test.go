@@ -33,7 +33,7 @@ var (
 		"api/settings": {"api/oci", "api/textfile"},
 		"api/sitelist": {"api/oci"},
 		"api/textfile": {},
-		"api/web":      {},
+		"api/web":      {"api/admin"},
 
 		"cmd/flotilla": {
 			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
