@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // A backup is a snapshot stream of the whole state (state/snapshot_stream.go), including any secrets
@@ -117,17 +118,9 @@ func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) er
 	defer cancel()
 	_ = c.state.WaitApplied(ctx, index) // the loop below waits only for the other members
 	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.isClosed() && ctx.Err() == nil {
-		sleep(ctx, 100*time.Millisecond)
+		backoff.Sleep(ctx, 100*time.Millisecond)
 	}
 	return nil
-}
-
-// sleep waits for d, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 // restoreViaLeader runs the restore on the leader, and returns the log index of the restored state.
@@ -267,7 +260,7 @@ func (b *backupFile) writeAndVerify(r io.Reader, level uint32) error {
 
 // becomeSoleVoter has all other voters demoted, and waits for that. This node must be the leader.
 func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
-	for ; ; sleep(ctx, c.cfg.Timing.Tick) {
+	for ; ; backoff.Sleep(ctx, c.cfg.Timing.Tick) {
 		switch {
 		case ctx.Err() != nil:
 			return oci.ErrUnavailable.Because("the other voters did not become non-voters in time").Wrap(ctx.Err())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // This file decides which members own blobs. The leader marks a member as out after a long outage,
@@ -129,7 +130,7 @@ func (c *Catalog) announceStandingLoop(ctx context.Context) {
 		}
 		for op := c.unannouncedStanding(); op != nil && ctx.Err() == nil; op = c.unannouncedStanding() {
 			if _, err := c.write(ctx, newStandingCommand(op)); err != nil {
-				sleep(ctx, c.cfg.Timing.Stable)
+				backoff.Sleep(ctx, c.cfg.Timing.Stable)
 			}
 		}
 	}

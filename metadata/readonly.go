@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
@@ -149,7 +150,7 @@ func (c *Catalog) leaveRaft() {
 func (c *Catalog) watchForReadOnlyDisk(ctx context.Context) {
 	for ctx.Err() == nil && !c.IsReadOnly() {
 		c.pollDisk()
-		sleep(ctx, c.cfg.Timing.Tick)
+		backoff.Sleep(ctx, c.cfg.Timing.Tick)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // An orchestrator that shrinks a mesh without a drain stops several nodes at once. If they held most
@@ -25,7 +26,7 @@ type resignMessage struct {
 // request until ctx ends, because a new leader does not know of it. Refusals are normal, and ignored.
 func (c *Catalog) Resign(ctx context.Context) {
 	body, _ := json.Marshal(resignMessage{c.cfg.ID}) // a string always encodes
-	for ; ctx.Err() == nil; sleep(ctx, c.cfg.Timing.Stable/8) {
+	for ; ctx.Err() == nil; backoff.Sleep(ctx, c.cfg.Timing.Stable/8) {
 		var err error
 		if leader := c.leader(); leader == c.cfg.ID {
 			_, err = c.serveResign(ctx, body)

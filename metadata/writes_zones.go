@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // With Cluster.SurviveZone, a change of a manifest or tag is confirmed only when its entry is on the
@@ -91,7 +92,7 @@ func (c *Catalog) awaitSecondZoneUp(ctx context.Context) error {
 		if err := c.CheckSecondZone(); err == nil || ctx.Err() != nil || time.Now().After(deadline) {
 			return err
 		}
-		sleep(ctx, c.cfg.Timing.Stable/10)
+		backoff.Sleep(ctx, c.cfg.Timing.Stable/10)
 	}
 }
 
@@ -109,7 +110,7 @@ func (c *Catalog) awaitSecondZone(ctx context.Context, index uint64) error {
 		if c.awaitSecondZoneUp(ctx) != nil {
 			break
 		}
-		sleep(ctx, 20*time.Millisecond) // the leader may be unknown, or refuse at once
+		backoff.Sleep(ctx, 20*time.Millisecond) // the leader may be unknown, or refuse at once
 	}
 	return errSecondZoneLags
 }

@@ -44,7 +44,7 @@ var (
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "metadata/state", "node/durable", "node/filelock"},
 		"cmd/flotilla/internal/imagearchive":  {"api/bundle", "api/oci"},
-		"cmd/flotilla/internal/mirroragent":   {"api/client", "api/textfile", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig"},
+		"cmd/flotilla/internal/mirroragent":   {"api/client", "api/textfile", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig", "node/backoff"},
 		"cmd/flotilla/internal/kubeapi":       {},
 		"cmd/flotilla/internal/runtimeconfig": {"node/durable"},
 		"cmd/flotilla/internal/cgroup":        {},
@@ -97,7 +97,7 @@ var (
 		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
 		"node/internal/prefetch":  {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/edge":      {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror"},
-		"node/internal/fleet":     {"api/admin", "api/auth", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata"},
+		"node/internal/fleet":     {"api/admin", "api/auth", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff"},
 		"node/internal/survival":  {"api/admin"},
 		"node/internal/rejoin":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":  {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
@@ -108,7 +108,7 @@ var (
 		"node/loglimit":           {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/durable", "node/internal/upstreams", "api/sitelist",
+			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist",
 		},
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}

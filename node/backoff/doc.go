@@ -1,4 +1,6 @@
 // Package backoff limits the calls to members that have been down for long, which would
 // otherwise be much of the traffic of an idle mesh. The delay only affects how soon the
 // caller notices a return: a member that starts, or that was cut off, calls the others itself.
+//
+// [Sleep] is the cancellable pause between the attempts of any loop.
 package backoff

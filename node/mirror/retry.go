@@ -3,6 +3,8 @@ package mirror
 import (
 	"context"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // longRetryAttempts is the number of attempts at background work that no client waits for.
@@ -50,12 +52,10 @@ func (p retryPolicy) do(ctx context.Context, op func() error) error {
 
 // sleep waits for d, and returns the cause of ctx if that ends first.
 func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
+	if !backoff.Sleep(ctx, d) {
 		return context.Cause(ctx)
 	}
+	return nil
 }
 
 // retryAndLog retries background work for about an hour, and logs each failure with message and attrs.

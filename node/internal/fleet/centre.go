@@ -140,16 +140,6 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// sleep waits for d, and reports false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // centreID returns the value of sitelist.List.Centre.
 func (c *Centre) centreID() (string, error) {
 	cluster := c.cfg.Catalog.Cluster()

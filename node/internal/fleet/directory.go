@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // The key of a record is one of these prefixes and a name.
@@ -293,7 +294,7 @@ func (c *Centre) update(ctx context.Context, actor string, stage func(*records) 
 		if everywhere, err = c.cfg.Catalog.ChangeSites(ctx, actor, changes...); !errors.Is(err, oci.ErrConflict) {
 			return everywhere, err
 		}
-		sleep(ctx, rand.N(time.Duration(attempt+1)*10*time.Millisecond)) // nodes that enrol with one token take turns
+		backoff.Sleep(ctx, rand.N(time.Duration(attempt+1)*10*time.Millisecond)) // nodes that enrol with one token take turns
 	}
 	return false, oci.ErrUnavailable.Because("other requests keep changing the same sites; try again")
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // pinResult is a pin with the tags that it selects.
@@ -95,7 +96,7 @@ func (c *Centre) runEvaluations(ctx context.Context) {
 			c.publishEvaluation(ctx, last)
 		}
 		c.recordLists(c.published.Load().evaluation)
-		if !sleep(ctx, max(c.cfg.EvaluationInterval, 3*time.Since(start))) {
+		if !backoff.Sleep(ctx, max(c.cfg.EvaluationInterval, 3*time.Since(start))) {
 			return
 		}
 	}

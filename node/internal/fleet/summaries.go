@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 // runSummaries stores summaries periodically. On the leader it also looks for silent sites.
 func (c *Centre) runSummaries(ctx context.Context) {
 	nextOfflineCheck := c.cfg.Now().Add(offlineTimeout) // after a start, sites need time to reconnect
-	for sleep(ctx, c.cfg.SummaryInterval) {
+	for backoff.Sleep(ctx, c.cfg.SummaryInterval) {
 		status := c.cfg.Catalog.Status()
 		c.hasLeader.Store(status.Leader != "")
 		if status.Leader == "" {

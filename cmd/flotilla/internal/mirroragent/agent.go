@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // firstRetryDelay follows a failed attempt. It doubles up to Config.Interval.
@@ -70,21 +71,11 @@ func (a *Agent) Run(ctx context.Context) error {
 		} else {
 			retryDelay = firstRetryDelay
 		}
-		if !sleep(ctx, delay) {
+		if !backoff.Sleep(ctx, delay) {
 			break
 		}
 	}
 	return a.restoreIfUninstalled(context.WithoutCancel(ctx))
-}
-
-// sleep reports false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }
 
 func (a *Agent) reconcile(ctx context.Context) error {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -62,7 +63,7 @@ func isDaemonSetDeleted(ctx context.Context, k *kubeapi.Client, daemonSet string
 			err = o.Refusal()
 		}
 		wasRefused = isRefused
-		if !sleep(ctx, uninstallCheckDelay) {
+		if !backoff.Sleep(ctx, uninstallCheckDelay) {
 			return false, err
 		}
 	}
