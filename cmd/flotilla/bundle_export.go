@@ -203,14 +203,7 @@ func createFileAtomically(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	if err = write(f); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
+	if err := durable.WriteAndRename(f, name, write); err != nil {
 		return err
 	}
 	return durable.SyncFolder(filepath.Dir(name))

@@ -224,16 +224,7 @@ func (d *Directory) storeFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	if err = write(f); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
+	return durable.WriteAndRename(f, name, write)
 }
 
 // writeInfo verifies the staged metadata, compares it with the stored blobs, and records the result.
