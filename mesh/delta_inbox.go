@@ -59,7 +59,7 @@ type deltaInbox struct {
 	partial *partialDelta // used only by receive
 	// readsAhead makes the link independent of the decoder. Bytes then do not wait in socket buffers,
 	// where a crash loses them, and the sender does not time out while the saved part is decoded again.
-	// Without it, little has crossed in vain if the delta is abandoned.
+	// Without it, few bytes are wasted if the delta is abandoned.
 	readsAhead bool
 
 	received atomic.Int64 // bytes read from body

@@ -57,7 +57,7 @@ type partialDelta struct {
 	limit    int64     // most bytes to save
 	sum      hash.Hash // of the saved bytes
 	framing  recordFraming
-	restarts int // how often this download has lost saved bytes, because a sender began anew
+	restarts int // how often this download has lost saved bytes, because a sender restarted the delta
 
 	receiverDone chan struct{} // closed when the last deltaInbox has stopped; nil if there was none
 }

@@ -29,7 +29,7 @@ const (
 	// maxEmptyAttemptsWhenWaiting replaces it for a download that waits for the delta. It allows for a
 	// load balancer whose nodes each defer the delta once.
 	maxEmptyAttemptsWhenWaiting = 16
-	// maxDeltaRestarts is how often a download's delta may begin anew before the next interruption
+	// maxDeltaRestarts is how often a download's delta may restart before the next interruption
 	// ends it. Each restart saves new bytes, so the limits on empty attempts never apply.
 	maxDeltaRestarts = 3
 	// maxUnreadBytes limits the rebuilt bytes that wait for the reader, besides one piece. A layout can

@@ -196,7 +196,7 @@ type meteredBalancer struct{ *balancer }
 
 func (meteredBalancer) PrefersDeltas(digest.Digest) bool { return true }
 
-// windowClosedError ends a download for good.
+// windowClosedError ends a download permanently.
 type windowClosedError struct{}
 
 func (windowClosedError) Error() string { return "the window is closed" }
@@ -341,7 +341,7 @@ func TestSenderWithoutRoomEndsDelta(t *testing.T) {
 	}
 }
 
-// TestDeltaThatAlwaysRestarts: if a delta begins anew after each break, the layer itself crosses.
+// TestDeltaThatAlwaysRestarts: if a delta restarts after each break, the whole layer is sent.
 func TestDeltaThatAlwaysRestarts(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)

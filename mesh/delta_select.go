@@ -19,7 +19,7 @@ const (
 	// are compared.
 	minSimilarityLead = 10
 
-	// A sender reads candidates in vain for at most searchWorkFactor times the target's work, plus
+	// A sender reads useless candidates for at most searchWorkFactor times the target's work, plus
 	// minSearchWork, which lets a small layer find its files in a large one. See searchAllowance.
 	searchWorkFactor = 8
 	minSearchWork    = 512 << 20

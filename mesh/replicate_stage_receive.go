@@ -61,7 +61,7 @@ type stagedCopy struct {
 	taken    chan struct{}    // closed when the entry leaves stagedCopies
 
 	// blob is nil if nothing was kept. The stream's handler owns it until ended is closed, and then
-	// whoever takes the entry.
+	// the caller that takes the entry owns it.
 	blob stagedBlob
 }
 

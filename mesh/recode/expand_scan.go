@@ -40,7 +40,7 @@ type nestingLevel struct {
 	archive archiveState
 }
 
-// archiveState is what the entries so far have shown about the current zip archive. It starts anew
+// archiveState is what the entries so far have shown about the current zip archive. It is reset
 // for each archive, so that an unchanged archive is expanded alike in base and target.
 type archiveState struct {
 	recipe   int // index into embeddedRecipes that reproduced the last entry
