@@ -40,13 +40,18 @@ func (s *Store) newWriteBuffer(ctx context.Context, w *hashingWriter) *writeBuff
 func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead func(size int64) bool) (n int, readErr, writeErr error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	defer func() { // also after a panic in r, since the caller then releases buf
+		b.flushLocked()
+		writeErr = b.err
+	}()
 	for b.pending = buf[:0]; n < len(buf) && readErr == nil && b.err == nil; {
-		b.mu.Unlock()
 		var m int
-		m, readErr = r.Read(buf[n:])
-		n += m
-		hasReader := onRead != nil && onRead(offset+int64(n))
-		b.mu.Lock()
+		var hasReader bool
+		b.runUnlocked(func() {
+			m, readErr = r.Read(buf[n:])
+			n += m
+			hasReader = onRead != nil && onRead(offset+int64(n))
+		})
 		b.pending = b.pending[:len(b.pending)+m]
 		switch {
 		case onRead == nil:
@@ -58,8 +63,15 @@ func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead
 			b.armTimerLocked(readerFlushDelay)
 		}
 	}
-	b.flushLocked()
-	return n, readErr, b.err
+	return n, readErr, nil
+}
+
+// runUnlocked releases b.mu while fn runs. It takes the lock again even if fn panics, because unlocking
+// an unlocked mutex ends the process.
+func (b *writeBuffer) runUnlocked(fn func()) {
+	b.mu.Unlock()
+	defer b.mu.Lock()
+	fn()
 }
 
 // armTimerLocked schedules a write, unless one is scheduled with at most that delay.

@@ -56,3 +56,21 @@ func TestWriteBufferKeepsNoDownloadInMemory(t *testing.T) {
 		}
 	})
 }
+
+type panickingReader struct{}
+
+func (panickingReader) Read([]byte) (int, error) { panic("the body has a bug") }
+
+// A panic in the body stays one that net/http can recover from, and no write follows it.
+func TestWriteBufferSurvivesPanicInRead(t *testing.T) {
+	b := &writeBuffer{write: func([]byte) error { return nil }}
+	defer func() {
+		cause := recover()
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if cause == nil || len(b.pending) > 0 || b.armedFor != 0 {
+			t.Errorf("after the panic %v, %d bytes are pending for %v", cause, len(b.pending), b.armedFor)
+		}
+	}()
+	_, _, _ = b.fillAndWrite(io.MultiReader(bytes.NewReader([]byte("a")), panickingReader{}), make([]byte, 2), 0, func(int64) bool { return false })
+}
