@@ -92,9 +92,9 @@ type Config struct {
 
 	// Fleet serves and manages the sites that follow this mesh. If it is nil, there are none.
 	Fleet Fleet
-	// MaxClients is how many requests the public port serves at once; zero means 16,384. The polls of
-	// sites may take three quarters and their downloads an eighth, so other clients always find room.
-	MaxClients int
+	// MaxSitePolls and MaxSiteDownloads limit the concurrent requests of all sites, so that other
+	// clients always find room. Zero means 12,288 and 2,048.
+	MaxSitePolls, MaxSiteDownloads int
 
 	// Audit receives an entry for each change and each refusal, and with AuditPulls for each read.
 	// If it is nil, there is no audit log.
@@ -168,8 +168,8 @@ func New(cfg Config) (http.Handler, error) {
 		Config: cfg, largeManifestSlots: make(chan struct{}, maxLargeManifests), parseSlots: make(chan struct{}, maxConcurrentParses),
 		uploadsByAccount: newConcurrencyLimiter(), largeManifestsByAccount: newConcurrencyLimiter(),
 	}
-	maxClients := cmp.Or(cfg.MaxClients, defaultMaxClients)
-	s.sitePolls, s.siteDownloads = newSiteLimiter(maxClients*3/4, maxPollsPerSite), newSiteLimiter(maxClients/8, maxDownloadsPerSite)
+	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
+	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)
 	var err error
 	if s.pages, err = web.New(); err != nil {
 		return nil, err

@@ -51,8 +51,11 @@ const (
 	maxDownloadsPerSite = 32
 )
 
-// defaultMaxClients is the default of Config.MaxClients.
-const defaultMaxClients = 16 << 10
+// These are the defaults of Config.MaxSitePolls and Config.MaxSiteDownloads.
+const (
+	defaultMaxSitePolls     = 12 << 10
+	defaultMaxSiteDownloads = 2 << 10
+)
 
 // siteLimiter limits the concurrent requests of one kind, for each site and for all together.
 type siteLimiter struct {

@@ -52,7 +52,8 @@
 //
 // Ports and admin API:
 //
-//	public_port.go            listeners, connection limits and certificate reloading
+//	public_port.go            listeners, timeouts and certificate reloading
+//	public_limits.go          limits of connections and requests
 //	public_auth.go            accounts and client certificates
 //	public_audit.go           the audit log
 //	peer_port.go              authorization of requests between nodes

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"container/list"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -89,88 +88,6 @@ func writeUnavailableAs(w http.ResponseWriter, status int, why error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(map[string][]map[string]string{"errors": {{"code": oci.ErrUnavailable.Code, "message": why.Error()}}})
-}
-
-// maxClients limits both the connections and the concurrent requests of the public port. Each uses
-// memory and a few file descriptors, so the limit is lowered to one client per filesPerClient
-// descriptors.
-const (
-	maxClients     = 16 << 10
-	filesPerClient = 4
-)
-
-// connLimiter keeps clients from exhausting the file descriptors that the node needs to write blobs
-// and the Raft log. At the limit, a new connection evicts the one that has been idle longest, whose
-// client can reconnect. There is no limit per address, because all clients behind a proxy share one.
-type connLimiter struct {
-	limit int
-
-	mu   sync.Mutex                 // guards the fields below
-	open map[net.Conn]*list.Element // each connection's element in idle; nil during a request
-	idle list.List                  // idle connections (net.Conn), longest idle first
-}
-
-func newConnLimiter(limit int) *connLimiter {
-	return &connLimiter{limit: limit, open: map[net.Conn]*list.Element{}}
-}
-
-// trackConnState is the http.Server.ConnState hook. At the limit, it closes a new connection if no
-// idle one can be evicted.
-func (c *connLimiter) trackConnState(conn net.Conn, state http.ConnState) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if e := c.open[conn]; e != nil {
-		c.idle.Remove(e)
-	}
-	switch state {
-	case http.StateNew:
-		if len(c.open) >= c.limit && !c.evictIdleConn() {
-			closeWithoutTLSAlert(conn)
-			return
-		}
-		c.open[conn] = c.idle.PushBack(conn)
-	case http.StateIdle:
-		c.open[conn] = c.idle.PushBack(conn)
-	case http.StateActive:
-		c.open[conn] = nil
-	default:
-		delete(c.open, conn)
-	}
-}
-
-// evictIdleConn closes the connection that has been idle longest, and reports whether there was one.
-// The caller holds c.mu.
-func (c *connLimiter) evictIdleConn() bool {
-	e := c.idle.Front()
-	if e == nil {
-		return false
-	}
-	conn := c.idle.Remove(e).(net.Conn)
-	delete(c.open, conn)
-	closeWithoutTLSAlert(conn)
-	return true
-}
-
-// closeWithoutTLSAlert closes conn without sending the TLS close_notify alert, which could block.
-func closeWithoutTLSAlert(conn net.Conn) {
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
-	}
-	_ = conn.Close()
-}
-
-// limitRequests wraps h so that requests wait while c.limit of them are in progress. Limiting
-// connections is not enough, because one HTTP/2 connection can carry hundreds of requests.
-func (c *connLimiter) limitRequests(h http.Handler) http.Handler {
-	slots := make(chan struct{}, c.limit)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-			h.ServeHTTP(w, r)
-		case <-r.Context().Done():
-		}
-	})
 }
 
 // certReloader serves the public port's certificate and reloads it when its files change, so that a

@@ -18,11 +18,14 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // writePair makes a certificate for 127.0.0.1 with this serial number.
@@ -149,7 +152,7 @@ func TestFullPublicPort(t *testing.T) {
 					<-release
 				}
 			}), slog.New(slog.DiscardHandler))
-			clients, idle := newConnLimiter(most), make(chan struct{}, 100)
+			clients, idle := newConnLimiter(most*filesPerClient, countNoPolls), make(chan struct{}, 100)
 			srv.ConnState = func(conn net.Conn, state http.ConnState) {
 				clients.trackConnState(conn, state)
 				if state == http.StateIdle {
@@ -210,7 +213,7 @@ func TestRequestsAreBounded(t *testing.T) {
 		const most = 3
 		var running atomic.Int32
 		release := make(chan struct{})
-		h := newConnLimiter(most).limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		h := newConnLimiter(most*filesPerClient, countNoPolls).limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			running.Add(1)
 			<-release
 		}))
@@ -225,6 +228,38 @@ func TestRequestsAreBounded(t *testing.T) {
 		synctest.Wait()
 		if n := running.Load(); n != 2*most {
 			t.Errorf("%d requests were served, want %d", n, 2*most)
+		}
+	})
+}
+
+func countNoPolls() int64 { return 0 }
+
+// With 20,000 open files, one node holds 10,000 polls and still serves 2,500 other clients.
+func TestPollsUseOneFile(t *testing.T) {
+	var polls int64
+	clients := newConnLimiter(20_000, func() int64 { return polls })
+	if got := clients.maxConns(); got != 5000 {
+		t.Errorf("without polls, the limit is %d connections, want 5000", got)
+	}
+	polls = int64(clients.maxSitePolls())
+	if got := clients.maxConns(); polls != 10_000 || got != 12_500 {
+		t.Errorf("with all %d polls, the limit is %d connections, want 10000 and 12500", polls, got)
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		var running atomic.Int32
+		release := make(chan struct{})
+		defer close(release)
+		h := newConnLimiter(2*filesPerClient, countNoPolls).limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			running.Add(1)
+			<-release
+		}))
+		for _, path := range append(slices.Repeat([]string{sitelist.ListPath}, filesPerClient), "/v2/", "/v2/") {
+			go h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil))
+			synctest.Wait()
+		}
+		if n := running.Load(); n != filesPerClient+1 {
+			t.Errorf("%d requests are in progress, want %d polls and one other", n, filesPerClient)
 		}
 	})
 }

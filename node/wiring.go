@@ -296,7 +296,7 @@ func (n *Node) servePublic() (err error) {
 	if err != nil {
 		return err
 	}
-	clientLimit := int(min(maxClients, maxOpenFiles()/filesPerClient))
+	clients := newConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -322,16 +322,17 @@ func (n *Node) servePublic() (err error) {
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,
-		MaxClients: clientLimit,
 		Mirror:     n.mirror,
 		Deltas:     n.blobs.ServeDelta,
 		Audit:      audit,
 		AuditPulls: n.cfg.AuditPulls,
 		Metrics:    n.publicMetricsHandler(),
 
-		RedactedMetrics: n.metrics.redactedHandler(),
-		TrustedProxies:  n.cfg.trustedProxies,
-		RegistryName:    n.cfg.RegistryName,
+		MaxSitePolls:     clients.maxSitePolls(),
+		MaxSiteDownloads: clients.maxSiteDownloads(),
+		RedactedMetrics:  n.metrics.redactedHandler(),
+		TrustedProxies:   n.cfg.trustedProxies,
+		RegistryName:     n.cfg.RegistryName,
 		Observe: func(s api.Served) {
 			n.shutdownDelay.observeRequest(s)
 			n.metrics.observe(s)
@@ -342,7 +343,6 @@ func (n *Node) servePublic() (err error) {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	clients := newConnLimiter(clientLimit)
 	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
 	n.publicServer.ConnState, n.publicServer.ConnContext = clients.trackConnState, api.WithConn
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }

@@ -196,7 +196,7 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 			w.Header().Set("Base-Readable", fmt.Sprint(r.Header.Get("Base") != "" && readable(digest.Digest(r.Header.Get("Base")))))
 			return false
 		},
-		Auth: n.auth, Mirror: privateMirror{}, Fleet: n.Centre, MaxClients: maxClients,
+		Auth: n.auth, Mirror: privateMirror{}, Fleet: n.Centre, MaxSitePolls: maxClients * 3 / 4, MaxSiteDownloads: maxClients / 8,
 		Audit: slog.New(slog.NewJSONHandler(&m.audit, nil)), Observe: func(api.Served) {}, Log: log,
 	})
 	m.must(err)
