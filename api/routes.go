@@ -230,7 +230,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 			Route: route, Method: r.Method, Status: status,
 			In: w.body.bytesRead.Load(), Out: w.written, Duration: time.Since(start), Start: w.headerWrittenAt.Sub(start),
 		}
-		if !slices.Contains(knownMethods(), r.Method) {
+		if !isKnownMethod(r.Method) {
 			served.Method = "other" // clients must not be able to create metric labels
 		}
 		s.Observe(served)
@@ -246,7 +246,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 // for the request's method.
 func (s *server) dispatch(w http.ResponseWriter, r *http.Request, handlers methodHandlers) error {
 	if strings.HasPrefix(r.URL.Path, "/v2") {
-		w.Header().Set("Docker-Distribution-API-Version", "registry/2.0")
+		w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
 	}
 	// Browsers send stored passwords and client certificates even for requests from other sites.
 	// Other clients are unaffected, because they do not send the headers that this check reads.
@@ -289,8 +289,12 @@ func (m methodHandlers) allowHeader() string {
 	return strings.Join(names, ", ")
 }
 
-func knownMethods() []string {
-	return []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
+func isKnownMethod(method string) bool {
+	switch method {
+	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS":
+		return true
+	}
+	return false
 }
 
 // hasOnlyAllowedEscapes reports whether u's path has no percent-escapes other than %3A and,
@@ -333,12 +337,13 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 		level = slog.LevelDebug
 	}
 	path := truncateForLog(r.URL.Path)
-	attrs := []slog.Attr{
+	const maxAttrs = 11 // a known capacity keeps them off the heap
+	attrs := append(make([]slog.Attr, 0, maxAttrs),
 		slog.String("request", id), slog.String("route", served.Route),
 		slog.String("method", served.Method), slog.String("path", path),
 		slog.Int("status", served.Status), slog.Int64("in", served.In), slog.Int64("out", served.Out),
 		slog.Duration("took", served.Duration), slog.String("remote", r.RemoteAddr),
-	}
+	)
 	if state.accountName != "" {
 		attrs = append(attrs, slog.String("account", truncateForLog(state.accountName)))
 	}

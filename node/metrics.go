@@ -3,6 +3,7 @@ package node
 import (
 	"net/http"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,14 +23,21 @@ type metrics struct {
 	bytesIn  *prometheus.CounterVec
 	bytesOut *prometheus.CounterVec
 
+	startSeconds *prometheus.HistogramVec // registered by latencyMetrics
+
+	seriesMu sync.RWMutex
+	series   map[requestLabels]requestSeries
+
 	lastSyncs func() []SyncStatus
 }
 
 func newMetrics(n *Node) *metrics {
 	route := []string{"route"}
 	m := &metrics{
-		registry:  prometheus.NewRegistry(),
-		lastSyncs: n.mirror.LastSyncs,
+		registry:     prometheus.NewRegistry(),
+		lastSyncs:    n.mirror.LastSyncs,
+		startSeconds: n.latency.responses,
+		series:       map[requestLabels]requestSeries{},
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "flotilla_http_requests_total", Help: "Requests on the public port.",
 		}, []string{"route", "method", "status"}),
@@ -49,15 +57,49 @@ func newMetrics(n *Node) *metrics {
 	return m
 }
 
-// observe records one request on the public port. The labels have low cardinality, because package
-// api reports only the routes and methods that it serves.
+// requestLabels have low cardinality, because package api reports only the routes and methods that it serves.
+type requestLabels struct {
+	route, method string
+	status        int
+}
+
+// requestSeries are the series that a request with one set of labels updates.
+type requestSeries struct {
+	requests, bytesIn, bytesOut prometheus.Counter
+	seconds, startSeconds       prometheus.Observer // nil for the polls of sites, which are meant to take long
+}
+
+// observe records one request on the public port.
 func (m *metrics) observe(s api.Served) {
-	m.requests.WithLabelValues(s.Route, s.Method, strconv.Itoa(s.Status)).Inc()
-	if s.Route != api.SiteListRoute {
-		m.seconds.WithLabelValues(s.Route).Observe(s.Duration.Seconds())
+	series := m.findSeries(requestLabels{s.Route, s.Method, s.Status})
+	series.requests.Inc()
+	series.bytesIn.Add(float64(s.In))
+	series.bytesOut.Add(float64(s.Out))
+	if series.seconds != nil {
+		series.seconds.Observe(s.Duration.Seconds())
+		series.startSeconds.Observe(s.Start.Seconds())
 	}
-	m.bytesIn.WithLabelValues(s.Route).Add(float64(s.In))
-	m.bytesOut.WithLabelValues(s.Route).Add(float64(s.Out))
+}
+
+// findSeries caches the series, because looking each up by its labels takes 3 % of a small request's CPU.
+func (m *metrics) findSeries(l requestLabels) requestSeries {
+	m.seriesMu.RLock()
+	series, ok := m.series[l]
+	m.seriesMu.RUnlock()
+	if ok {
+		return series
+	}
+	series = requestSeries{
+		requests: m.requests.WithLabelValues(l.route, l.method, strconv.Itoa(l.status)),
+		bytesIn:  m.bytesIn.WithLabelValues(l.route), bytesOut: m.bytesOut.WithLabelValues(l.route),
+	}
+	if l.route != api.SiteListRoute {
+		series.seconds, series.startSeconds = m.seconds.WithLabelValues(l.route), m.startSeconds.WithLabelValues(l.route)
+	}
+	m.seriesMu.Lock()
+	defer m.seriesMu.Unlock()
+	m.series[l] = series
+	return series
 }
 
 // handler serves all metrics, including the names of syncs.

@@ -4,8 +4,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/flotilla-registry/flotilla/api"
 )
 
 // latencyMetrics holds the histograms that reveal a slow disk, link or node before pushes fail. It
@@ -29,12 +27,6 @@ func newLatencyMetrics() *latencyMetrics {
 			"Time until a change of the metadata that this node proposed as leader was agreed on and applied, in seconds.")),
 		logWrites: prometheus.NewHistogram(histogram("raft_log_write_seconds",
 			"Time to write entries to the Raft log on this node's disk, including the file sync (fsync), in seconds.")),
-	}
-}
-
-func (t *latencyMetrics) observeResponse(s api.Served) {
-	if s.Route != api.SiteListRoute {
-		t.responses.WithLabelValues(s.Route).Observe(s.Start.Seconds())
 	}
 }
 

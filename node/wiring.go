@@ -336,7 +336,6 @@ func (n *Node) servePublic() (err error) {
 		Observe: func(s api.Served) {
 			n.shutdownDelay.observeRequest(s)
 			n.metrics.observe(s)
-			n.latency.observeResponse(s)
 		},
 		Log: n.log,
 	})

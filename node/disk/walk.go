@@ -196,7 +196,8 @@ func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
 	s.clock.observe(info.ModTime())
-	if err := ignoreReadOnly(s.dirs.syncOnce(filepath.Dir(path))); err != nil {
+	shard := path[:strings.LastIndexByte(path, filepath.Separator)] // filepath.Dir would clean the path for every HEAD
+	if err := ignoreReadOnly(s.dirs.syncOnce(shard)); err != nil {
 		return nil, s.markFailed(err)
 	}
 	return info, s.checkHealthy()
