@@ -154,6 +154,12 @@ func (o *outgoingBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// WriteTo implements io.WriterTo. The transport uses it for a body of unknown size, which it would
+// otherwise send in chunks of half the size, at twice the system calls.
+func (o *outgoingBody) WriteTo(w io.Writer) (int64, error) {
+	return io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{o}, make([]byte, stageChunkSize))
+}
+
 // Close implements io.Closer, and does nothing. The transport calls it before the response arrives,
 // when the timeouts must still run.
 func (o *outgoingBody) Close() error { return nil }

@@ -26,8 +26,8 @@ const (
 	// maxStagedUploads limits the uploads that a node streams at once, and the copies that it stages. So
 	// many transfers already overlap with each other.
 	maxStagedUploads = 16
-	// stageChunkSize lets a chunk of the stream, with its framing, fill exactly two TLS records.
-	stageChunkSize = 32<<10 - 8
+	// stageChunkSize lets a chunk of the stream, with its framing, fill exactly four TLS records.
+	stageChunkSize = 64<<10 - 8
 )
 
 var errUploadIdle = errors.New("the upload has paused")

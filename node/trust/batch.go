@@ -3,9 +3,11 @@ package trust
 import (
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 )
 
 const (
@@ -71,7 +73,7 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 // BatchLargeWrites returns a handler for the peer port whose large writes take fewer system calls. No
 // byte is held back after a Write has returned.
 func BatchLargeWrites(h http.Handler) http.Handler {
-	buffers := &sync.Pool{New: func() any { return new([batchSize]byte) }}
+	buffers := newBatchPool()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if conn, ok := r.Context().Value(connKey{}).(*peerConn); ok {
 			w = batchingWriter{w, conn, buffers}
@@ -90,17 +92,57 @@ type batchingWriter struct {
 func (w batchingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (w batchingWriter) Write(p []byte) (int, error) {
-	if len(p) < 2*maxRecordSize {
-		return w.ResponseWriter.Write(p)
-	}
-	buf := w.buffers.Get().(*[batchSize]byte)
-	w.conn.batch.swap(buf[:0])
-	n, err := w.ResponseWriter.Write(p)
-	if rest := w.conn.batch.swap(nil); err == nil && len(rest) > 0 {
-		if _, err = w.conn.Conn.Write(rest); err != nil {
-			_ = w.conn.Conn.Close() // TLS believes that these records were sent
+	return w.conn.writeBatched(w.ResponseWriter, p, w.buffers)
+}
+
+// batchingConn does for request bodies what BatchLargeWrites does for responses.
+type batchingConn struct {
+	net.Conn  // TLS over raw
+	raw       *peerConn
+	buffers   *sync.Pool
+	isWriting atomic.Bool
+}
+
+// newBatchingConn wraps a connection of Dialer.Dial.
+func newBatchingConn(conn net.Conn, buffers *sync.Pool) net.Conn {
+	if secure, ok := conn.(*tls.Conn); ok {
+		if raw, ok := secure.NetConn().(*peerConn); ok {
+			return &batchingConn{Conn: conn, raw: raw, buffers: buffers}
 		}
 	}
-	w.buffers.Put(buf)
+	return conn
+}
+
+func (c *batchingConn) Write(p []byte) (int, error) {
+	c.isWriting.Store(true)
+	defer c.isWriting.Store(false)
+	return c.raw.writeBatched(c.Conn, p, c.buffers)
+}
+
+// Close breaks a blocked Write at once, as tls.Conn does. TLS cannot see the end of a batch being
+// written, and would wait to send its closing alert.
+func (c *batchingConn) Close() error {
+	if c.isWriting.Load() {
+		return c.raw.Close()
+	}
+	return c.Conn.Close()
+}
+
+func newBatchPool() *sync.Pool { return &sync.Pool{New: func() any { return new([batchSize]byte) }} }
+
+// writeBatched writes p to w, which must lead through TLS to c, and gathers the records of a large p.
+func (c *peerConn) writeBatched(w io.Writer, p []byte, buffers *sync.Pool) (int, error) {
+	if len(p) < 2*maxRecordSize {
+		return w.Write(p)
+	}
+	buf := buffers.Get().(*[batchSize]byte)
+	c.batch.swap(buf[:0])
+	n, err := w.Write(p)
+	if rest := c.batch.swap(nil); err == nil && len(rest) > 0 {
+		if _, err = c.Conn.Write(rest); err != nil {
+			_ = c.Conn.Close() // TLS believes that these records were sent
+		}
+	}
+	buffers.Put(buf)
 	return n, err
 }

@@ -66,3 +66,34 @@ func TestLargeWritesAreBatched(t *testing.T) {
 		}
 	})).ServeHTTP(recordWriter{conn: conn}, r)
 }
+
+// recordConn cuts writes into pieces of 16 KiB and, like TLS, writes an alert before it closes.
+type recordConn struct{ net.Conn }
+
+func (c recordConn) Write(p []byte) (int, error) { return recordWriter{conn: c.Conn}.Write(p) }
+
+func (c recordConn) Close() error {
+	_, err := c.Conn.Write([]byte("alert"))
+	return errors.Join(err, c.Conn.Close())
+}
+
+func TestCloseBreaksBatchedRequestBody(t *testing.T) {
+	local, remote := net.Pipe()
+	defer remote.Close()
+	raw := &peerConn{Conn: local, trust: &Trust{}}
+	conn := &batchingConn{Conn: recordConn{raw}, raw: raw, buffers: newBatchPool()}
+	failed := make(chan error)
+	go func() {
+		_, err := conn.Write(make([]byte, 64<<10))
+		failed <- err
+	}()
+	if n, err := remote.Read(make([]byte, 60<<10)); n != 60<<10 {
+		t.Fatalf("the first write has %d bytes, want the whole batch: %v", n, err)
+	}
+	if err := conn.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-failed; err == nil {
+		t.Error("a write that the peer did not take succeeded")
+	}
+}

@@ -107,6 +107,7 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 // Client returns an HTTP client for URLs of the form https://ID/path. It uses HTTP/1.1, because one
 // connection per transfer moves bulk data faster than multiplexed streams.
 func (d *Dialer) Client(strict bool) *http.Client {
+	batches := newBatchPool()
 	return &http.Client{
 		Transport: requestIDTransport{&http.Transport{
 			DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
@@ -114,7 +115,11 @@ func (d *Dialer) Client(strict bool) *http.Client {
 				if err != nil {
 					return nil, err
 				}
-				return d.Dial(ctx, id, ProtoHTTP, strict)
+				conn, err := d.Dial(ctx, id, ProtoHTTP, strict)
+				if err != nil {
+					return nil, err
+				}
+				return newBatchingConn(conn, batches), nil
 			},
 			MaxIdleConnsPerHost:   256, // a handshake costs more than an idle connection
 			IdleConnTimeout:       90 * time.Second,
