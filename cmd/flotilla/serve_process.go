@@ -47,7 +47,7 @@ func abortOnPanic() { debug.SetTraceback("crash") }
 func chooseGCPercent(goroutines int) int {
 	const manyGoroutines = 4000
 	if goroutines >= manyGoroutines {
-		return 40
+		return 60
 	}
 	return 200
 }

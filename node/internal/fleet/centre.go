@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"cmp"
+	"compress/gzip"
 	"context"
 	"log/slog"
 	"net/http"
@@ -66,6 +67,9 @@ type Centre struct {
 	contactsMu sync.Mutex
 	contacts   map[string]*observation // what this node has heard, by site name
 
+	// compressors holds *gzip.Writer. Each takes a MiB, and while sites enrol, most need a list of their own.
+	compressors sync.Pool
+
 	waitingPolls atomic.Int64
 	hasLeader    atomic.Bool   // as of the last check
 	stopping     chan struct{} // closed by Stop
@@ -79,6 +83,7 @@ func New() *Centre {
 		contacts: map[string]*observation{}, stopping: make(chan struct{}),
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
+	c.compressors.New = func() any { return gzip.NewWriter(nil) }
 	c.hasLeader.Store(true)
 	c.OnTags("")
 	return c

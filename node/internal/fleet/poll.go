@@ -105,7 +105,9 @@ func (c *Centre) encodeList(e *evaluation, s *site, list, base siteList) ([]byte
 		answer = sitelist.Diff(sitelist.List{Hash: base.hash, Images: base.content.images}, answer)
 	}
 	var encoded bytes.Buffer
-	w := gzip.NewWriter(&encoded)
+	w := c.compressors.Get().(*gzip.Writer)
+	defer c.compressors.Put(w)
+	w.Reset(&encoded)
 	if err := cmp.Or(json.NewEncoder(w).Encode(answer), w.Close()); err != nil {
 		return nil, err
 	}
