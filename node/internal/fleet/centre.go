@@ -70,6 +70,7 @@ type Centre struct {
 	// compressors holds *gzip.Writer. Each takes a MiB, and while sites enrol, most need a list of their own.
 	compressors sync.Pool
 
+	syncSlots    chan struct{} // semaphore; see maxSyncingPolls
 	waitingPolls atomic.Int64
 	hasLeader    atomic.Bool   // as of the last check
 	stopping     chan struct{} // closed by Stop
@@ -80,7 +81,7 @@ type Centre struct {
 func New() *Centre {
 	c := &Centre{
 		directory: newDirectory(), evaluationDue: make(chan struct{}, 1), enrolments: make(chan *enrolment, maxQueuedEnrolments),
-		contacts: map[string]*observation{}, stopping: make(chan struct{}),
+		contacts: map[string]*observation{}, syncSlots: make(chan struct{}, maxSyncingPolls), stopping: make(chan struct{}),
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
 	c.compressors.New = func() any { return gzip.NewWriter(nil) }

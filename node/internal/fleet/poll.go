@@ -70,9 +70,27 @@ func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s
 		case isSynced, have != "" && list.hash == have:
 			return s, e, list, nil
 		}
-		if e, err = c.syncEvaluation(ctx); err != nil {
+		if e, err = c.syncInTurn(ctx); err != nil {
 			return nil, nil, list, err
 		}
+	}
+}
+
+// maxSyncingPolls is how many polls catch up together. A change wakes thousands of polls, and Raft's
+// heartbeats would wait for the CPU behind all of them. Each group needs an answer from the leader, so
+// the next one starts only after Raft has had its turn.
+const maxSyncingPolls = 256
+
+// syncInTurn is syncEvaluation for at most maxSyncingPolls callers at a time.
+func (c *Centre) syncInTurn(ctx context.Context) (*evaluation, error) {
+	select {
+	case c.syncSlots <- struct{}{}:
+		defer func() { <-c.syncSlots }()
+		return c.syncEvaluation(ctx)
+	case <-c.stopping:
+		return nil, errStopping
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
 	}
 }
 
