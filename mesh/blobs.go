@@ -210,6 +210,7 @@ type Blobs struct {
 	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 	deltas       deltaCache
 	rebuilds     rebuildPool
+	lostDeltas   lostDeltas
 	deltaSavings trafficCounters // bytes that deltas kept off the links
 	deltaResults deltaCounters
 
@@ -223,12 +224,14 @@ type Blobs struct {
 	started            time.Time
 	passSlot           chan struct{} // semaphore: one reconcile pass at a time
 	garbageListSlot    chan struct{} // semaphore: one call of Garbage at a time
+	garbageBatches     atomic.Int64  // batches that calls of Garbage have scanned
 	passDue            chan struct{}
 	cacheGrowth        atomic.Int64              // bytes downloaded since cache growth last triggered a pass
 	lastNudge          atomic.Pointer[time.Time] // when another member last triggered a pass
 	lastRoomWake       atomic.Pointer[time.Time] // when evictForRoom last triggered a pass
 	repairSends        sync.Map                  // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
 	repairLimiter      *rate.Limiter             // shared by all repairs of this node
+	repairCursors      repairCursors             // guarded by passSlot
 	health             healthReport
 	failures           failureLog
 	missingPins        missingPins

@@ -160,7 +160,7 @@ func (r *basePartReader) open() error {
 		}
 	}
 	r.sum = r.digest.Algorithm().Hash()
-	r.compressed = io.TeeReader(meterProgress(r.ctx, f), r.sum)
+	r.compressed = io.TeeReader(&stickyErrorReader{r: meterProgress(r.ctx, f)}, r.sum)
 	return nil
 }
 

@@ -102,6 +102,7 @@ type rebuildReader struct {
 	from   []deltaBase
 	format deltaFormat
 	node   string // the sender
+	id     string // the sender's name for its encoding; "" if it defers the delta
 	result string // the sender's delta result
 	size   int64  // size of the whole blob
 	off    int64  // offset of the first byte to return
@@ -193,7 +194,7 @@ func (v *pieceVerifier) verifyPiece() error {
 // newRebuildReader returns a reader of the blob's bytes from offset off, rebuilt from the delta in
 // body and the part of it that was saved before.
 func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node string, resp deltaResponse, off int64) sourceBody {
-	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, result: resp.result, size: dl.size, off: off, waits: dl.waitsForDelta()}
+	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.result, size: dl.size, off: off, waits: dl.waitsForDelta()}
 	r.from, r.format = resp.base.selectFrom(dl.delta.bases), resp.format
 	r.inbox = newDeltaInbox(body, &dl.delta.partial, r.waits)
 	dl.startReceiving(ctx, r.inbox, node, resp)
@@ -456,6 +457,11 @@ func (r *rebuildReader) countInterruption() bool {
 	if r.inbox.hasSavedBytes() || r.waits && r.senderAdvanced {
 		dl.delta.emptyAttempts, dl.maxOffset = 0, -1 // progress, even if the blob has not grown
 	}
+	if r.inbox.hasSavedBytes() {
+		dl.b.lostDeltas.forget(dl.digest)
+	} else {
+		dl.b.lostDeltas.add(dl.digest, r.id)
+	}
 	if dl.waitsForDelta() {
 		limit = maxEmptyAttemptsWhenWaiting
 	}
@@ -463,7 +469,7 @@ func (r *rebuildReader) countInterruption() bool {
 		delete(dl.tried, r.node)
 	}
 	dl.delta.emptyAttempts++
-	return dl.delta.emptyAttempts < limit && dl.delta.partial.restarts < maxDeltaRestarts
+	return dl.delta.emptyAttempts < limit && dl.delta.partial.restarts < maxDeltaRestarts && !dl.b.lostDeltas.isAtLimit(dl.digest)
 }
 
 // Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases

@@ -59,7 +59,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 		return nil, 0, deltaUnsupported
 	case s.disabledReason != "":
 		return nil, 0, s.disabledReason
-	case len(b.suspects.forBlob(dl.digest)) > 0:
+	case len(b.suspects.forBlob(dl.digest)) > 0, b.lostDeltas.isAtLimit(dl.digest):
 		return nil, 0, deltaBroken
 	case link == fastLink:
 		return nil, 0, deltaFastLink

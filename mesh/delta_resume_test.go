@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -358,6 +359,40 @@ func TestDeltaThatAlwaysRestarts(t *testing.T) {
 	ship.mustRead(t, u.v2)
 	if got := ship.results(); got != "broken 1" {
 		t.Errorf("results after %d attempts: %s", attempts.Load(), got)
+	}
+}
+
+// TestSenderThatAlwaysCrashes: a sender that reports progress and then loses its work each time is
+// asked for the whole layer in the end. A link that breaks as often during one encoding changes nothing.
+func TestSenderThatAlwaysCrashes(t *testing.T) {
+	t.Parallel()
+	const breaks = 8
+	u := resumableUpgrade(t)
+	for want, losesWork := range map[string]bool{"broken 1": true, "made 1": false} {
+		hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
+		var attempts atomic.Int32
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Header.Get("A-IM") == "" || attempts.Add(1) > breaks {
+				next.ServeHTTP(w, r)
+				return
+			}
+			id := "A"
+			if losesWork {
+				id = strings.Repeat(id, int(attempts.Load()))
+			}
+			for name, value := range map[string]string{
+				"IM": "flotilla-delta-2", "Delta-Base": strconv.Quote(u.d1().String()), oci.SizeHeader: strconv.Itoa(len(u.v2)),
+				"Flotilla-Delta": "made", "Flotilla-Delta-Mark": id + " 0",
+			} {
+				w.Header().Set(name, value)
+			}
+			w.WriteHeader(http.StatusIMUsed)
+			_, _ = (&cutAfter{w, 5}).Write([]byte{5, 0, 0, 1, 1}) // a keep-alive that reports progress
+		})
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != want {
+			t.Errorf("results after %d attempts: %s, want %s", attempts.Load(), got, want)
+		}
 	}
 }
 

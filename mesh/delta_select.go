@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,17 +20,42 @@ const (
 	// are compared.
 	minSimilarityLead = 10
 
-	// A sender reads useless candidates for at most searchWorkFactor times the target's work, plus
+	// A sender reads useless candidates for at most searchWorkFactor times the target's cost, plus
 	// minSearchWork, which lets a small layer find its files in a large one. See searchAllowance.
 	searchWorkFactor = 8
 	minSearchWork    = 512 << 20
 )
 
-// searchAllowance returns how much work, as delta.Work counts it, may be spent on candidates that turn
-// out to be useless. It shrinks with the share of the target that is still missing, because so does
+// searchAllowance returns how much may be spent on candidates that turn out to be useless, in either
+// unit of searchCost. It shrinks with the share of the target that is still missing, because so does
 // the possible gain.
-func searchAllowance(targetWork int64, missing float64) int64 {
-	return int64(missing * (searchWorkFactor*float64(targetWork) + missing*minSearchWork))
+func searchAllowance(targetCost int64, missing float64) int64 {
+	return int64(missing * (searchWorkFactor*float64(targetCost) + missing*minSearchWork))
+}
+
+// searchCost is a writer that adds up the cost of reading a stream. The work alone is no bound for a
+// search: a few MB of compressed zeros would keep all other deltas waiting while they expand to tens of GB.
+type searchCost struct{ work, bytes int64 }
+
+func (c *searchCost) Write(p []byte) (int, error) {
+	c.work, c.bytes = c.work+delta.Work(p), c.bytes+int64(len(p))
+	return len(p), nil
+}
+
+var errSearchLimit = errors.New("the search for a base has reached its limit")
+
+// searchLimit is a writer that fails once its input has cost more than the allowance in either unit.
+type searchLimit struct {
+	w                io.Writer
+	allowance, spent searchCost
+}
+
+func (l *searchLimit) Write(p []byte) (int, error) {
+	_, _ = l.spent.Write(p) // it never fails
+	if l.spent.work > l.allowance.work || l.spent.bytes > l.allowance.bytes {
+		return 0, errSearchLimit
+	}
+	return l.w.Write(p)
 }
 
 // selectBases returns the parts of candidates that form the base of a delta for blob, which has the
@@ -40,44 +66,32 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 		return joinedBase{parts: []basePart{{deltaBase: candidates[0]}}}, nil
 	}
 	sample, buf := delta.NewSample(), make([]byte, 64<<10)
-	target := &expansionLimit{sample, maxExpansionRatio * size}
-	if err := copyUncompressed(ctx, target, blob, format, b.scratch, buf); err != nil {
+	var target, wasted searchCost
+	if err := copyUncompressed(ctx, &expansionLimit{io.MultiWriter(sample, &target), maxExpansionRatio * size}, blob, format, b.scratch, buf); err != nil {
 		return joinedBase{}, err
 	}
-	targetWork, wasted := maxExpansionRatio*size-target.remaining, int64(0)
-	var openErr error
+	var baseErr error
 	for i, from := range candidates {
 		missing := sample.Missing()
-		allowance := searchAllowance(targetWork, missing) - wasted
-		if allowance <= 0 || ctx.Err() != nil {
+		allowance := searchCost{searchAllowance(target.work, missing) - wasted.work, searchAllowance(target.bytes, missing) - wasted.bytes}
+		if min(allowance.work, allowance.bytes) <= 0 || ctx.Err() != nil {
 			break
 		}
-		if i < len(candidates)-1 {
-			allowance /= 2 // one huge layer must not use up the share of the others
+		if i < len(candidates)-1 { // one huge layer must not use up the share of the others
+			allowance = searchCost{allowance.work / 2, allowance.bytes / 2}
 		}
-		probe := &expansionLimit{sample.NewProbe(), allowance}
-		f, err := b.openBase(ctx, from)
-		if err != nil {
-			openErr = err
-			continue
-		}
-		// After an error, what was read counts. A damaged base is reported if it is used.
-		if err := copyUncompressed(ctx, probe, meterProgress(ctx, f), format, b.scratch, buf); recode.IsUnreadable(err) {
-			openErr = noDeltaError{deltaUnreadableBase, err}
-		} else if errors.Is(err, oci.ErrDiskFull) {
-			openErr = err
-		}
-		_ = f.Close()
+		probe := &searchLimit{w: sample.NewProbe(), allowance: allowance}
+		baseErr = cmp.Or(baseErr, b.probeBase(ctx, probe, from, format, buf))
 		if sample.Missing() > missing*0.9 {
-			wasted += allowance - probe.remaining
+			wasted = searchCost{wasted.work + probe.spent.work, wasted.bytes + probe.spent.bytes}
 		}
 	}
 	if err := context.Cause(ctx); err != nil {
 		return joinedBase{}, err
 	}
 	selection := sample.Select(maxExpansionRatio * size)
-	if len(selection.Excerpts) == 0 && openErr != nil && !errors.Is(openErr, oci.ErrBlobUnknown) {
-		return joinedBase{}, fmt.Errorf("open base: %w", openErr) // not deltaNoBase, which is cached
+	if len(selection.Excerpts) == 0 && baseErr != nil {
+		return joinedBase{}, fmt.Errorf("read base: %w", baseErr) // not deltaNoBase, which is cached
 	}
 	if len(selection.Excerpts) == 0 {
 		return joinedBase{}, noDeltaError{deltaNoBase, errors.New("no offered layer resembles this one")}
@@ -87,6 +101,44 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 		base.parts = append(base.parts, basePart{candidates[e.Probe], e.Ranges})
 	}
 	return base, nil
+}
+
+// probeBase writes the uncompressed stream of a candidate to probe, as far as it can. It returns an error
+// if the candidate may be useful although probe has not found that. A missing layer is no error, nor
+// is a damaged one, which is reported if it is used.
+func (b *Blobs) probeBase(ctx context.Context, probe io.Writer, from deltaBase, format deltaFormat, buf []byte) error {
+	f, err := b.openBase(ctx, from)
+	if errors.Is(err, oci.ErrBlobUnknown) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	layer := &stickyErrorReader{r: meterProgress(ctx, f)}
+	switch err := copyUncompressed(ctx, probe, layer, format, b.scratch, buf); {
+	case layer.err != nil && layer.err != io.EOF:
+		return layer.err
+	case recode.IsUnreadable(err):
+		return noDeltaError{deltaUnreadableBase, err}
+	case errors.Is(err, oci.ErrDiskFull):
+		return err
+	}
+	return nil
+}
+
+// stickyErrorReader repeats the first error of r. A decompressor ignores an error while it looks for
+// its magic bytes, and would then take a compressed layer for a plain one.
+type stickyErrorReader struct {
+	r   io.Reader
+	err error
+}
+
+func (r *stickyErrorReader) Read(p []byte) (n int, _ error) {
+	if r.err == nil {
+		n, r.err = r.r.Read(p)
+	}
+	return n, r.err
 }
 
 // copyUncompressed writes the uncompressed stream of a layer to w, until ctx ends.

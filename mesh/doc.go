@@ -38,6 +38,7 @@
 //	delta_spool.go         temporary files for a delta that is still growing
 //	delta_wait.go          keep-alives that report the sender's progress; deferred deltas
 //	delta_resume.go        how two nodes agree on the byte at which a delta resumes
+//	delta_lost.go          gives up on a delta whose sender keeps crashing
 //	delta_journal.go       the received part of a delta, on disk
 //	delta_inbox.go         moves a delta from the link to the journal, and on to the decoder
 //	delta_receive.go       rebuilds the blob from a delta

@@ -29,12 +29,10 @@ const MaxCandidates = 1000
 // Garbage lists up to n local copies that a pass would delete now because nothing references them.
 // It does not list copies that would be evicted, because their blobs remain in the mesh.
 func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
-	select {
-	case b.garbageListSlot <- struct{}{}:
-		defer func() { <-b.garbageListSlot }()
-	case <-ctx.Done():
-		return nil, oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	if err := b.acquireGarbageListSlot(ctx); err != nil {
+		return nil, err
 	}
+	defer func() { <-b.garbageListSlot }()
 	p, err := b.newPass(ctx)
 	if err != nil {
 		return nil, err
@@ -51,6 +49,7 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 		if err != nil {
 			return nil, err
 		}
+		b.garbageBatches.Add(1)
 		for i := range batch {
 			v := &batch[i]
 			if len(list) == min(n, MaxCandidates+1) {
@@ -62,6 +61,24 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 		}
 	}
 	return list, nil
+}
+
+// acquireGarbageListSlot waits for earlier calls of Garbage. Their progress counts as that of ctx, so
+// its client gives up only if they hang.
+func (b *Blobs) acquireGarbageListSlot(ctx context.Context) error {
+	for seen := b.garbageBatches.Load(); ; {
+		select {
+		case b.garbageListSlot <- struct{}{}:
+			return nil
+		case <-ctx.Done():
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		case <-time.After(time.Second):
+		}
+		if batches := b.garbageBatches.Load(); batches != seen {
+			seen = batches
+			progress.Advance(ctx)
+		}
+	}
 }
 
 // purgeMargin allows for file times, which come from a coarse clock.

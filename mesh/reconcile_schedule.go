@@ -16,7 +16,8 @@ import (
 //  1. While a scan of several batches runs, it works on the most urgent repairs found so far.
 //  2. After the scan, it takes the queued repairs rank by rank.
 //  3. If the queue had no room for all repairs of a rank, the scan resumes behind the last one, and
-//     these are repaired as they are found.
+//     these are repaired as they are found. While every repair fails, a pass tries only one more
+//     queue's worth, and the next pass continues behind these.
 
 // maxConcurrentRepairs is how many blobs are repaired at once, which hides the latency of small
 // blobs.
@@ -24,6 +25,10 @@ const maxConcurrentRepairs = 4
 
 // errRepairTimeUp cancels a pass's repairs after Patience.Repair, or when the pass ends early.
 var errRepairTimeUp = errors.New("the next pass goes on")
+
+// repairCursors holds, by rank, the digest at which the last resumed scan stopped, or "" if it reached
+// the end.
+type repairCursors [rankNoCopy + 1]digest.Digest
 
 // repairWorkers runs the repairs of one pass.
 type repairWorkers struct {
@@ -154,17 +159,22 @@ func (p *reconcilePass) repairRank(ctx context.Context, rank int) error {
 	if !isTruncated {
 		return nil
 	}
-	isFailing := false
-	p.updateRepairFigures(func(h *Health) { isFailing = h.Repaired == 0 && h.Failed > 0 })
-	if isFailing { // the rest would probably fail too
-		return nil
+	if p.areAllRepairsFailing() {
+		after = max(after, p.b.repairCursors[rank])
 	}
 	return p.repairRemaining(ctx, rank, after)
+}
+
+// areAllRepairsFailing reports whether repairs of this pass have failed, and none has succeeded.
+func (p *reconcilePass) areAllRepairsFailing() (isFailing bool) {
+	p.updateRepairFigures(func(h *Health) { isFailing = h.Repaired == 0 && h.Failed > 0 })
+	return isFailing
 }
 
 // repairRemaining scans the blobs behind after again, and starts their repairs of one rank. It also
 // starts those of a blob that has gained copies meanwhile, unless its new rank has a turn of its own.
 func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after digest.Digest) error {
+	started := 0
 	for batch, err := range p.b.blobBatches(ctx, after) {
 		if err == nil {
 			err = p.surveyBatch(ctx, batch)
@@ -180,9 +190,15 @@ func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after dig
 				if err := p.startRepair(ctx, r); err != nil {
 					return err
 				}
+				started++
+			}
+			p.b.repairCursors[rank] = batch[i].digest
+			if started >= p.repairs.limit && p.areAllRepairsFailing() {
+				return nil
 			}
 		}
 	}
+	p.b.repairCursors[rank] = ""
 	return nil
 }
 

@@ -4,8 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -157,4 +163,80 @@ func TestRepairWaitsForRoomFromScan(t *testing.T) {
 	if h := fresh.blobs.Health(); h.Repaired != 1 || h.Failed != 0 {
 		t.Errorf("%d repaired, %d failed", h.Repaired, h.Failed)
 	}
+}
+
+// refusingDisk cannot store the blobs up to a digest.
+type refusingDisk struct {
+	*disk.Store
+	last digest.Digest
+}
+
+func (s refusingDisk) ObtainFrom(ctx context.Context, d digest.Digest, from mesh.Sender) error {
+	if d <= s.last {
+		return errors.New("this blob always fails")
+	}
+	return s.Store.ObtainFrom(ctx, d, from)
+}
+
+// TestFailingRepairsStarveNoOthers: the repairs behind more failing ones than the queue holds get their
+// turn, although each pass makes only a limited number of attempts.
+func TestFailingRepairsStarveNoOthers(t *testing.T) {
+	t.Parallel()
+	const limit, failing = 5, 12
+	contents := make([][]byte, failing+2)
+	for i := range contents {
+		contents[i] = bytesOf(uint64(i), 10)
+	}
+	ds := slices.Sorted(slices.Values(digestsOf(contents)))
+	names := newMetadata()
+	c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		cfg.Names, cfg.Local = names, refusingDisk{cfg.Local.(*disk.Store), ds[failing-1]}
+	}}, "a", "a")
+	for _, content := range contents {
+		c.nodes[0].hold(t, content)
+		names.want(digest.FromBytes(content), len(content))
+	}
+	fresh := c.nodes[1]
+	for pass, want := range []struct{ failed, repaired int64 }{{2 * limit, 0}, {failing - limit, 2}} {
+		if err := fresh.blobs.ReconcileWithQueueLimit(t.Context(), limit); err != nil {
+			t.Fatal(err)
+		}
+		if h := fresh.blobs.Health(); int64(h.Failed) != want.failed || int64(h.Repaired) != want.repaired {
+			t.Errorf("pass %d: %d failed and %d repaired, want %v", pass+1, h.Failed, h.Repaired, want)
+		}
+	}
+}
+
+// endlessNames lists blobs without end, so a scan goes on until it is cancelled.
+type endlessNames struct {
+	*metadata
+	listed *atomic.Int64
+}
+
+func (n endlessNames) Wanted(_ digest.Digest, limit int) (page []mesh.Wanted, _ error) {
+	time.Sleep(100 * time.Millisecond) // spares the CPU
+	for range limit {
+		page = append(page, mesh.Wanted{Digest: digest.Digest(fmt.Sprintf("sha256:%064x", n.listed.Add(1)))})
+	}
+	return page, nil
+}
+
+// TestQueuedGarbageListReportsProgress: a request that waits for another one's scan hears that it advances.
+func TestQueuedGarbageListReportsProgress(t *testing.T) {
+	t.Parallel()
+	names := endlessNames{newMetadata(), new(atomic.Int64)}
+	node := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a").nodes[0]
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	requests.Go(func() { _, _ = node.blobs.Garbage(ctx, 1) })
+	until(t, "the first scan runs", func() bool { return names.listed.Load() > 0 })
+	var heard logBuffer
+	r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
+	r.Header.Set(progress.RequestHeader, "1")
+	_, r, finish := progress.Serve(teeWriter{httptest.NewRecorder(), &heard}, r)
+	defer finish(false)
+	requests.Go(func() { _, _ = node.blobs.Garbage(r.Context(), 1) })
+	until(t, "the second request reports progress", func() bool { return strings.Contains(heard.String(), `"progress"`) })
 }

@@ -88,7 +88,7 @@ var (
 			"api/settings", "api/sitelist", "node/internal/autoapply",
 		},
 		"node/backoff":            {},
-		"node/disk":               {"api/oci", "node/durable"},
+		"node/disk":               {"api/oci", "api/progress", "node/durable"},
 		"node/durable":            {},
 		"node/filelock":           {},
 		"node/internal/backup":    {"api/progress", "api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},

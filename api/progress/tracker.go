@@ -69,6 +69,9 @@ func Set(ctx context.Context, done, total int64) {
 	})
 }
 
+// Advance records that the current step has advanced by work that its unit does not measure.
+func Advance(ctx context.Context) { update(ctx, func(*tracker) {}) }
+
 // SetDigest is Set for a scan in digest order that has reached d, which may be "". Digests are
 // uniformly distributed, so their first digits tell the share that is done.
 func SetDigest(ctx context.Context, d digest.Digest) {

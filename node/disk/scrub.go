@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 const (
@@ -197,6 +198,7 @@ func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest
 			return fmt.Errorf("%w: %w", errInterrupted, err)
 		}
 		n, err := io.ReadFull(c.store.sys.wrapReader(f), c.buf)
+		progress.Advance(ctx) // a backup or an export may be waiting, and has nothing to send meanwhile
 		c.credit -= max(n, minReadCharge)
 		_, _ = h.Write(c.buf[:n])
 		c.store.stats.update(func(s *Stats) { s.BytesScrubbed += int64(n) })

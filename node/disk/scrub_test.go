@@ -8,6 +8,8 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +23,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 // fast is a rate that no test waits for.
@@ -506,4 +509,23 @@ func sink(t *testing.T) net.Conn {
 		_ = other.Close()
 	})
 	return conn
+}
+
+// A backup that waits for the check of a large blob on a slow disk does not time out.
+func TestCheckReportsProgress(t *testing.T) {
+	const readTime = 40 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		slow := &badDisk{fault: func(digest.Digest) error { time.Sleep(readTime); return nil }}
+		s := newStore(t, Config{sys: osHooks{wrapReader: slow.reader}})
+		b, d := content(2*largeBufferSize + 1)
+		must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
+		r.Header.Set(progress.RequestHeader, "1")
+		_, r, finish := progress.Serve(w, r)
+		err := s.Check(r.Context(), d)
+		finish(false)
+		if reports := strings.Count(w.Body.String(), `"progress"`); err != nil || reports < 2 {
+			t.Errorf("%d reports during three reads: %v", reports, err)
+		}
+	})
 }
