@@ -9,6 +9,8 @@
 #   upgrade10    ten sites at once
 #   upgradefast  links of more and more Mbit/s, UPGRADE_LINKS: is a difference taken where it is quicker?
 #   shapes       the same upgrade in squashed, split, moved and other images, see lab-shapes.sh
+#   mixed        one zone runs this build and the other one the last release, which is built from the git history unless
+#                RELEASED names a binary
 #
 # UPGRADE_PAIRS and UPGRADE_BUILDERS choose some for upgrade2, and the first pair is that of upgradefast.
 
@@ -245,10 +247,67 @@ upgradefast() {
   upgrade_link=2 deltas_of=()
 }
 
+# make_mixed_files writes two versions of a file of 4 MB, bare and as a layer.
+make_mixed_files() {
+  local version
+  head -c 3000000 /dev/urandom | base64 >"$work/bare.1"
+  sed '0~1000s/$/ changed/' "$work/bare.1" >"$work/bare.2"
+  for version in 1 2; do tar -C "$work" -c "bare.$version" | "$root/bin/packer" docker >"$work/layer.$version"; done
+}
+
+# mixed_upgrade NAME: the seed gets both versions of a file, and the site pulls each. Prints the share of the second one
+# that crossed.
+mixed_upgrade() {
+  local before
+  push_layer "$1" v1 "$work/$1.1"
+  pull_layer h1 "$1" v1 >/dev/null || return
+  before=$(zone_bytes h1)
+  push_layer "$1" v2 "$work/$1.2"
+  [[ $fault != copies ]] || await 120 has_crossed h1 "$before" || return # the push causes the transfer, not the pull
+  pull_layer h1 "$1" v2 >/dev/null || return
+  over "$(($(zone_bytes h1) - before))" "$(stat -c %s "$work/$1.2")"
+}
+
+has_crossed() { (($(zone_bytes "$1") > $2)); }
+
+# A mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either direction, for a pull and
+# for the copy of a push. A bare file, for which the release has no deltas, still arrives.
+mixed() {
+  local today=$flotilla released=${RELEASED:-$work/released} flotilla fault upgraded host layer bare came
+  local -A direction=([h0]="this build to ${releases[-1]}" [h1]="${releases[-1]} to this build") cause=([-]=pull [copies]=push)
+  [[ -n ${RELEASED:-} ]] || build_commit "${releases[-1]}" "$released"
+  make_mixed_files
+  deltas_of=([h1]=always)
+  say $'\n'"| mixed versions | for a | sent / layer | at most | came as, with the old image | sent / bare file | |"
+  say "| --- | --- | --- | --- | --- | --- | --- |"
+  for upgraded in h0 h1; do
+    for fault in - copies; do
+      sites=1,1 flotilla=$released
+      lab_up
+      nodes_up
+      end "$upgraded" || die "$upgraded ended with status $?"
+      flotilla=$today
+      node_up "$upgraded"
+      for host in h0 h1; do
+        await 120 on "$host" curl -sf 'http://127.0.0.1:5000/readyz?write' || die "$host is not ready; $(tail -n 5 "$work/$host.log")"
+      done
+      layer=$(mixed_upgrade layer) || { verdict+=' pull' && layer=1; }
+      came=$(deltas h1)
+      bare=$(mixed_upgrade bare) || { verdict+=' pull' && bare=1; }
+      keeps bytes "$layer" '<=' 0.02
+      [[ $came == *'made 1'* ]] || verdict+=' delta'
+      keeps whole "$bare" '<=' 1.02
+      row "${direction[$upgraded]}" "${cause[$fault]}" "$layer" 0.02 "$came" "$bare"
+      lab_down
+    done
+  done
+  deltas_of=()
+}
+
 # deltas_measure [RUN...]: the runs that are named, else all.
 deltas_measure() {
   local run fault=- rate=1000 sites thin=1000 verdict='' heads=()
-  for run in upgrade2 upgradecut upgrade8 upgrade10 upgradefast shapes; do
+  for run in upgrade2 upgradecut upgrade8 upgrade10 upgradefast shapes mixed; do
     (($# == 0)) || [[ " $* " == *" $run "* ]] || continue
     "$run"
   done

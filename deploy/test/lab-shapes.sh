@@ -92,9 +92,6 @@ push_shape() {
   push_layer "$1" "$2" "${files[@]}"
 }
 
-# crossed_to HOST: the bytes of blobs that have come to it from other zones.
-crossed_to() { on "$1" curl -sf http://127.0.0.1:5000/metrics | awk '/^flotilla_zone_bytes_total/ { n += $NF } END { printf "%d", n }'; }
-
 shapes() {
   local name reference most event old new repo layer bytes crossed times
   local -A percent=()
@@ -117,9 +114,9 @@ shapes() {
     for layer in ${new//,/ }; do
       [[ ,$old, == *",$layer,"* ]] || bytes=$((bytes + $(stat -c %s "$shape_files/$layer")))
     done
-    crossed=$(crossed_to h1)
+    crossed=$(zone_bytes h1)
     pull_layer h1 "$repo" v2 >/dev/null || verdict=' pull'
-    crossed=$(($(crossed_to h1) - crossed))
+    crossed=$(($(zone_bytes h1) - crossed))
     percent[$name]=$(awk -v a="$crossed" -v b="$bytes" 'BEGIN { printf "%.4g", 100 * a / b }')
     keeps whole "${percent[$name]}" '<=' 102
     if [[ -n ${percent[$reference]:-} ]]; then
