@@ -72,6 +72,24 @@ func TestUpstreamIsOfferedOnlyItsOwnBases(t *testing.T) {
 	}
 }
 
+// TestBaseFromAnotherRepositoryOfTheUpstream: an image that moves to a new repository arrives as a delta,
+// although the account's tokens cover one repository each.
+func TestBaseFromAnotherRepositoryOfTheUpstream(t *testing.T) {
+	t.Parallel()
+	head := newCluster(t, 1)
+	shop := newCluster(t, 1, func(cfg *Config) { cfg.Deltas = "always" })
+	old, renewed := newUpgrade(600<<10, 100)
+	head.push(0, "apps/till", "v1", old)
+	head.push(0, "apps/checkout", "v2", renewed)
+	password := head.accounts()
+	shop.behind(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+	shop.has(0, "apps/till", "v1", old)
+	shop.has(0, "apps/checkout", "v2", renewed)
+	if results, _ := shop.cameBy(0); results != "made 1, no_base 1" {
+		t.Errorf("results: %s", results)
+	}
+}
+
 // TestDeltaFromWithheldBaseIsRefused: an upstream that guesses the digest of a private layer cannot
 // have a delta applied to it.
 func TestDeltaFromWithheldBaseIsRefused(t *testing.T) {

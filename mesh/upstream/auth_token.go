@@ -86,7 +86,25 @@ func (g *authCache) update(repository string, change func(*repoAuth)) {
 	g.byRepository[repository] = auth
 }
 
-// currentToken returns the token for a request's first attempt. It renews a token that is about to
+type foreignBasesKey struct{}
+
+// WithForeignBases returns a context for a call of Delta that offers bases from other repositories. A
+// mesh uses only bases that the request's credentials cover, and a token covers one repository. So the
+// request carries the account itself, if Config has its password.
+func WithForeignBases(ctx context.Context) context.Context {
+	return context.WithValue(ctx, foreignBasesKey{}, true)
+}
+
+// firstToken returns the token for the first attempt of q.
+func (r *Registry) firstToken(ctx context.Context, q request) Token {
+	// Only a request to a mesh has a deltaHeader, and every mesh takes Basic authentication.
+	if len(q.deltaHeader) > 0 && r.cfg.Password != "" && ctx.Value(foreignBasesKey{}) != nil && r.LoginRefusedAt().IsZero() {
+		return Token{Value: credentials{user: r.cfg.Username, password: r.cfg.Password}.basicAuth()}
+	}
+	return r.currentToken(ctx, q.repository)
+}
+
+// currentToken returns the cached token for a repository. It renews a token that is about to
 // expire. If that fails, it returns the old one, which the registry may still accept.
 func (r *Registry) currentToken(ctx context.Context, repository string) Token {
 	token := r.authCache.get(repository).token

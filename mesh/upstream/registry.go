@@ -44,7 +44,7 @@ type Config struct {
 
 	// Username and Password are the account. If they and Helper are empty, requests are anonymous.
 	// As with Docker's credential helpers, the username "<token>" marks the password as a refresh
-	// token.
+	// token. With Tokens, only WithForeignBases uses them.
 	Username, Password string
 	// SendsPasswordFirst sends the account with the first request, which saves the two round trips of a
 	// challenge and a token. It is for a registry that is known to take Basic authentication.

@@ -85,7 +85,7 @@ func (r *Registry) newManifestRequest(method, repository, reference string) (req
 // doWithAuth sends q with the repository's cached token, and retries with a new token if that is
 // refused. It returns only successful responses, whose body the caller must close.
 func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, error) {
-	token := r.currentToken(ctx, q.repository)
+	token := r.firstToken(ctx, q)
 	renewals := 1
 	if r.cfg.Tokens != nil {
 		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid

@@ -18,15 +18,16 @@ const (
 )
 
 // restrictBases returns the headers of a delta request with only those bases that an image of
-// u's repositories names, or nil if no base is left.
+// u's repositories names, or nil if no base is left. hasForeign reports whether one of them is
+// from another repository than target.
 //
 // The mesh finds bases by following annotations that the upstream controls, so they can be layers
 // of any repository. A digest is enough to request a layer through a mirrored repository: an
 // upstream must not learn those of the mesh's own repositories, or of another upstream's.
-func (m *Mirror) restrictBases(u *upstreamConfig, request http.Header) (http.Header, error) {
+func (m *Mirror) restrictBases(u *upstreamConfig, target string, request http.Header) (offer http.Header, hasForeign bool, err error) {
 	candidates := request.Values(offeredBasesHeader)
 	if len(candidates) == 0 {
-		return nil, nil
+		return nil, false, nil
 	}
 	bases := make([]digest.Digest, len(candidates))
 	for i, quoted := range candidates {
@@ -34,19 +35,19 @@ func (m *Mirror) restrictBases(u *upstreamConfig, request http.Header) (http.Hea
 	}
 	upstreams := m.upstreams.Current() // before Homes, whose callback must not read the settings
 	var allowed []string
-	err := m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
+	err = m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
 		if owner := upstreams.Lookup(repo); owner == nil || owner.Host != u.Host {
 			return metadata.Elsewhere
 		}
-		allowed = append(allowed, candidates[i])
+		allowed, hasForeign = append(allowed, candidates[i]), hasForeign || repo != target
 		return metadata.Enough
 	})
 	if err != nil || len(allowed) == 0 {
-		return nil, err
+		return nil, false, err
 	}
-	offer := request.Clone()
+	offer = request.Clone()
 	offer[offeredBasesHeader] = allowed
-	return offer, nil
+	return offer, hasForeign, nil
 }
 
 // adjustDeltaResponse corrects an upstream's response headers for the mesh, which made request

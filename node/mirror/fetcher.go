@@ -389,9 +389,12 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if j.restarts.Load() >= maxRestarts {
 		return nil, 0, nil, finalError{oci.ErrUnavailable.Because("%s breaks off the download of the blob, and cannot resume it", u.Host)}
 	}
-	offer, err := m.restrictBases(u, deltaHeader)
+	offer, hasForeignBases, err := m.restrictBases(u, j.Repo, deltaHeader)
 	if err != nil {
 		return nil, 0, nil, err
+	}
+	if hasForeignBases {
+		ctx = upstream.WithForeignBases(ctx)
 	}
 	stats, cause := m.statsFor(u.Host), j.Cause
 	if cause == "" || cause == causeCompletion {

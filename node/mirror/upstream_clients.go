@@ -57,14 +57,14 @@ func (m *Mirror) newClient(u *upstreamConfig, receiveWindow int) (o *upstreamCli
 			return nil, err
 		}
 	}
-	cfg.Tokens, cfg.Anonymous = coordinatorTokens{o}, o.anonymous
-	if o.storage, err = upstream.New(cfg); err != nil {
-		return nil, err
-	}
-	cfg.Tokens, cfg.Username, cfg.Helper, cfg.SendsPasswordFirst = nil, u.Username, u.Helper, isCentre(u)
+	cfg.Tokens, cfg.Anonymous, cfg.Username = coordinatorTokens{o}, o.anonymous, u.Username
 	if cfg.Password, err = m.upstreams.Password(u); err != nil {
 		return nil, err
 	}
+	if o.storage, err = upstream.New(cfg); err != nil {
+		return nil, err
+	}
+	cfg.Tokens, cfg.Helper, cfg.SendsPasswordFirst = nil, u.Helper, isCentre(u)
 	if o.registry, err = upstream.New(cfg); err != nil {
 		return nil, err
 	}
