@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -223,6 +224,95 @@ func TestAFullDiskLosesOnlyOldImages(t *testing.T) {
 		t.Errorf("a bundle that cannot fit: %v", err)
 	}
 	site.expectTag("app:stable", current)
+}
+
+func TestARefusedBundleDeletesNothingAndLeavesNothing(t *testing.T) {
+	const size = 200 << 10
+	centre, site := newPair(t, 4*size+size/2)
+	var releases []format.Manifest
+	for _, version := range []string{"v1", "v2", "v3"} {
+		releases = append(releases, centre.push("app", pad(version, size)))
+		centre.setList(entry("app:stable", releases[len(releases)-1]))
+		site.importArchive(centre.export(nil), plainly)
+	}
+	huge := centre.push("app", pad("huge", 5*size))
+	centre.setList(entry("app:stable", huge))
+	if _, err := site.Import(t.Context(), bytes.NewReader(centre.export(nil)), "", plainly); !errors.Is(err, oci.ErrDiskFull) {
+		t.Fatalf("a bundle that cannot fit: %v", err)
+	}
+	centre.list.Centre = "restored/2"
+	held := centre.push("app", pad("held", 2*size))
+	centre.setList(entry("app:stable", held))
+	if r := site.importArchive(centre.export(nil), plainly); r.Held == "" || len(r.Blobs) > 0 {
+		t.Errorf("a held tag needs no blobs: %+v", r)
+	}
+	for _, image := range releases {
+		site.expectComplete("app", image)
+	}
+
+	site.elapsed += 8 * 24 * time.Hour
+	centre.setList(entry("app:stable", releases[2]))
+	site.importArchive(centre.export(nil), allowOlder)
+	for _, image := range []format.Manifest{huge, held} {
+		if _, err := site.catalog.ManifestHere("app", image.Digest); !errors.Is(err, oci.ErrManifestUnknown) {
+			t.Errorf("the manifest of a refused bundle is still stored: %v", err)
+		}
+	}
+}
+
+func TestMakingRoomSparesTheImageOfARollback(t *testing.T) {
+	const size = 200 << 10
+	centre, site := newPair(t, 4*size+size/2)
+	first := centre.push("app", pad("v1", size))
+	for _, image := range []format.Manifest{first, centre.push("app", pad("v2", size)), centre.push("app", pad("v3", size))} {
+		centre.setList(entry("app:stable", image))
+		site.importArchive(centre.export(nil), plainly)
+	}
+	added := centre.push("web", pad("web", 2*size))
+	centre.setList(entry("app:stable", first), entry("web:v1", added))
+	site.importArchive(centre.export(nil), plainly)
+	site.expectTag("app:stable", first)
+	site.expectTag("web:v1", added)
+}
+
+func TestAKeyCannotFinishTheHeldRemovalOfOtherRepositories(t *testing.T) {
+	centre, site := newPair(t, 0)
+	till, web := centre.push("pos/till", "till"), centre.push("web", "web")
+	centre.setList(entry("pos/till:v1", till), entry("web:v1", web), entry("web:v2", web))
+	site.importArchive(centre.export(nil), plainly)
+	centre.setList(entry("pos/till:v1", till))
+	archive := centre.export(nil)
+	if r := site.importArchive(archive, plainly); r.Held == "" {
+		t.Fatalf("a list that drops two of three tags: %+v", r)
+	}
+	site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
+	if _, err := site.Import(t.Context(), bytes.NewReader(archive), "", allowOlder); !strings.Contains(fmt.Sprint(err), "would remove web:v1") {
+		t.Errorf("a key for pos/**: %v", err)
+	}
+	site.expectTag("web:v1", web)
+}
+
+func TestANodeImportsOneBundleAtATime(t *testing.T) {
+	centre, site := newPair(t, 0)
+	image := centre.push("app", "one")
+	centre.setList(entry("app:v1", image))
+	archive := centre.export(nil)
+	body, pipe := io.Pipe()
+	first := make(chan error, 1)
+	go func() {
+		_, err := site.Import(t.Context(), body, "", plainly)
+		body.Close()
+		first <- err
+	}()
+	_, _ = pipe.Write(archive[:1]) // returns once the first import reads
+	if _, err := site.Import(t.Context(), bytes.NewReader(archive), "", plainly); !errors.Is(err, oci.ErrTooManyRequests) {
+		t.Errorf("a second import: %v", err)
+	}
+	site.importArchive(archive, dryRun)
+	_, _ = pipe.Write(archive[1:])
+	pipe.Close()
+	site.must(<-first)
+	site.expectTag("app:v1", image)
 }
 
 func TestTheSigningKeySurvivesANewSecret(t *testing.T) {

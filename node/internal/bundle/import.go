@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 )
 
@@ -20,6 +22,7 @@ type importRun struct {
 	*Service
 	bundle *format.Bundle
 	opts   edge.ApplyOptions
+	images []sitelist.Image // the entries whose content is stored; a hold leaves some out
 	plan   blobPlan
 }
 
@@ -32,6 +35,12 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 		return result, err
 	}
 	defer release()
+	if !opts.DryRun {
+		if !s.importing.TryLock() {
+			return result, oci.ErrTooManyRequests.Because("this node is importing another bundle: wait until that has ended")
+		}
+		defer s.importing.Unlock()
+	}
 	defer func() { err = toClientError(err) }()
 	archive, err := format.OpenStream(r)
 	if err != nil {
@@ -71,19 +80,28 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 }
 
 // prepare checks that the bundle may be imported, and plans it. It changes nothing.
-func (r *importRun) prepare(ctx context.Context) (preview edge.ApplyResult, err error) {
-	if err := r.checkPatterns(ctx); err != nil {
+func (r *importRun) prepare(ctx context.Context) (edge.ApplyResult, error) {
+	preview, err := r.previewAndCheck(ctx)
+	if err != nil {
 		return preview, err
 	}
-	if err := r.checkSiteName(); err != nil {
-		return preview, err
+	isHeld := map[sitelist.Name]bool{}
+	for _, tag := range preview.Incomplete { // a dry run reports only held tags, and for an older bundle those of another list
+		isHeld[sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}] = !preview.IsOlder
 	}
+	r.images = slices.DeleteFunc(slices.Clone(r.bundle.List.Images), func(image sitelist.Image) bool { return isHeld[image.Name()] })
+	return preview, r.planBlobs(ctx, preview.IsOlder)
+}
+
+// previewAndCheck returns what the bundle's list would do now, or why the bundle is refused.
+func (r *importRun) previewAndCheck(ctx context.Context) (edge.ApplyResult, error) {
 	dryRun := r.opts
 	dryRun.DryRun = true
-	if preview, err = r.cfg.Applier.Apply(ctx, r.bundle.List, dryRun); err != nil {
+	preview, err := r.cfg.Applier.Apply(ctx, r.bundle.List, dryRun)
+	if err != nil {
 		return preview, err
 	}
-	return preview, r.planBlobs(ctx, preview.IsOlder)
+	return preview, cmp.Or(r.checkPatterns(ctx, preview), r.checkSiteName())
 }
 
 // storeContent stores the blobs, and then the manifests. An older bundle stores no manifests, because
@@ -95,7 +113,7 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, is
 	if err := r.storeBlobs(ctx, archive); err != nil {
 		return err
 	}
-	if err := r.checkPatterns(ctx); err != nil { // the key may have lost its trust while the blobs arrived
+	if _, err := r.previewAndCheck(ctx); err != nil { // the key's trust or the site's list may have changed meanwhile
 		return err
 	}
 	if !isOlder {
@@ -122,8 +140,8 @@ func nameScope(scope format.Scope) string {
 }
 
 // checkPatterns refuses a bundle that would change a repository for which its key is not trusted. That
-// includes the list that it replaces, whose tags it would remove.
-func (r *importRun) checkPatterns(ctx context.Context) error {
+// includes the list that it replaces, and the tags of earlier lists whose removal is still outstanding.
+func (r *importRun) checkPatterns(ctx context.Context, preview edge.ApplyResult) error {
 	patterns, err := r.findAllowedPatterns(ctx, r.bundle.Key)
 	if err != nil {
 		return err
@@ -145,6 +163,11 @@ func (r *importRun) checkPatterns(ctx context.Context) error {
 	for _, image := range replaced.Images {
 		if !isAllowed(image.Repo) {
 			return refuse("remove", image.Name())
+		}
+	}
+	for _, name := range preview.Removed {
+		if !isAllowed(name.Repo) && !preview.IsOlder { // an older bundle only completes the stored list
+			return refuse("remove", name)
 		}
 	}
 	return nil

@@ -2,6 +2,7 @@ package bundle
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +35,7 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 		isIncluded[blob.Digest] = true
 	}
 	r.opts.IsBase = true
-	for _, image := range r.bundle.List.Images {
+	for _, image := range r.images {
 		content, err := format.CollectContent(ctx, r.bundle, image)
 		if err != nil {
 			return err
@@ -96,25 +97,24 @@ func (r *importRun) lackingBytes() int64 {
 }
 
 // makeRoom has old images deleted if the needed blobs do not fit, and refuses a bundle that then
-// certainly does not. The new manifests are stored first, so that the layers that they share with old
-// images stay.
+// certainly does not. Such a bundle deletes nothing. The new manifests are stored first, so that the
+// layers that they share with old images stay.
 func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	lacking := r.lackingBytes()
 	if lacking == 0 {
 		return nil
 	}
+	_, hasCache := r.cfg.Storage()
 	if _, hasOldImages := r.cfg.Applier.Listed(r.opts.Scope); hasOldImages && !isOlder {
-		if err := errors.Join(r.storeManifests(ctx), r.cfg.Catalog.Sync(ctx)); err != nil {
+		if err := cmp.Or(r.storeManifests(ctx), r.cfg.Catalog.Sync(ctx)); err != nil {
 			return err
 		}
-		if _, err := r.cfg.Applier.MakeRoom(ctx, lacking); err != nil {
+		if err := r.cfg.Applier.MakeRoomForImport(ctx, lacking, r.images, !hasCache); err != nil {
 			return err
 		}
 	}
-	if _, hasCache := r.cfg.Storage(); !hasCache {
-		if lacking = r.lackingBytes(); lacking > 0 {
-			return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
-		}
+	if lacking = r.lackingBytes(); lacking > 0 && !hasCache {
+		return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
 	}
 	return nil
 }
@@ -155,17 +155,20 @@ func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, conten
 	return err
 }
 
-// storeManifests stores the manifests of all entries, without tags. Those of an incomplete image keep its
+// storeManifests stores the manifests of r.images, without tags. Those of an incomplete image keep its
 // blobs from garbage collection, and tell a later import which blobs are awaited.
 func (r *importRun) storeManifests(ctx context.Context) error {
 	progress.Begin(ctx, "storing the manifests")
-	for i, image := range r.bundle.List.Images {
+	if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
+		return err
+	}
+	for i, image := range r.images {
 		content, err := format.CollectContent(ctx, r.bundle, image)
 		if err != nil {
 			return err
 		}
 		for _, m := range content.Manifests {
-			progress.Set(ctx, int64(i), int64(len(r.bundle.List.Images)))
+			progress.Set(ctx, int64(i), int64(len(r.images)))
 			if stored, err := r.cfg.Catalog.ManifestHere(image.Repo, m.Digest); err == nil && !stored.Stale && stored.Body != nil {
 				continue
 			}

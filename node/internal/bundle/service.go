@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -16,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 )
 
-// maxConcurrent limits the exports, and the imports, on one node. Each holds its manifests in memory.
+// maxConcurrent limits the exports, and the imports with their dry runs, on one node. Each holds its manifests in memory.
 const maxConcurrent = 4
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
@@ -70,7 +71,8 @@ type Lists interface {
 type Applier interface {
 	Apply(ctx context.Context, list sitelist.List, opts edge.ApplyOptions) (edge.ApplyResult, error)
 	Listed(scope string) (sitelist.List, bool)
-	MakeRoom(ctx context.Context, bytes int64) (isFreed bool, err error)
+	RecordImport(ctx context.Context, images []sitelist.Image) error
+	MakeRoomForImport(ctx context.Context, bytes int64, images []sitelist.Image, mustSuffice bool) error
 }
 
 // Sealer encrypts with the mesh's secret; trust.Trust implements it.
@@ -104,6 +106,9 @@ type Config struct {
 type Service struct {
 	cfg                      Config
 	exportSlots, importSlots chan struct{} // semaphores
+	// importing is held by the import that stores content. A second one would count the same free space,
+	// and could delete blobs that the first relies on.
+	importing sync.Mutex
 }
 
 // New returns a Service.

@@ -15,7 +15,8 @@ const (
 	// recheckInterval is the time between passes that need no retry. They find lost blobs and expired
 	// images, and cost the link nothing. It is also the longest delay for an image that the centre lacks.
 	recheckInterval = time.Hour
-	// upkeepInterval is how often the used bytes are stored, and the disk is relieved for other writes.
+	// upkeepInterval is how often the used bytes are stored, the disk is relieved for other writes, and
+	// the tags are compared with the list.
 	upkeepInterval = time.Minute
 )
 
@@ -82,6 +83,9 @@ func (f *follower) runCopies(ctx context.Context) {
 		case <-upkeep.C:
 			c.saveUsage(ctx)
 			c.relieveDisk(ctx)
+			if c.cancel == nil && c.hasChangedTag() {
+				c.due = time.Time{}
+			}
 		case <-tick.C:
 		case <-f.wakeCopy:
 		}
@@ -134,6 +138,25 @@ func (c *copyLoop) isPassDue() bool {
 	c.mu.Unlock()
 	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
 	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || c.neededRoom > 0 && c.cfg.Disk().Room >= c.neededRoom
+}
+
+// hasChangedTag reports whether a client has moved or removed a tag that the last pass left complete.
+func (c *copyLoop) hasChangedTag() bool {
+	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
+	if view == nil || view.Scopes[""] == nil {
+		return false
+	}
+	isIncomplete := map[sitelist.Name]bool{}
+	c.mu.Lock()
+	for _, tag := range c.outcome.Incomplete {
+		isIncomplete[sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}] = true
+	}
+	c.mu.Unlock()
+	allowed, _ := view.splitEntries(ApplyOptions{})
+	return slices.ContainsFunc(allowed, func(image sitelist.Image) bool {
+		d, err := c.cfg.Applier.readTag(image.Name())
+		return err == nil && d != image.Digest && !isIncomplete[image.Name()]
+	})
 }
 
 func hasReason(result ApplyResult, reason sitelist.Reason) bool {
@@ -268,7 +291,7 @@ func (c *copyLoop) relieveDisk(ctx context.Context) {
 	if lacking <= 0 || c.cancel != nil || view == nil || len(view.Dropped) == 0 {
 		return
 	}
-	if _, err := c.cfg.Applier.makeRoom(ctx, lacking, false); err != nil && ctx.Err() == nil {
+	if _, err := c.cfg.Applier.makeRoom(ctx, lacking, roomOptions{}); err != nil && ctx.Err() == nil {
 		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
 	}
 }

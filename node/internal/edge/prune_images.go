@@ -51,13 +51,19 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 
 // MakeRoom frees about the given bytes at once, and reports whether it freed any. It deletes dropped
 // images, oldest first. If those are too few, it deletes previous images, but only if that is enough.
-// It never deletes a current image. Blobs that are stored but not linked yet are deleted too, so an
-// import must call it before it places any.
+// It never deletes a current image. Blobs that are stored but not linked yet are deleted too.
 func (a *Applier) MakeRoom(ctx context.Context, bytes int64) (isFreed bool, err error) {
-	return a.makeRoom(ctx, bytes, true)
+	return a.makeRoom(ctx, bytes, roomOptions{mayDeletePrevious: true})
 }
 
-func (a *Applier) makeRoom(ctx context.Context, bytes int64, mayDeletePrevious bool) (isFreed bool, err error) {
+// roomOptions says which images makeRoom may delete.
+type roomOptions struct {
+	mayDeletePrevious bool
+	spared            map[imageRef]bool
+	mustSuffice       bool // no image is deleted unless that frees all the bytes
+}
+
+func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (isFreed bool, err error) {
 	a.deleting.Lock()
 	defer a.deleting.Unlock()
 	garbage := a.cfg.Purge(ctx)
@@ -70,11 +76,14 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, mayDeletePrevious b
 	}
 	var dropped, previous []imageRef
 	for _, image := range l.Dropped {
-		dropped = append(dropped, image.imageRef)
+		if !opts.spared[image.imageRef] {
+			dropped = append(dropped, image.imageRef)
+		}
 	}
 	current := l.listRequired(false)
+	maps.Copy(current, opts.spared)
 	for _, key := range slices.Sorted(maps.Keys(l.Tags)) {
-		if image := (imageRef{parseName(key).Repo, l.Tags[key].Previous.Digest}); mayDeletePrevious && image.Digest != "" && !current[image] {
+		if image := (imageRef{parseName(key).Repo, l.Tags[key].Previous.Digest}); opts.mayDeletePrevious && image.Digest != "" && !current[image] {
 			previous = append(previous, image)
 		}
 	}
@@ -82,7 +91,7 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, mayDeletePrevious b
 	if err == nil && plan.bytes < bytes-garbage && len(previous) > 0 {
 		plan, err = a.planRoom(ctx, l, dropped, bytes-garbage)
 	}
-	if err != nil || len(plan.roots) == 0 {
+	if err != nil || len(plan.roots) == 0 || opts.mustSuffice && plan.bytes < bytes-garbage {
 		return garbage > 0, err
 	}
 	if err := plan.execute(ctx); err != nil {

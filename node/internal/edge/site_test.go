@@ -234,6 +234,25 @@ func (s *testSite) awaitReport(reason sitelist.Reason) {
 	})
 }
 
+func TestAListedTagThatAClientRemovesReturns(t *testing.T) {
+	s := newTestSite(t)
+	image := newImage("v1")
+	s.publish(image, nil)
+	s.start()
+	s.awaitReport("")
+	began := time.Now()
+	if _, err := s.catalog.DeleteTag(t.Context(), "app", "v"); err != nil {
+		t.Fatal(err)
+	}
+	s.await("the tag", func() bool {
+		d, _ := s.readTag(sitelist.Name{Repo: "app", Tag: "v"})
+		return d == image.Digest
+	})
+	if hour := recheckInterval / time.Second * testSecond; time.Since(began) > hour*9/10 {
+		t.Error("the tag returned only with the hourly pass")
+	}
+}
+
 func TestRevocationAndRestoreOfTheCentre(t *testing.T) {
 	s := newTestSite(t)
 	v1, v2 := newImage("v1"), newImage("v2")
