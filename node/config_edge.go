@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/url"
 	"os"
@@ -45,11 +46,15 @@ func (c Config) readEdgeToken() (string, error) {
 		return "", fmt.Errorf("--edge-token-file: %w", err)
 	}
 	defer f.Close()
-	token, err := textfile.FirstLine(f)
+	text, err := io.ReadAll(io.LimitReader(f, 64<<10))
 	if err != nil {
 		return "", fmt.Errorf("--edge-token-file: %w", err)
 	}
-	return strings.TrimSpace(token), nil
+	token, err := sitelist.FindToken(string(textfile.Decode(text)))
+	if err != nil {
+		return "", fmt.Errorf("--edge-token-file: %w", err)
+	}
+	return token, nil
 }
 
 // readEdgeCA returns the certificates of --edge-ca, or nil without it.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -30,6 +31,25 @@ func CheckName(name string) error {
 		return fmt.Errorf("invalid site name %.80q: use up to 63 lower-case letters, digits, . _ and -, with a letter or digit at both ends", name)
 	}
 	return nil
+}
+
+// NewToken returns a random enrolment token.
+func NewToken() string { return "fle_" + strings.ToLower(rand.Text()) }
+
+var tokenGrammar = regexp.MustCompile(`\bfle_[a-z0-9]+`)
+
+// FindToken returns the enrolment token in the text of a file, or "" if that is blank. The token may be
+// quoted, or stand among comments and the other output of the command that printed it.
+func FindToken(text string) (string, error) {
+	switch tokens := slices.Compact(tokenGrammar.FindAllString(text, -1)); {
+	case len(tokens) > 1:
+		return "", errors.New("the file holds several tokens: keep only the newest")
+	case len(tokens) == 1:
+		return tokens[0], nil
+	case strings.TrimSpace(text) != "":
+		return "", errors.New("the file holds no token: save the line that begins with fle_, which flotilla edge add prints at the centre")
+	}
+	return "", nil
 }
 
 // EnrolRequest registers a site's secret. The site stores the secret before it sends the request. The

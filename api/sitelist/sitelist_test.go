@@ -103,3 +103,17 @@ func TestWindowFollowsTheWallClock(t *testing.T) {
 		}
 	}
 }
+
+func TestFindToken(t *testing.T) {
+	token := NewToken()
+	for _, text := range []string{token, "\n  " + token + " \n\n", `"` + token + `"`, `{"token":"` + token + `"}`, "# shop-7\nTOKEN=" + token + "\n"} {
+		if found, err := FindToken(text); found != token || err != nil {
+			t.Errorf("in %q: %q, %v", text, found, err)
+		}
+	}
+	for text, isRefused := range map[string]bool{" \n": false, "flotilla: no such site": true, token + "\n" + NewToken(): true} {
+		if found, err := FindToken(text); found != "" || (err != nil) != isRefused {
+			t.Errorf("in %q: %q, %v", text, found, err)
+		}
+	}
+}

@@ -204,6 +204,9 @@ func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest)
 	err = c.call(ctx, http.MethodPost, sitelist.EnrolPath, credentials{}, request, 0, func(r io.Reader) error {
 		return json.NewDecoder(io.LimitReader(r, maxResponseBytes)).Decode(&response)
 	})
+	if failure, ok := errors.AsType[*statusError](err); ok && failure.status == http.StatusNotFound {
+		err = fmt.Errorf("%w; --edge-of may have a wrong path, a proxy may not pass on %s, or the centre may run an earlier release", err, sitelist.EnrolPath)
+	}
 	if err == nil && sitelist.CheckName(response.Name) != nil {
 		err = errors.New("the answer to the enrolment has no valid name: check that --edge-of names a flotilla mesh")
 	}

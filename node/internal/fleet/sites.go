@@ -94,6 +94,8 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 		switch {
 		case old != nil && !request.Replace:
 			return nil, oci.ErrConflict.Because("the site %s exists; for a new token or a new machine, add --replace", request.Name)
+		case old == nil && request.Replace: // a mistyped name must not look like a revocation
+			return nil, oci.ErrNotFound.Because("there is no site %s to replace; for a new site, omit --replace", request.Name)
 		case old == nil && !r.tombstones[request.Name] && len(r.sites)+len(r.tombstones) >= maxSites:
 			return nil, errTooManySites
 		case old == nil:

@@ -89,9 +89,9 @@ func (v siteView) state() (state, why string) {
 		}
 		return admin.SiteCopying, why
 	case sitelist.ReasonHeld:
-		return admin.SiteHeld, why
+		return admin.SiteHeld, cmp.Or(report.Message, why)
 	case sitelist.ReasonWindow, sitelist.ReasonBudget:
-		return admin.SiteWaiting, why
+		return admin.SiteWaiting, cmp.Or(report.Message, why)
 	}
 	return admin.SiteFailing, why
 }

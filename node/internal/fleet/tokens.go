@@ -3,7 +3,6 @@ package fleet
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"slices"
 	"strings"
 	"time"
@@ -26,7 +25,7 @@ func (c *Centre) newToken(ttl time.Duration) (admin.EnrolmentToken, error) {
 		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("a token expires in the future, and within ten years")
 	}
 	expires := c.cfg.Now().Add(cmp.Or(ttl, defaultTokenTTL)).UTC().Truncate(time.Second)
-	return admin.EnrolmentToken{Token: "fle_" + strings.ToLower(rand.Text()), Expires: expires}, nil
+	return admin.EnrolmentToken{Token: sitelist.NewToken(), Expires: expires}, nil
 }
 
 func (t tokenRecord) checkUsable(now time.Time) error {
