@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"strings"
 )
 
 const (
@@ -103,6 +104,7 @@ func OpenTar(file io.ReaderAt) (Archive, error) {
 	for {
 		entry, err := scanner.scan()
 		if err == io.EOF {
+			a.root = findLayoutFolder(a.entries)
 			return a, nil
 		} else if err != nil {
 			return nil, err
@@ -125,10 +127,27 @@ type tarArchive struct {
 	source  io.ReaderAt
 	entries map[string]*tarEntry
 	cache   map[*tarEntry][]byte
+	root    string // the folder to which all names are relative
+}
+
+// findLayoutFolder returns the only top folder that holds an OCI layout, as after "tar cf b1.tar b1".
+// It returns "." if there is none or several, or if the archive has images at its top.
+func findLayoutFolder(entries map[string]*tarEntry) string {
+	var folders []string
+	for name := range entries {
+		if folder, file, _ := strings.Cut(name, "/"); file == LayoutFile {
+			folders = append(folders, folder)
+		}
+	}
+	if len(folders) != 1 || entries[IndexFile] != nil || entries["manifest.json"] != nil {
+		return "."
+	}
+	return folders[0]
 }
 
 // resolve follows links among the entries. docker save links a layer that occurs twice.
 func (a *tarArchive) resolve(name string) (*tarEntry, error) {
+	name = path.Join(a.root, name)
 	for range maxLinkDepth {
 		switch entry := a.entries[path.Clean(name)]; {
 		case entry == nil:

@@ -20,6 +20,8 @@ const (
 	maxTrailingBytes = 16 << 20
 	magicLength      = 10
 	gzipMagic        = "\x1f\x8b"
+	zipMagic         = "PK\x03\x04"
+	utf16Mark        = "\xff\xfe"
 )
 
 // tarEntry is an entry of a tar archive.
@@ -204,6 +206,12 @@ func decompress(r io.Reader) (_ io.Reader, isCompressed bool, _ error) {
 	magic, err := buffered.Peek(magicLength)
 	if err != nil && err != io.EOF {
 		return nil, false, describeStreamError(err)
+	}
+	switch {
+	case bytes.HasPrefix(magic, []byte(zipMagic)):
+		return nil, false, fmt.Errorf("%w: it is a zip file; unpack it, and use the folder", errors.ErrUnsupported)
+	case bytes.HasPrefix(magic, []byte(utf16Mark)):
+		return nil, false, damagedError("it was converted to UTF-16 text, as by the operator > of PowerShell; let the program write the file itself, as docker save -o does")
 	}
 	switch program := DetectCompression(magic); program {
 	case "":

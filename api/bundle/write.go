@@ -3,11 +3,12 @@ package bundle
 import (
 	"archive/tar"
 	"bytes"
+	"compress/gzip"
 	"io"
 	"time"
 )
 
-// Writer stores the files of a bundle. NewTarWriter and CreateFolder return one.
+// Writer stores the files of a bundle. NewTarWriter, NewGzipWriter and CreateFolder return one.
 type Writer interface {
 	// Finish completes the bundle. Without it, readers refuse what was written.
 	Finish() error
@@ -46,6 +47,27 @@ func (b *Bundle) WriteBlob(w Writer, blob File, content io.Reader) error {
 // NewTarWriter returns a Writer for an uncompressed tar archive, whose files have the given time.
 func NewTarWriter(w io.Writer, modified time.Time) Writer {
 	return &tarWriter{tar.NewWriter(w), modified}
+}
+
+// NewGzipWriter is like NewTarWriter, but compresses the archive. In an incremental bundle, that saves
+// more on the manifests than the list and the tar headers take. The level is low, since most layers are
+// compressed already.
+func NewGzipWriter(w io.Writer, modified time.Time) Writer {
+	compressor, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // fails only for an invalid level
+	return gzipWriter{NewTarWriter(compressor, modified), compressor}
+}
+
+type gzipWriter struct {
+	Writer
+	compressor *gzip.Writer
+}
+
+// Finish implements Writer.
+func (w gzipWriter) Finish() error {
+	if err := w.Writer.Finish(); err != nil {
+		return err
+	}
+	return w.compressor.Close()
 }
 
 type tarWriter struct {

@@ -65,7 +65,7 @@ one tag or image.`,
 func (r *remote) fetchBrokenImages(ctx context.Context, filter imageName) (admin.BrokenList, error) {
 	list, err := r.client().BrokenImages(ctx, filter.repo)
 	if client.StatusCode(err) == http.StatusNotFound {
-		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %w", r.displayServer(), err)
+		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.displayServer(), err)
 	}
 	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
 		isSelected := b.Tag != "" && b.Tag == filter.ref.Tag || filter.matchesDigest(b.Digest)

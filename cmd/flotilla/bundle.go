@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"strings"
 	"text/tabwriter"
@@ -16,8 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
-	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 func bundleCommand() *cobra.Command {
@@ -36,14 +34,6 @@ with the list of tags that the site must hold, and the blobs that it lacks.`,
 	return c
 }
 
-// explainMissingBundleRoute replaces the answer of a node that has no routes for bundles.
-func explainMissingBundleRoute(err error) error {
-	if refusal := (*client.Error)(nil); errors.As(err, &refusal) && refusal.StatusCode == http.StatusNotFound && refusal.Message == oci.ErrNotFound.Message {
-		return errors.New("the node runs an earlier version, which has no bundles: upgrade it, or choose another with --server")
-	}
-	return err
-}
-
 func bundleInventoryCommand() *cobra.Command {
 	var r remote
 	var pattern string
@@ -54,7 +44,7 @@ func bundleInventoryCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error {
 			inventory, err := r.client().Inventory(c.Context(), pattern)
 			if err != nil {
-				return explainMissingBundleRoute(err)
+				return err
 			}
 			return json.NewEncoder(c.OutOrStdout()).Encode(inventory)
 		},
@@ -103,8 +93,7 @@ is encrypted with the mesh's secret, and is in backups.`,
 
 func findPublicKey(ctx context.Context, r *remote, keyFile string, replace bool) (admin.BundleKey, error) {
 	if keyFile == "" {
-		key, err := r.client().SigningKey(ctx, replace)
-		return key, explainMissingBundleRoute(err)
+		return r.client().SigningKey(ctx, replace)
 	}
 	private, err := readSigningKey(keyFile)
 	if err != nil {
@@ -118,6 +107,9 @@ func readSigningKey(name string) (ed25519.PrivateKey, error) {
 	text, err := readAtMost(name, 64<<10)
 	if err != nil {
 		return nil, usageError{fmt.Errorf("--key-file: %w", err)}
+	}
+	if text, err = textfile.PrivateKey(text); err != nil {
+		return nil, usageError{fmt.Errorf("--key-file %s %w", name, err)}
 	}
 	key, err := bundle.ParsePrivateKey(text)
 	if err != nil {
@@ -160,11 +152,11 @@ Trusting a key again replaces its patterns. Without a key, list the trusted keys
 				err = r.client().TrustKey(c.Context(), strings.TrimSpace(args[0]), patterns)
 			}
 			if err != nil {
-				return explainMissingBundleRoute(err)
+				return err
 			}
 			list, err := r.client().TrustedKeys(c.Context())
 			if err != nil {
-				return explainMissingBundleRoute(err)
+				return err
 			}
 			return printResult(c, asJSON, list, printTrustedKeys)
 		},

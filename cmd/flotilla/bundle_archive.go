@@ -16,8 +16,9 @@ import (
 // archiveInput is a folder, a file or standard input that a bundle command reads.
 type archiveInput struct {
 	bundle.Archive
-	name  string // for messages
-	close func()
+	name     string // for messages
+	isStream bool   // it can be read only once, and in order
+	close    func()
 }
 
 // openArchiveInput opens path. With needsAnyOrder, a pipe is first copied to a temporary file. Reads fail
@@ -66,6 +67,7 @@ func (in *archiveInput) openPath(ctx context.Context, path string, needsAnyOrder
 
 func (in *archiveInput) openPipe(ctx context.Context, r io.Reader, needsAnyOrder bool) (err error) {
 	if !needsAnyOrder {
+		in.isStream = true
 		in.Archive, err = bundle.OpenStream(r)
 		return err
 	}
@@ -100,15 +102,18 @@ func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
 
 // explain names the input in an error about its content, and says what to do.
 func (in *archiveInput) explain(err error) error {
+	const hint = "for a docker save file or a plain OCI layout, add --unsigned"
 	switch {
+	case errors.Is(err, bundle.ErrUnsigned) && in.isStream:
+		return fmt.Errorf("%s: %w, since it does not begin with %s; give a repacked bundle as a file; %s", in.name, err, bundle.HeaderFile, hint)
 	case errors.Is(err, bundle.ErrUnsigned):
-		return fmt.Errorf("%s: %w; for a docker save file or a plain OCI layout, add --unsigned", in.name, err)
+		return fmt.Errorf("%s: %w, since it has no %s; %s", in.name, err, bundle.HeaderFile, hint)
 	case errors.Is(err, bundle.ErrTruncated), errors.Is(err, bundle.ErrDamaged), errors.Is(err, bundle.ErrNewerFormat), errors.Is(err, errors.ErrUnsupported):
 		return fmt.Errorf("%s: %w", in.name, err)
 	case errors.Is(err, os.ErrClosed):
 		return errors.New("interrupted")
 	}
-	return explainMissingBundleRoute(err)
+	return err
 }
 
 // blobProgress shows one progress bar for many blobs. It implements imagearchive.Progress.

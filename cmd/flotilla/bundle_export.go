@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bufio"
+	"cmp"
 	"crypto/ed25519"
 	"encoding/json"
 	"errors"
@@ -19,6 +21,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -41,14 +44,14 @@ type exportOptions struct {
 func bundleExportCommand() *cobra.Command {
 	var o exportOptions
 	c := &cobra.Command{
-		Use:   "export FOLDER | FILE.tar | -",
+		Use:   "export FOLDER | FILE.tar | FILE.tar.gz | -",
 		Short: "Write a signed bundle for a site, or for patterns of repositories",
 		Long: `Write a signed bundle with the tags that are pinned for --site, or that match --repo and
 --tag, and with their signatures and other referrers. A name that ends in .tar gives a tar
 archive, - writes one to standard output, and any other name is a new folder.
 
 With --have, the bundle omits the blobs of an inventory or of an earlier bundle. It still
-has the whole list of tags, and all manifests.`,
+has the whole list of tags and all manifests, which a name that ends in .tar.gz compresses.`,
 		Example: `  flotilla bundle export /media/usb/b1 --site ship-3
   flotilla bundle export b2.tar --repo 'pos/**' --tag stable --have inventory.json`,
 		Args: oneArgument("folder or file"),
@@ -74,7 +77,11 @@ has the whole list of tags, and all manifests.`,
 }
 
 func isTarTarget(target string) bool {
-	return target == standardStream || strings.EqualFold(filepath.Ext(target), ".tar")
+	return target == standardStream || strings.EqualFold(filepath.Ext(target), ".tar") || isGzipTarget(target)
+}
+
+func isGzipTarget(target string) bool {
+	return slices.Contains([]string{".gz", ".tgz"}, strings.ToLower(filepath.Ext(target)))
 }
 
 func (o *exportOptions) checkFlags(c *cobra.Command, target string) (err error) {
@@ -83,8 +90,8 @@ func (o *exportOptions) checkFlags(c *cobra.Command, target string) (err error) 
 		return usageError{errors.New("give either --site or --repo")}
 	case o.scope.Site != "" && len(o.scope.Tags)+len(o.scope.Platforms) > 0:
 		return usageError{errors.New("--tag and --platform need --repo; the pins of a site select its tags and platforms")}
-	case slices.Contains([]string{".gz", ".tgz", ".zst", ".xz", ".bz2", ".zip"}, extension):
-		return usageError{fmt.Errorf("%s: a bundle is not compressed, because its layers are; use a name that ends in .tar", target)}
+	case slices.Contains([]string{".zst", ".xz", ".bz2", ".zip"}, extension):
+		return usageError{fmt.Errorf("%s: use a name that ends in .tar, or in .tar.gz for gzip", target)}
 	case o.maxFile != "" && isTarTarget(target):
 		return usageError{errors.New("--max-file needs a folder, because a tar archive is one file")}
 	case target == standardStream && !o.dryRun && term.IsTerminal(int(os.Stdout.Fd())):
@@ -113,7 +120,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	}
 	body, err := o.client().ExportBundle(c.Context(), req)
 	if err != nil {
-		return explainMissingBundleRoute(err)
+		return err
 	}
 	defer body.Close()
 	archive, err := bundle.OpenStream(body)
@@ -170,7 +177,13 @@ func (o *exportOptions) writeTarget(c *cobra.Command, target string, b *bundle.B
 		return copyTo(bundle.NewTarWriter(c.OutOrStdout(), b.Created))
 	}
 	if isTarTarget(target) {
-		return createFileAtomically(target, func(f io.Writer) error { return copyTo(bundle.NewTarWriter(f, b.Created)) })
+		return createFileAtomically(target, func(f io.Writer) error {
+			if !isGzipTarget(target) {
+				return copyTo(bundle.NewTarWriter(f, b.Created))
+			}
+			buffered := bufio.NewWriterSize(f, 256<<10) // gzip writes a few hundred bytes at a time
+			return cmp.Or(copyTo(bundle.NewGzipWriter(buffered, b.Created)), buffered.Flush())
+		})
 	}
 	folder, err := bundle.CreateFolder(target, o.maxFileBytes)
 	if err != nil {
@@ -230,13 +243,13 @@ func readHave(c *cobra.Command, paths []string) ([]digest.Digest, error) {
 // readInventoryOrBundle returns the blobs of an inventory, or those that a site has after it has imported
 // a bundle.
 func readInventoryOrBundle(c *cobra.Command, path string) (blobs []digest.Digest, _ error) {
-	if start, err := readAtMost(path, 64); err == nil && (len(start) == 0 || strings.HasPrefix(strings.TrimSpace(string(start)), "{")) {
+	if start, err := readAtMost(path, 64); err == nil && (len(start) == 0 || strings.HasPrefix(strings.TrimSpace(string(textfile.Decode(start))), "{")) {
 		var inventory admin.Inventory
 		text, err := readAtMost(path, 32<<20)
 		if err != nil {
 			return nil, err
 		}
-		if json.Unmarshal(text, &inventory) != nil || inventory.Format != admin.InventoryFormat || inventory.Blobs == nil {
+		if json.Unmarshal(textfile.Decode(text), &inventory) != nil || inventory.Format != admin.InventoryFormat || inventory.Blobs == nil {
 			return nil, fmt.Errorf("%s is not a whole inventory of format %d, as flotilla bundle inventory prints it", path, admin.InventoryFormat)
 		}
 		return inventory.Blobs, nil

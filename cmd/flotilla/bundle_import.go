@@ -69,7 +69,7 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 
 // importBundle first sends the bundle without blobs, as a dry run. The node then refuses it before any
 // bytes move, or names the blobs that it needs.
-func (o *importOptions) importBundle(c *cobra.Command, archive bundle.Archive) error {
+func (o *importOptions) importBundle(c *cobra.Command, archive *archiveInput) error {
 	b, err := bundle.Read(archive, nil) // the node decides whether it trusts the key
 	if err != nil {
 		return err
@@ -87,15 +87,21 @@ func (o *importOptions) importBundle(c *cobra.Command, archive bundle.Archive) e
 	return cmp.Or(err, checkImport(result))
 }
 
-func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, archive bundle.Archive, plan admin.BundleImport) (admin.BundleImport, error) {
+func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, archive *archiveInput, plan admin.BundleImport) (admin.BundleImport, error) {
 	isNeeded := make(map[digest.Digest]bool, len(plan.Blobs))
 	for _, d := range plan.Blobs {
 		isNeeded[d] = true
 	}
+	skips := func(d digest.Digest) bool { return !isNeeded[d] }
+	if plan.LacksBytes > 0 && !archive.isStream { // the node must not delete old images for a damaged bundle
+		if err := verifyBlobs(b, archive, skips, plan.Bytes); err != nil {
+			return admin.BundleImport{}, fmt.Errorf("%w; nothing was changed", err)
+		}
+	}
 	progress := newBlobProgress("imported", plan.Bytes)
 	defer progress.bar.End()
 	result, err := o.sendBundle(ctx, b, o.ImportOptions, func(w bundle.Writer) error {
-		return copyBundle(w, b, archive, func(d digest.Digest) bool { return !isNeeded[d] }, progress)
+		return copyBundle(w, b, archive, skips, progress)
 	})
 	switch {
 	case errors.Is(err, bundle.ErrDamaged), errors.Is(err, bundle.ErrTruncated):

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/bundle"
@@ -115,16 +116,20 @@ func verifyBundle(ctx context.Context, archive bundle.Archive, checkKey func(bun
 	if err != nil {
 		return bundleSummary{}, err
 	}
-	progress := newBlobProgress("verified", bundle.SumSizes(b.Blobs))
-	defer progress.bar.End()
-	err = b.ReadBlobs(archive, bundle.BlobHandler{Use: func(_ bundle.File, content io.Reader) error {
-		_, err := io.Copy(io.Discard, progress.Track(content))
-		return err
-	}})
-	if err != nil {
+	if err := verifyBlobs(b, archive, nil, bundle.SumSizes(b.Blobs)); err != nil {
 		return bundleSummary{}, err
 	}
 	return summarizeBundle(ctx, b)
+}
+
+// verifyBlobs reads the blobs that follow in archive, with a progress bar. skips may be nil.
+func verifyBlobs(b *bundle.Bundle, archive bundle.Archive, skips func(digest.Digest) bool, totalBytes int64) error {
+	progress := newBlobProgress("verified", totalBytes)
+	defer progress.bar.End()
+	return b.ReadBlobs(archive, bundle.BlobHandler{Skips: skips, Use: func(_ bundle.File, content io.Reader) error {
+		_, err := io.Copy(io.Discard, progress.Track(content))
+		return err
+	}})
 }
 
 func printInspection(out io.Writer, s bundleSummary, isKeyChecked bool) error {

@@ -24,12 +24,18 @@ func TestBundleCommands(t *testing.T) {
 	site.says([]string{"imported 1 blob", "1 tag set"}, "", "bundle", "import", folder)
 	site.wantImage("pos/till", "stable", first, "first config")
 
-	if err := os.WriteFile(inventory, []byte(site.says([]string{`"blobs"`}, "", "bundle", "inventory")), 0o600); err != nil {
+	asPowerShellSaves := []byte("\xff\xfe")
+	for _, b := range []byte(site.says([]string{`"blobs"`}, "", "bundle", "inventory")) {
+		asPowerShellSaves = append(asPowerShellSaves, b, 0)
+	}
+	if err := os.WriteFile(inventory, asPowerShellSaves, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	second := centre.pushImage("pos/till", "stable", "second config", "")
 	centre.pushImage("pos/scanner", "stable", "first config", "")
 	centre.says([]string{"2 tags and 1 blob", "must have 1 other blob"}, "", "bundle", "export", archive, "--repo", "pos/**", "--have", inventory)
+	centre.says([]string{"2 tags and 1 blob"}, "", "bundle", "export", archive+".gz", "--repo", "pos/**", "--have", folder)
+	site.says([]string{"intact"}, "", "bundle", "inspect", archive+".gz")
 	body, err := os.ReadFile(archive)
 	if err != nil {
 		t.Fatal(err)

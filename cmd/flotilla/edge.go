@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -55,7 +57,8 @@ func (f *siteProfileFlags) edit(c *cobra.Command) (edit admin.SiteEdit, err erro
 		return edit, usageError{errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site")}
 	}
 	if c.Flags().Changed("window") {
-		edit.Window = &f.window
+		window := strings.NewReplacer(" ", "", "\u2013", "-").Replace(f.window) // as copied from a document
+		edit.Window = &window
 	}
 	if c.Flags().Changed("time-zone") {
 		edit.TimeZone = &f.timeZone
@@ -97,12 +100,42 @@ func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error
 	return checkAppliedEverywhere(token.Everywhere)
 }
 
-func edgeAddCommand() *cobra.Command {
+// enrolmentRequest holds what the commands that print an enrolment token have in common.
+type enrolmentRequest struct {
+	name     string
+	edit     admin.SiteEdit
+	validFor time.Duration
+}
+
+// enrolmentCommand completes c, whose one argument is a name, as a command that prints an enrolment token.
+func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Client, enrolmentRequest) (admin.EnrolmentToken, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
-	var site admin.NewSite
 	var profile siteProfileFlags
 	validFor := dayDuration(7 * 24 * time.Hour)
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if validFor <= 0 {
+			return usageError{errors.New("--expires must be above 0: every token expires, after 3650d at most")}
+		}
+		edit, err := profile.edit(c)
+		if err != nil {
+			return err
+		}
+		token, err := send(c.Context(), r.client(), enrolmentRequest{name: args[0], edit: edit, validFor: time.Duration(validFor)})
+		if err != nil {
+			return err
+		}
+		return printToken(c, asJSON, token)
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	profile.addFlags(c, "label")
+	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
+	return c
+}
+
+func edgeAddCommand() *cobra.Command {
+	var replace bool
 	c := &cobra.Command{
 		Use:   "add NAME --allow PATTERN",
 		Short: "Add a site, and print the token with which it enrols",
@@ -112,24 +145,11 @@ With --replace, an existing site gets a new token and keeps its labels, rights a
 settings. The credential of its previous machine ends at once.`,
 		Example: `  flotilla edge add shop-114 --label ring=1 --allow 'pos/**' > token`,
 		Args:    oneArgument("name of the site"),
-		RunE: func(c *cobra.Command, args []string) (err error) {
-			site.Name, site.ValidFor = args[0], time.Duration(validFor)
-			if site.SiteEdit, err = profile.edit(c); err != nil {
-				return err
-			}
-			token, err := r.client().AddSite(c.Context(), site)
-			if err != nil {
-				return err
-			}
-			return printToken(c, asJSON, token)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	profile.addFlags(c, "label")
-	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
-	c.Flags().BoolVar(&site.Replace, "replace", false, "revoke the credential of an existing site, and print a token for its new machine")
-	return c
+	c.Flags().BoolVar(&replace, "replace", false, "revoke the credential of an existing site, and print a token for its new machine")
+	return enrolmentCommand(c, func(ctx context.Context, mesh *client.Client, r enrolmentRequest) (admin.EnrolmentToken, error) {
+		return mesh.AddSite(ctx, admin.NewSite{Name: r.name, SiteEdit: r.edit, ValidFor: r.validFor, Replace: replace})
+	})
 }
 
 func edgeTokenCommand() *cobra.Command {
@@ -139,7 +159,7 @@ func edgeTokenCommand() *cobra.Command {
 		Args:  noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	remove := siteChangeCommand("remove NAME", "Remove a token; the sites that it has enrolled stay", "name of the token", "",
+	remove := siteChangeCommand("remove NAME", "Remove a token; the sites that it has enrolled stay", oneName("name of the token"), "",
 		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
 			return mesh.RemoveSiteToken(c.Context(), name)
 		})
@@ -148,11 +168,8 @@ func edgeTokenCommand() *cobra.Command {
 }
 
 func edgeTokenAddCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	var request admin.NewSiteToken
-	var profile siteProfileFlags
-	validFor := dayDuration(7 * 24 * time.Hour)
+	var names string
+	var uses int
 	c := &cobra.Command{
 		Use:   "add NAME --names PATTERN --uses N --allow PATTERN",
 		Short: "Create a token with which many sites enrol, and print it",
@@ -160,28 +177,25 @@ func edgeTokenAddCommand() *cobra.Command {
 --edge-name or its host name, and gets the token's labels, rights and settings.`,
 		Example: `  flotilla edge token add shops --names 'shop-*' --uses 2000 --expires 90d --allow 'pos/**'`,
 		Args:    oneArgument("name of the token"),
-		RunE: func(c *cobra.Command, args []string) (err error) {
-			if request.Names == "" || request.Uses == 0 {
-				return usageError{errors.New("--names and --uses are required")}
-			}
-			request.Name, request.ValidFor = args[0], time.Duration(validFor)
-			if request.SiteEdit, err = profile.edit(c); err != nil {
-				return err
-			}
-			token, err := r.client().AddSiteToken(c.Context(), request)
-			if err != nil {
-				return err
-			}
-			return printToken(c, asJSON, token)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	profile.addFlags(c, "label")
-	c.Flags().StringVar(&request.Names, "names", "", "pattern of the names that may enrol, such as 'shop-*'")
-	c.Flags().IntVar(&request.Uses, "uses", 0, "how many sites may enrol")
-	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 90d")
-	return c
+	c.Flags().StringVar(&names, "names", "", "pattern of the names that may enrol, such as 'shop-*'")
+	c.Flags().IntVar(&uses, "uses", 0, "how many sites may enrol")
+	return enrolmentCommand(c, func(ctx context.Context, mesh *client.Client, r enrolmentRequest) (admin.EnrolmentToken, error) {
+		if names == "" || uses == 0 {
+			return admin.EnrolmentToken{}, usageError{errors.New("--names and --uses are required")}
+		}
+		return mesh.AddSiteToken(ctx, admin.NewSiteToken{Name: r.name, SiteEdit: r.edit, ValidFor: r.validFor, Names: names, Uses: uses})
+	})
+}
+
+// oneName accepts one name of a site or a token. Other edge commands take patterns, so a pattern gets its own message.
+func oneName(what string) cobra.PositionalArgs {
+	return cobra.MatchAll(oneArgument(what), func(_ *cobra.Command, args []string) error {
+		if sitelist.CheckName(args[0]) != nil {
+			return usageError{fmt.Errorf("%q is not a valid %s; this command takes no pattern", args[0], what)}
+		}
+		return nil
+	})
 }
 
 func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
@@ -193,15 +207,15 @@ func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
 	return w.Flush()
 }
 
-// siteChangeCommand builds a command with one argument, which what names. It prints verb and the number
+// siteChangeCommand builds a command with one argument, which args checks. It prints verb and the number
 // of sites, or nothing if verb is empty.
-func siteChangeCommand(use, short, what, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
+func siteChangeCommand(use, short string, args cobra.PositionalArgs, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,
-		Args:  oneArgument(what),
+		Args:  args,
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := send(c, r.client(), args[0])
 			if err != nil {
@@ -227,7 +241,7 @@ func siteChangeCommand(use, short, what, verb string, send func(*cobra.Command, 
 func edgeSetCommand() *cobra.Command {
 	var profile siteProfileFlags
 	var withLabels, removeLabels []string
-	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", "name or pattern of sites", "changed",
+	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", oneArgument("name or pattern of sites"), "changed",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			edit, err := profile.edit(c)
 			if err != nil {
@@ -255,7 +269,7 @@ func addLabelSelectorFlag(c *cobra.Command, labels *[]string) {
 }
 
 func edgeRemoveCommand() *cobra.Command {
-	c := siteChangeCommand("remove NAME", "Remove a site, and revoke its credential", "name of the site", "",
+	c := siteChangeCommand("remove NAME", "Remove a site, and revoke its credential", oneName("name of the site"), "",
 		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
 			return mesh.RemoveSite(c.Context(), name)
 		})
@@ -266,7 +280,7 @@ once. The site keeps serving the images that it has.`
 
 func edgeResumeCommand() *cobra.Command {
 	var labels []string
-	c := siteChangeCommand("resume PATTERN", "Let held sites apply their current list", "name or pattern of sites", "resumed",
+	c := siteChangeCommand("resume PATTERN", "Let held sites apply their current list", oneArgument("name or pattern of sites"), "resumed",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			return mesh.ResumeSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
 		})

@@ -100,6 +100,8 @@ func formatSiteMissing(s admin.Site) string {
 		return "-"
 	case s.Report.Current != s.List || s.Report.IncompleteCount == 0:
 		return "unknown"
+	case s.Report.MissingBytes == 0: // a site learns the sizes from the manifests
+		return pluralize(s.Report.IncompleteCount, "tag")
 	}
 	return pluralize(s.Report.IncompleteCount, "tag") + ", " + formatSize(s.Report.MissingBytes)
 }
@@ -122,7 +124,7 @@ func edgeShowCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a site's state, settings, pins and list",
-		Args:  oneArgument("name of the site"),
+		Args:  oneName("name of the site"),
 		RunE: func(c *cobra.Command, args []string) error {
 			site, err := r.client().Site(c.Context(), args[0])
 			if err != nil {
@@ -178,7 +180,10 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	for _, image := range s.Listed {
 		state := "unknown"
 		if lacking, ok := incomplete[image.Name()]; ok && report.Current == s.List {
-			state = strings.TrimSuffix("no, "+formatSize(lacking.MissingBytes)+" missing; "+string(lacking.Reason), "; ")
+			if state = "no"; lacking.MissingBytes > 0 {
+				state += ", " + formatSize(lacking.MissingBytes) + " missing"
+			}
+			state = strings.TrimSuffix(state+"; "+string(lacking.Reason), "; ")
 		} else if s.Complete || isItemized {
 			state = "yes"
 		}

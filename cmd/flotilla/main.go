@@ -11,6 +11,9 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Exit codes.
@@ -78,13 +81,21 @@ func run(ctx context.Context, args []string) int {
 		return 0
 	}
 	if !errors.As(err, new(loggedError)) {
-		fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(err.Error(), "\n", "; "))
+		fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(explainUnknownRoute(err).Error(), "\n", "; "))
 	}
 	var usage usageError
 	if errors.As(err, &usage) {
 		return exitUsage
 	}
 	return exitFailed
+}
+
+// explainUnknownRoute adds the likely cause if the node lacks the route of a command.
+func explainUnknownRoute(err error) error {
+	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Message == oci.ErrNotFound.Message {
+		return fmt.Errorf("%w; the node may run an earlier release: upgrade it, or choose another with --server", err)
+	}
+	return err
 }
 
 // usageError marks a mistake in the command line or the settings, and causes exit code exitUsage.

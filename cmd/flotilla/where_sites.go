@@ -68,9 +68,9 @@ func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName,
 			if found.Complete >= required {
 				return found, nil
 			}
-			err = fmt.Errorf("%s is complete at %d of %s, and %d are required", image, found.Complete, pluralize(found.Sites, "site"), required)
+			err = fmt.Errorf("%s is complete at %d of %s, and must be at %d", image, found.Complete, pluralize(found.Sites, "site"), required)
 			if found.Sites-found.Unlisted < required {
-				return found, fmt.Errorf("%w; %d do not have it in their list: see flotilla pin add --site", err, found.Unlisted)
+				return found, fmt.Errorf("%w; it is not on the list of %s: see flotilla pin add --site", err, pluralize(found.Unlisted, "site"))
 			}
 		} else if ctx.Err() != nil || !isRetryable(err, found.Sites > 0) {
 			return found, err

@@ -8,7 +8,7 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 
 checks=("$@")
-((${#checks[@]} > 0)) || checks=(folder incremental refused killed full enrolled skopeo ctr podman docker)
+((${#checks[@]} > 0)) || checks=(folder progress incremental refused killed full enrolled skopeo ctr podman docker)
 declare -A address=() # of each mesh's public port
 
 # at MESH COMMAND...: one of flotilla's commands, with the secret of that mesh.
@@ -54,6 +54,22 @@ check_folder() {
   serves "${address[site]}" pos/till "$work/till" v1
   equal "$(at centre bundle export - --repo 'pos/**' | at site bundle import - --json | jq .bytes)" 0
   say "a folder with split files is imported and served bit by bit; the same through a pipe sends no blob" >"$work/summary"
+}
+
+prepare_progress() { need script bsdutils; }
+
+# on_terminal MESH ARGUMENTS: prints what a command draws on a terminal.
+on_terminal() {
+  TERM=xterm FLOTILLA_SERVER=http://${address[$1]} FLOTILLA_SECRET_FILE=$work/data/$1/mesh.secret script -qec "'$flotilla' $2" /dev/null
+}
+
+check_progress() {
+  layout "$work/shown" 2 1 amd64
+  publish shown/app "$work/shown"
+  on_terminal centre "bundle export '$work/shown.tgz' --repo shown/app" | grep -a 'exported .* of '
+  on_terminal site "bundle import '$work/shown.tgz'" | grep -a 'imported .* of '
+  serves "${address[site]}" shown/app "$work/shown" v1
+  say "the export and the import of a compressed bundle draw progress bars on a terminal" >"$work/summary"
 }
 
 check_incremental() {
@@ -102,7 +118,7 @@ check_refused() {
   refuses truncated at site bundle import "$work/cut.tar"
   refuses truncated at site bundle import - <"$work/cut.tar"
   refuses 'add --unsigned' at site bundle import "$work/other"
-  openssl genpkey -algorithm ed25519 -out "$work/own.pem"
+  openssl genpkey -algorithm ed25519 | sed '1s/^/\xef\xbb\xbf/; s/$/\r/' >"$work/own.pem" # as Notepad saves it
   at centre bundle export "$work/own.tar" --repo other/app --key-file "$work/own.pem"
   refuses 'does not trust' at site bundle import "$work/own.tar"
   at site bundle trust "$("$flotilla" bundle key --key-file "$work/own.pem")" --allow 'pos/**'
@@ -149,6 +165,8 @@ check_full() {
   at centre bundle export "$work/large.tar" --repo large/app
   at small bundle trust "$key" --allow '**'
   refuses 'the bundle needs' at small bundle import "$work/large.tar"
+  printf damage | dd of="$work/large.tar" bs=1 seek=1000000 conv=notrunc status=none
+  refuses 'damaged.*nothing was changed' at small bundle import "$work/large.tar" # before the node makes room
   lacks_tag small large/app
   at small bundle import "$work/till.tar"
   rm -r "$work/large" "$work/large.tar"
