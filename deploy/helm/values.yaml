@@ -16,6 +16,7 @@ policy: null # {rules: [{who: [ci], repositories: ["team/**"], allow: [pull, pus
 upstreams: null # [{host: docker.io, credentialsFrom: NAME}]; that secret has the keys "username" and "password"
 syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
 pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
+sitePins: null # [{site: "shop-*", repo: "pos/**", tag: stable, together: true}]
 settings: null # {copies: 3, survive: zone}
 
 # Makes the mesh a site that follows a centre (docs/edge-site.md).

@@ -89,6 +89,7 @@ install_deb() {
   inside chroot "$debian" dpkg -i /flotilla.deb
   [[ ! -e $debian/etc/systemd/system/multi-user.target.wants/flotilla.service ]]
   works deb "$(chroot "$debian" flotilla version)"
+  deb_is_site
   say 'FLOTILLA_ZONE=paris' >>"$debian/etc/flotilla/flotilla.env"
   inside chroot "$debian" dpkg -i /flotilla.deb # an upgrade keeps what the administrator set
   grep -qx 'FLOTILLA_ZONE=paris' "$debian/etc/flotilla/flotilla.env"
@@ -96,12 +97,26 @@ install_deb() {
   [[ -s $debian/var/lib/flotilla/mesh.secret && ! -e $debian/usr/bin/flotilla ]]
 }
 
+# deb_is_site: a third node follows the mesh of the first two, with the settings that docs/install.md gives for an edge site.
+deb_is_site() {
+  local site=127.0.0.3 at_centre=(inside chroot "$debian" flotilla)
+  "${at_centre[@]}" user add ann --admin --password-stdin <<<'a password of ann'
+  "${at_centre[@]}" edge add shop --allow flotilla >"$debian/token"
+  "${at_centre[@]}" pin add --site shop --repo flotilla
+  chroot "$debian" install -o root -g flotilla -m 0640 /token /etc/flotilla/token
+  printf 'FLOTILLA_EDGE_OF=http://%s:5000\nFLOTILLA_EDGE_TOKEN_FILE=/etc/flotilla/token\n' "$one" >>"$debian/etc/flotilla/flotilla.env"
+  spawn deb-site node_deb "$site" --data /var/lib/flotilla/site --listen "$site:5000" --peer-listen "$site:5001" \
+    --gossip-listen "$site:5002" --advertise "$site" --stop-delay 0s
+  "${at_centre[@]}" where flotilla:v1 --site shop --wait 3m
+  serves "$site:5000" flotilla "$made/image" v1
+}
+
 # node_deb starts the installed program as its unit says: there is no systemd here.
 node_deb() {
   local at=$1 command
   shift
   command=$(sed -n 's/^ExecStart=//p' "$debian/usr/lib/systemd/system/flotilla.service")
-  [[ $at == "$one" ]] || set -- "$@" --data /var/lib/flotilla/second --secret-file /var/lib/flotilla/mesh.secret
+  [[ $at != "$two" ]] || set -- "$@" --data /var/lib/flotilla/second --secret-file /var/lib/flotilla/mesh.secret
   # shellcheck disable=SC2016 # for the shell in there
   exec ip netns exec "$space" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin FLOTILLA_DATA=/var/lib/flotilla \
     chroot --userspec=flotilla:flotilla "$debian" \
