@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"sync"
 	"syscall"
 	"time"
@@ -40,16 +40,21 @@ func runNode(ctx context.Context, cfg node.Config) (err error) {
 // a usage error, after which supervisors are configured not to restart.
 func abortOnPanic() { debug.SetTraceback("crash") }
 
-// chooseGCPercent returns how far the heap may grow beyond its live size. A node's live heap is usually
-// a few MiB, so Go's default of 100 collects about 30 times per second under manifest requests; halving
-// that saves an eighth of their CPU time. The waiting polls of thousands of sites have three goroutines
-// each, and make the live size so large that collections are rare and memory matters more.
-func chooseGCPercent(goroutines int) int {
-	const manyGoroutines = 4000
-	if goroutines >= manyGoroutines {
-		return 60
-	}
-	return 200
+// chooseGCPercent returns how far the heap may grow beyond its live size. That size is usually a few MiB,
+// so Go's default of 100 collects about 30 times per second under manifest requests; halving that saves
+// an eighth of their CPU time. With many images or thousands of sites, collections are rare and memory
+// matters more.
+func chooseGCPercent(liveBytes uint64) int {
+	const headroom, minPercent, maxPercent, step = 32 << 20, 60, 200, 20
+	percent := 100 * headroom / max(liveBytes, 1)
+	return int(min(max(percent/step*step, minPercent), maxPercent))
+}
+
+// readLiveBytes returns the size of the heap and the stacks at the last collection.
+func readLiveBytes() uint64 {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
+	metrics.Read(samples)
+	return samples[0].Value.Uint64() + samples[1].Value.Uint64()
 }
 
 // tuneGC applies chooseGCPercent until stop is called. GOGC in the environment takes precedence.
@@ -61,14 +66,14 @@ func tuneGC() (stop func()) {
 	var tuning sync.WaitGroup
 	tuning.Go(func() {
 		for current := 0; ; {
-			if percent := chooseGCPercent(runtime.NumGoroutine()); percent != current { // a change stops all goroutines
+			if percent := chooseGCPercent(readLiveBytes()); percent != current { // a change stops all goroutines
 				debug.SetGCPercent(percent)
 				current = percent
 			}
 			select {
 			case <-stopped:
 				return
-			case <-time.After(2 * time.Second):
+			case <-time.After(time.Second):
 			}
 		}
 	})
