@@ -61,6 +61,19 @@ start_centre() {
   manage pin add --site 'shop-*' --repo 'pos/**' --tag stable >/dev/null 2>"$work/pin.log" || die "$(<"$work/pin.log")"
 }
 
+# measure_changes takes the mean of several changes, because a garbage collection costs as much as one. It must follow the
+# idle time, in which the centre stores the first report of each site.
+measure_changes() {
+  local changes=8 i before slowest=0
+  before=$(cpu_seconds)
+  for ((i = 0; i < changes; i++)); do
+    simulate change
+    slowest=$(calculate "(${answer[0]} > $slowest ? ${answer[0]} : $slowest)")
+  done
+  cost_row "CPU of a change and its reports, s" "$(calculate "($(cpu_seconds) - $before) / $changes")"
+  row "the slowest of $changes more changes reaches 99 %, s" "$slowest" 10
+}
+
 measure_following() {
   local token before
   token=$(manage edge token add shops --names 'shop-*' --uses "$sites" --allow 'pos/**' --json | jq -r .token)
@@ -68,14 +81,14 @@ measure_following() {
   row "enrolment, first list and report of all sites, s" "${answer[0]}" 300
   cost_row "CPU of the enrolment, s" "$cpu"
   simulate change
-  row "a change reaches 99 %, s" "${answer[0]}" 10
-  row "a change reaches all, s" "${answer[1]}"
-  cost_row "CPU of a change and its reports, s" "$cpu"
+  row "the first change reaches 99 %, s" "${answer[0]}" 10
+  row "the first change reaches all, s" "${answer[1]}"
   row "sites that the centre counts as incomplete" "$(count_incomplete)" 0
   before=$(cpu_seconds)
   sleep "$idle"
   cost_row "idle CPU, % of a core" "$(calculate "100 * ($(cpu_seconds) - $before) / $idle")" 50
   cost_row "idle memory, MiB" "$(memory_mib)" 1228
+  measure_changes
   before=$EPOCHREALTIME
   manage edge list >/dev/null
   row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")"
