@@ -14,12 +14,14 @@
 //	reads_parents.go       manifests that reference a digest
 //	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
 //	reads_delta_bases.go   layers that are probably earlier versions of another
+//	space.go               bytes and untagged images of repositories
 //	readindex.go           linearizable reads: one leader round for all waiting reads
 //	readindex_stream.go    the open connections that carry these rounds
 //	history.go             the history, tag details, and the account of a write
 //	writes.go              writes of manifests, tags, links and members
 //	writes_tags.go         sets several tags in one transaction
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
+//	writes_promote.go      copies an image to another repository in one transaction
 //	writes_cluster.go      several settings of the mesh, changed in one transaction with other settings
 //	writes_zones.go        waits until a change is stored in a second zone
 //	link_kinds.go          reads and writes of provisional links

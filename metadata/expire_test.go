@@ -312,10 +312,11 @@ func TestMixedLevels(t *testing.T) {
 	m.advance(25 * time.Hour)
 	blob := digest.FromString("blob")
 	for what, refused := range map[string]func() error{
-		"lost":   func() error { return n.RecordLost(ctx, blob, n.LogTime().Add(time.Hour)) },
-		"found":  func() error { return n.RecordFound(ctx, blob) },
-		"policy": func() error { return n.SetPolicy(ctx, Policy{UntaggedAfter: 24 * time.Hour}) },
-		"copies": func() error { return n.SetReplicas(ctx, "x", 2) },
+		"lost":    func() error { return n.RecordLost(ctx, blob, n.LogTime().Add(time.Hour)) },
+		"found":   func() error { return n.RecordFound(ctx, blob) },
+		"policy":  func() error { return n.SetPolicy(ctx, Policy{UntaggedAfter: 24 * time.Hour}) },
+		"copies":  func() error { return n.SetReplicas(ctx, "x", 2) },
+		"promote": func() error { return n.Promote(ctx, Promotion{From: "r", To: "s"}) },
 		"expire": func() error {
 			_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}})
 			return err

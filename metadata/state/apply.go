@@ -111,7 +111,7 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 		writeOpts = pebble.Sync
 	}
 	s.tagCache.beginWrite(t.batch)
-	err := commitBatch(t.batch, writeOpts)
+	err := s.space.commit(db, t.batch, writeOpts)
 	s.tagCache.endWrite()
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
@@ -314,6 +314,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applySettings(op.Settings)
 	case *wire.Command_Sites:
 		return t.applySites(op.Sites)
+	case *wire.Command_Promote:
+		return t.applyPromote(op.Promote)
 	case *wire.Command_Amend:
 		return t.applyAmend(op.Amend)
 	}

@@ -7,6 +7,7 @@
 //	rules.go                rules for blob links and members
 //	rules_link_kind.go      provisional and permanent links
 //	rules_manifest.go       rules for manifests, their references and tags
+//	rules_promote.go        copies an image to another repository
 //	rules_tags.go           sets several tags at once
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
@@ -32,6 +33,7 @@
 //	query_link_kind.go      the kinds of links
 //	query_wanted.go         blobs that some member must hold
 //	query_images.go         images that contain a blob, and blobs of an image
+//	query_space.go          bytes and untagged images of a repository
 //	query_delta_bases.go    layers that are probably earlier versions of another
 //	query_delta_bases_other.go  other layers that may resemble it
 //	query_expiry.go         candidates for expiry
@@ -39,6 +41,8 @@
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions
 //	tag_cache.go            in-memory cache of manifests by tag
+//	space_tracker.go        keeps cached spaces and meters equal to the database
+//	space_meter.go          running sums of the bytes of repositories, for quotas
 //
 //	keys.go                 key layout, and how a backup restore treats each kind of key
 //	record.go               encoding of values

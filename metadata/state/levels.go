@@ -62,6 +62,8 @@ func Needs(cmd *wire.Command) uint32 {
 		return LevelSettings
 	case *wire.Command_Tags, *wire.Command_Sites:
 		return LevelZones
+	case *wire.Command_Promote:
+		return LevelZones
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:

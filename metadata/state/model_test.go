@@ -102,6 +102,8 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 			m.set(t.Repo, t.Tag, t.Digest, c.Actor)
 			delete(m.untagged, [2]string{t.Repo, t.Digest})
 		}
+	case *wire.Command_Promote:
+		return m.promote(op.Promote, c.Actor), 0
 	case *wire.Command_Untag:
 		at := [2]string{op.Untag.Repo, op.Untag.Tag}
 		d, ok := m.tags[at]

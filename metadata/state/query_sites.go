@@ -70,7 +70,11 @@ func (v *TagView) Settings(prefix string) ([]Setting, error) { return listSettin
 
 // EachRepository calls fn for each repository, in byte order, until it returns an error.
 func (v *TagView) EachRepository(fn func(repo string) error) error {
-	it, err := newPrefixIter(v.snapshot, []byte{keyRepo})
+	return eachRepository(v.snapshot, fn)
+}
+
+func eachRepository(r pebble.Reader, fn func(repo string) error) error {
+	it, err := newPrefixIter(r, []byte{keyRepo})
 	if err != nil {
 		return err
 	}

@@ -172,6 +172,7 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 	s.tagCache.beginWrite(nil)
 	s.db, s.dbName = db, name
 	s.tagCache.endWrite()
+	s.space.reset()
 	s.notifyBlobs(nil)
 	s.notifySites(nil)
 	s.notifyTags(nil, nil, true)

@@ -70,6 +70,7 @@ type State struct {
 	lastChange    uint64 // number of the newest history record; 0 if there is none
 
 	tagCache tagCache
+	space    spaceTracker
 
 	// These fields publish the state to other goroutines.
 	index           atomic.Uint64
@@ -143,6 +144,7 @@ func newState(cfg Config) *State {
 		dir: cfg.Dir, log: cfg.Log, onFatal: cfg.Fatal, onMembers: cfg.OnMembers, onNamed: cfg.OnNamed, onBlobs: cfg.OnBlobs,
 		onLinkChange: cfg.OnLinkChange, onSites: cfg.OnSites, onTags: cfg.OnTags,
 		linkAge: cmp.Or(cfg.LinkAge, LinkAge), cache: pebble.NewCache(8 << 20), fs: vfs.Default, writeFile: durable.WriteFile,
+		space: spaceTracker{scanning: make(chan struct{}, 1)},
 	}
 }
 

@@ -121,6 +121,7 @@ func (r *replica) wipe() {
 	}
 	r.tagCache.beginWrite(nil)
 	r.tagCache.endWrite()
+	r.space.reset()
 	l, err := loadMemState(r.db)
 	if err != nil {
 		r.t.Fatal(err)
@@ -186,6 +187,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Settings{Settings: op}
 	case *wire.Sites:
 		c.Op = &wire.Command_Sites{Sites: op}
+	case *wire.Promote:
+		c.Op = &wire.Command_Promote{Promote: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}

@@ -48,6 +48,7 @@ type Command struct {
 	//	*Command_Recover
 	//	*Command_Settings
 	//	*Command_Amend
+	//	*Command_Promote
 	//	*Command_Tags
 	//	*Command_Sites
 	Op            isCommand_Op `protobuf_oneof:"op"`
@@ -237,6 +238,15 @@ func (x *Command) GetAmend() *Amend {
 	return nil
 }
 
+func (x *Command) GetPromote() *Promote {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Promote); ok {
+			return x.Promote
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetTags() *Tags {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Tags); ok {
@@ -311,6 +321,10 @@ type Command_Amend struct {
 	Amend *Amend `protobuf:"bytes,17,opt,name=amend,proto3,oneof"`
 }
 
+type Command_Promote struct {
+	Promote *Promote `protobuf:"bytes,90,opt,name=promote,proto3,oneof"`
+}
+
 type Command_Tags struct {
 	Tags *Tags `protobuf:"bytes,70,opt,name=tags,proto3,oneof"`
 }
@@ -344,6 +358,8 @@ func (*Command_Recover) isCommand_Op() {}
 func (*Command_Settings) isCommand_Op() {}
 
 func (*Command_Amend) isCommand_Op() {}
+
+func (*Command_Promote) isCommand_Op() {}
 
 func (*Command_Tags) isCommand_Op() {}
 
@@ -772,6 +788,188 @@ func (x *TagTarget) GetImmutable() bool {
 	return false
 }
 
+// Promote copies stored manifests to another repository, links their blobs there, and
+// sets tags on them: all of that, or nothing (level 7).
+type Promote struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          string                 `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Manifests     []*PromotedManifest    `protobuf:"bytes,3,rep,name=manifests,proto3" json:"manifests,omitempty"`
+	Blobs         []string               `protobuf:"bytes,4,rep,name=blobs,proto3" json:"blobs,omitempty"` // must be linked in one of the two repositories
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Promote) Reset() {
+	*x = Promote{}
+	mi := &file_command_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Promote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Promote) ProtoMessage() {}
+
+func (x *Promote) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Promote.ProtoReflect.Descriptor instead.
+func (*Promote) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Promote) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *Promote) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *Promote) GetManifests() []*PromotedManifest {
+	if x != nil {
+		return x.Manifests
+	}
+	return nil
+}
+
+func (x *Promote) GetBlobs() []string {
+	if x != nil {
+		return x.Blobs
+	}
+	return nil
+}
+
+type PromotedManifest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	Tags          []*PromotedTag         `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PromotedManifest) Reset() {
+	*x = PromotedManifest{}
+	mi := &file_command_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PromotedManifest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PromotedManifest) ProtoMessage() {}
+
+func (x *PromotedManifest) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PromotedManifest.ProtoReflect.Descriptor instead.
+func (*PromotedManifest) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PromotedManifest) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *PromotedManifest) GetTags() []*PromotedTag {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+type PromotedTag struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Immutable     bool                   `protobuf:"varint,2,opt,name=immutable,proto3" json:"immutable,omitempty"`    // the tag must name no other manifest
+	Replaces      *string                `protobuf:"bytes,3,opt,name=replaces,proto3,oneof" json:"replaces,omitempty"` // the only other manifest that the tag may name; "" for none
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PromotedTag) Reset() {
+	*x = PromotedTag{}
+	mi := &file_command_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PromotedTag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PromotedTag) ProtoMessage() {}
+
+func (x *PromotedTag) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PromotedTag.ProtoReflect.Descriptor instead.
+func (*PromotedTag) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *PromotedTag) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PromotedTag) GetImmutable() bool {
+	if x != nil {
+		return x.Immutable
+	}
+	return false
+}
+
+func (x *PromotedTag) GetReplaces() string {
+	if x != nil && x.Replaces != nil {
+		return *x.Replaces
+	}
+	return ""
+}
+
 type Untag struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
@@ -782,7 +980,7 @@ type Untag struct {
 
 func (x *Untag) Reset() {
 	*x = Untag{}
-	mi := &file_command_proto_msgTypes[6]
+	mi := &file_command_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -794,7 +992,7 @@ func (x *Untag) String() string {
 func (*Untag) ProtoMessage() {}
 
 func (x *Untag) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[6]
+	mi := &file_command_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -807,7 +1005,7 @@ func (x *Untag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Untag.ProtoReflect.Descriptor instead.
 func (*Untag) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{6}
+	return file_command_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Untag) GetRepo() string {
@@ -835,7 +1033,7 @@ type Unmanifest struct {
 
 func (x *Unmanifest) Reset() {
 	*x = Unmanifest{}
-	mi := &file_command_proto_msgTypes[7]
+	mi := &file_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +1045,7 @@ func (x *Unmanifest) String() string {
 func (*Unmanifest) ProtoMessage() {}
 
 func (x *Unmanifest) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[7]
+	mi := &file_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +1058,7 @@ func (x *Unmanifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unmanifest.ProtoReflect.Descriptor instead.
 func (*Unmanifest) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{7}
+	return file_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Unmanifest) GetRepo() string {
@@ -902,7 +1100,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_command_proto_msgTypes[8]
+	mi := &file_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1112,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[8]
+	mi := &file_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1125,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{8}
+	return file_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Member) GetId() string {
@@ -1005,7 +1203,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_command_proto_msgTypes[9]
+	mi := &file_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1215,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[9]
+	mi := &file_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1228,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{9}
+	return file_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Cluster) GetId() string {
@@ -1077,7 +1275,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_command_proto_msgTypes[10]
+	mi := &file_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1089,7 +1287,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[10]
+	mi := &file_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1102,7 +1300,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{10}
+	return file_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Expire) GetLinksBefore() int64 {
@@ -1151,7 +1349,7 @@ type Name struct {
 
 func (x *Name) Reset() {
 	*x = Name{}
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1361,7 @@ func (x *Name) String() string {
 func (*Name) ProtoMessage() {}
 
 func (x *Name) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1374,7 @@ func (x *Name) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Name.ProtoReflect.Descriptor instead.
 func (*Name) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{11}
+	return file_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Name) GetRepo() string {
@@ -1207,7 +1405,7 @@ type Lost struct {
 
 func (x *Lost) Reset() {
 	*x = Lost{}
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1417,7 @@ func (x *Lost) String() string {
 func (*Lost) ProtoMessage() {}
 
 func (x *Lost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1430,7 @@ func (x *Lost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lost.ProtoReflect.Descriptor instead.
 func (*Lost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{12}
+	return file_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Lost) GetDigest() string {
@@ -1272,7 +1470,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1482,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1495,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{13}
+	return file_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Standing) GetId() string {
@@ -1348,7 +1546,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1558,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1571,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{14}
+	return file_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Policy) GetUntaggedAfter() int64 {
@@ -1416,7 +1614,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1626,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1639,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{15}
+	return file_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Recover) GetEpoch() uint64 {
@@ -1469,7 +1667,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1679,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1692,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{16}
+	return file_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Settings) GetChanges() []*Setting {
@@ -1523,7 +1721,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1733,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1746,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{17}
+	return file_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Setting) GetKey() string {
@@ -1583,7 +1781,7 @@ type Sites struct {
 
 func (x *Sites) Reset() {
 	*x = Sites{}
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1793,7 @@ func (x *Sites) String() string {
 func (*Sites) ProtoMessage() {}
 
 func (x *Sites) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1806,7 @@ func (x *Sites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sites.ProtoReflect.Descriptor instead.
 func (*Sites) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{18}
+	return file_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Sites) GetChanges() []*SiteChange {
@@ -1630,7 +1828,7 @@ type SiteChange struct {
 
 func (x *SiteChange) Reset() {
 	*x = SiteChange{}
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1642,7 +1840,7 @@ func (x *SiteChange) String() string {
 func (*SiteChange) ProtoMessage() {}
 
 func (x *SiteChange) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1655,7 +1853,7 @@ func (x *SiteChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteChange.ProtoReflect.Descriptor instead.
 func (*SiteChange) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{19}
+	return file_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SiteChange) GetKey() string {
@@ -1699,7 +1897,7 @@ type Amend struct {
 
 func (x *Amend) Reset() {
 	*x = Amend{}
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1909,7 @@ func (x *Amend) String() string {
 func (*Amend) ProtoMessage() {}
 
 func (x *Amend) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1922,7 @@ func (x *Amend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amend.ProtoReflect.Descriptor instead.
 func (*Amend) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{20}
+	return file_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Amend) GetManifests() []*Amendment {
@@ -1752,7 +1950,7 @@ type Amendment struct {
 
 func (x *Amendment) Reset() {
 	*x = Amendment{}
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1962,7 @@ func (x *Amendment) String() string {
 func (*Amendment) ProtoMessage() {}
 
 func (x *Amendment) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1975,7 @@ func (x *Amendment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amendment.ProtoReflect.Descriptor instead.
 func (*Amendment) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{21}
+	return file_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Amendment) GetRepo() string {
@@ -1805,7 +2003,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\x91\a\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\xc9\a\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1827,7 +2025,8 @@ const file_command_proto_rawDesc = "" +
 	"\x06policy\x18\x0e \x01(\v2\x19.flotilla.metadata.PolicyH\x00R\x06policy\x126\n" +
 	"\arecover\x18\x0f \x01(\v2\x1a.flotilla.metadata.RecoverH\x00R\arecover\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.flotilla.metadata.SettingsH\x00R\bsettings\x120\n" +
-	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amend\x12-\n" +
+	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amend\x126\n" +
+	"\apromote\x18Z \x01(\v2\x1a.flotilla.metadata.PromoteH\x00R\apromote\x12-\n" +
 	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tags\x120\n" +
 	"\x05sites\x18< \x01(\v2\x18.flotilla.metadata.SitesH\x00R\x05sitesB\x04\n" +
 	"\x02op\"\xad\x01\n" +
@@ -1872,7 +2071,20 @@ const file_command_proto_rawDesc = "" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x1c\n" +
-	"\timmutable\x18\x04 \x01(\bR\timmutable\"-\n" +
+	"\timmutable\x18\x04 \x01(\bR\timmutable\"\x86\x01\n" +
+	"\aPromote\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\tR\x02to\x12A\n" +
+	"\tmanifests\x18\x03 \x03(\v2#.flotilla.metadata.PromotedManifestR\tmanifests\x12\x14\n" +
+	"\x05blobs\x18\x04 \x03(\tR\x05blobs\"^\n" +
+	"\x10PromotedManifest\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x122\n" +
+	"\x04tags\x18\x02 \x03(\v2\x1e.flotilla.metadata.PromotedTagR\x04tags\"m\n" +
+	"\vPromotedTag\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\timmutable\x18\x02 \x01(\bR\timmutable\x12\x1f\n" +
+	"\breplaces\x18\x03 \x01(\tH\x00R\breplaces\x88\x01\x01B\v\n" +
+	"\t_replaces\"-\n" +
 	"\x05Untag\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\"Z\n" +
@@ -1972,62 +2184,68 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_command_proto_goTypes = []any{
-	(*Command)(nil),    // 0: flotilla.metadata.Command
-	(*Link)(nil),       // 1: flotilla.metadata.Link
-	(*Unlink)(nil),     // 2: flotilla.metadata.Unlink
-	(*Manifest)(nil),   // 3: flotilla.metadata.Manifest
-	(*Tags)(nil),       // 4: flotilla.metadata.Tags
-	(*TagTarget)(nil),  // 5: flotilla.metadata.TagTarget
-	(*Untag)(nil),      // 6: flotilla.metadata.Untag
-	(*Unmanifest)(nil), // 7: flotilla.metadata.Unmanifest
-	(*Member)(nil),     // 8: flotilla.metadata.Member
-	(*Cluster)(nil),    // 9: flotilla.metadata.Cluster
-	(*Expire)(nil),     // 10: flotilla.metadata.Expire
-	(*Name)(nil),       // 11: flotilla.metadata.Name
-	(*Lost)(nil),       // 12: flotilla.metadata.Lost
-	(*Standing)(nil),   // 13: flotilla.metadata.Standing
-	(*Policy)(nil),     // 14: flotilla.metadata.Policy
-	(*Recover)(nil),    // 15: flotilla.metadata.Recover
-	(*Settings)(nil),   // 16: flotilla.metadata.Settings
-	(*Setting)(nil),    // 17: flotilla.metadata.Setting
-	(*Sites)(nil),      // 18: flotilla.metadata.Sites
-	(*SiteChange)(nil), // 19: flotilla.metadata.SiteChange
-	(*Amend)(nil),      // 20: flotilla.metadata.Amend
-	(*Amendment)(nil),  // 21: flotilla.metadata.Amendment
-	nil,                // 22: flotilla.metadata.Manifest.AnnotationsEntry
+	(*Command)(nil),          // 0: flotilla.metadata.Command
+	(*Link)(nil),             // 1: flotilla.metadata.Link
+	(*Unlink)(nil),           // 2: flotilla.metadata.Unlink
+	(*Manifest)(nil),         // 3: flotilla.metadata.Manifest
+	(*Tags)(nil),             // 4: flotilla.metadata.Tags
+	(*TagTarget)(nil),        // 5: flotilla.metadata.TagTarget
+	(*Promote)(nil),          // 6: flotilla.metadata.Promote
+	(*PromotedManifest)(nil), // 7: flotilla.metadata.PromotedManifest
+	(*PromotedTag)(nil),      // 8: flotilla.metadata.PromotedTag
+	(*Untag)(nil),            // 9: flotilla.metadata.Untag
+	(*Unmanifest)(nil),       // 10: flotilla.metadata.Unmanifest
+	(*Member)(nil),           // 11: flotilla.metadata.Member
+	(*Cluster)(nil),          // 12: flotilla.metadata.Cluster
+	(*Expire)(nil),           // 13: flotilla.metadata.Expire
+	(*Name)(nil),             // 14: flotilla.metadata.Name
+	(*Lost)(nil),             // 15: flotilla.metadata.Lost
+	(*Standing)(nil),         // 16: flotilla.metadata.Standing
+	(*Policy)(nil),           // 17: flotilla.metadata.Policy
+	(*Recover)(nil),          // 18: flotilla.metadata.Recover
+	(*Settings)(nil),         // 19: flotilla.metadata.Settings
+	(*Setting)(nil),          // 20: flotilla.metadata.Setting
+	(*Sites)(nil),            // 21: flotilla.metadata.Sites
+	(*SiteChange)(nil),       // 22: flotilla.metadata.SiteChange
+	(*Amend)(nil),            // 23: flotilla.metadata.Amend
+	(*Amendment)(nil),        // 24: flotilla.metadata.Amendment
+	nil,                      // 25: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	1,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
 	2,  // 1: flotilla.metadata.Command.unlink:type_name -> flotilla.metadata.Unlink
 	3,  // 2: flotilla.metadata.Command.manifest:type_name -> flotilla.metadata.Manifest
-	6,  // 3: flotilla.metadata.Command.untag:type_name -> flotilla.metadata.Untag
-	7,  // 4: flotilla.metadata.Command.unmanifest:type_name -> flotilla.metadata.Unmanifest
-	10, // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
-	8,  // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
-	12, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
-	13, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
-	14, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
-	15, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
-	16, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
-	20, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
-	4,  // 13: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
-	18, // 14: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
-	22, // 15: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	5,  // 16: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	9,  // 17: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	11, // 18: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	11, // 19: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	17, // 20: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	14, // 21: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	19, // 22: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
-	21, // 23: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	9,  // 3: flotilla.metadata.Command.untag:type_name -> flotilla.metadata.Untag
+	10, // 4: flotilla.metadata.Command.unmanifest:type_name -> flotilla.metadata.Unmanifest
+	13, // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
+	11, // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
+	15, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
+	16, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
+	17, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
+	18, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
+	19, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
+	23, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
+	6,  // 13: flotilla.metadata.Command.promote:type_name -> flotilla.metadata.Promote
+	4,  // 14: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
+	21, // 15: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
+	25, // 16: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	5,  // 17: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	7,  // 18: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
+	8,  // 19: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
+	12, // 20: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	14, // 21: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	14, // 22: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	20, // 23: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	17, // 24: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	22, // 25: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	24, // 26: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -2049,22 +2267,24 @@ func file_command_proto_init() {
 		(*Command_Recover)(nil),
 		(*Command_Settings)(nil),
 		(*Command_Amend)(nil),
+		(*Command_Promote)(nil),
 		(*Command_Tags)(nil),
 		(*Command_Sites)(nil),
 	}
 	file_command_proto_msgTypes[3].OneofWrappers = []any{}
-	file_command_proto_msgTypes[7].OneofWrappers = []any{}
-	file_command_proto_msgTypes[13].OneofWrappers = []any{}
-	file_command_proto_msgTypes[14].OneofWrappers = []any{}
+	file_command_proto_msgTypes[8].OneofWrappers = []any{}
+	file_command_proto_msgTypes[10].OneofWrappers = []any{}
+	file_command_proto_msgTypes[16].OneofWrappers = []any{}
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
-	file_command_proto_msgTypes[19].OneofWrappers = []any{}
+	file_command_proto_msgTypes[20].OneofWrappers = []any{}
+	file_command_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,46 @@
+package metadata
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+type (
+	// Space is what a repository stores.
+	Space = state.Space
+	// UntaggedImage is an image that no tag keeps.
+	UntaggedImage = state.UntaggedImage
+	// Meter is the sum of Space.Bytes over a set of repositories in the local replica.
+	Meter = state.Meter
+)
+
+// SpaceOf returns the space of repo in the local replica.
+func (c *Catalog) SpaceOf(ctx context.Context, repo string) (Space, error) {
+	space, err := c.state.SpaceOf(ctx, repo)
+	return space, wrapRead("space", err)
+}
+
+// EachSpace calls fn with the space of each repository in the local replica that match accepts, or of
+// all if it is nil. match must not call the Catalog.
+func (c *Catalog) EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space Space)) error {
+	return wrapRead("space", c.state.EachSpace(ctx, match, fn))
+}
+
+// UntaggedImages returns all untagged images of repo, newest first, and its space at the same moment.
+func (c *Catalog) UntaggedImages(ctx context.Context, repo string) (space Space, images List[UntaggedImage], err error) {
+	images, err = readList(ctx, c, func() (all []UntaggedImage, more bool, err error) {
+		if known, err := c.state.RepoKnown(repo); err != nil || !known {
+			return nil, false, cmp.Or[error](err, oci.ErrNameUnknown)
+		}
+		space, all, err = c.state.UntaggedImages(ctx, repo)
+		return all, false, err
+	})
+	return space, images, err
+}
+
+// NewMeter returns a meter for the repositories that match accepts. match must be quick, must always
+// give the same answers, and must not call the Catalog.
+func (c *Catalog) NewMeter(match func(repo string) bool) *Meter { return c.state.NewMeter(match) }

@@ -1,0 +1,179 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// These limits bound the writes of one promotion. They affect the result of applying an entry, so
+// changing them requires a new feature level.
+const (
+	MaxPromotedManifests = 1000
+	MaxPromotedBytes     = 8 << 20 // total size of the manifests
+)
+
+// applyPromote copies manifests to another repository, links their blobs there, and sets tags on
+// them: all of that, or nothing. It writes by the rules for mounts and pushes, which cannot reject
+// what the checks before have accepted.
+func (t *tx) applyPromote(op *wire.Promote) (decision, error) {
+	if !isValidName(op.From, maxRepoLen) || !isValidName(op.To, maxRepoLen) {
+		return decision{verdict: badName}, nil
+	}
+	if len(op.Manifests) == 0 || len(op.Manifests) > MaxPromotedManifests {
+		return decision{verdict: badRequest}, nil
+	}
+	copies, outcome, err := t.readPromotedManifests(op)
+	if err == nil && outcome.verdict == accepted {
+		outcome, err = t.checkPromotedBlobs(op)
+	}
+	if err != nil || outcome.verdict != accepted {
+		return outcome, err
+	}
+	for _, m := range copies {
+		if err := t.mountReferences(op, m); err != nil {
+			return decision{}, err
+		}
+		if _, err := t.execute(&wire.Command{Op: &wire.Command_Manifest{Manifest: m}}); err != nil {
+			return decision{}, err
+		}
+	}
+	return decision{}, nil
+}
+
+// readPromotedManifests returns the pushes that store the manifests of op in its target.
+func (t *tx) readPromotedManifests(op *wire.Promote) (copies []*wire.Manifest, _ decision, _ error) {
+	var size int64
+	seenTags := map[string]bool{}
+	for _, promoted := range op.Manifests {
+		d, ok := parseDigest(promoted.Digest)
+		if !ok {
+			return nil, decision{verdict: badDigest}, nil
+		}
+		m, err := t.readManifestAsPush(op.From, d)
+		if m == nil || err != nil {
+			return nil, decision{verdict: manifestUnknown}, err
+		}
+		if size += m.Size; size > MaxPromotedBytes {
+			return nil, decision{verdict: entryTooLarge}, nil
+		}
+		if lost, err := isLost(t.batch, d); err != nil || lost && m.Body == nil {
+			return nil, decision{verdict: blobsMissing, missing: []rawDigest{d}}, err
+		}
+		m.Repo = op.To
+		for _, tag := range promoted.Tags {
+			if seenTags[tag.Name] {
+				return nil, decision{verdict: badRequest}, nil
+			}
+			if outcome, err := t.checkPromotedTag(op.To, tag, d); err != nil || outcome.verdict != accepted {
+				return nil, outcome, err
+			}
+			seenTags[tag.Name], m.Tags = true, append(m.Tags, tag.Name)
+		}
+		copies = append(copies, m)
+	}
+	return copies, decision{}, nil
+}
+
+// readManifestAsPush returns the manifest d of repo, or nil if there is none. All its references are
+// in Children, because the record does not say which are required.
+func (t *tx) readManifestAsPush(repo string, d rawDigest) (op *wire.Manifest, err error) {
+	var n manifestRefs
+	_, err = get(t.batch, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
+		m, err := decodeManifest(v)
+		if err != nil {
+			return err
+		}
+		op = &wire.Manifest{Digest: string(formatDigest([]byte(d))), MediaType: m.mediaType, Size: m.size}
+		if m.inline {
+			op.Body = append([]byte{}, m.body...)
+		}
+		n, err = decodeManifestRefs(m.refs)
+		return err
+	})
+	if op == nil || err != nil {
+		return nil, err
+	}
+	for _, ref := range n.refs {
+		op.Children = append(op.Children, string(formatDigest([]byte(ref))))
+	}
+	if n.subject == "" {
+		return op, nil
+	}
+	op.Subject = string(formatDigest([]byte(n.subject)))
+	_, err = get(t.batch, repoKey(repo, kindReferrer, string(n.subject), string(d)), func(v []byte) error {
+		r, err := decodeReferrer(v)
+		op.ArtifactType, op.Annotations = r.artifactType, r.annotations
+		return err
+	})
+	return op, err
+}
+
+// checkPromotedTag decides whether tag may point to d in repo.
+func (t *tx) checkPromotedTag(repo string, tag *wire.PromotedTag, d rawDigest) (decision, error) {
+	if !isValidName(tag.Name, maxTagLen) {
+		return decision{verdict: badTag}, nil
+	}
+	old, has, err := t.getTag(repo, tag.Name)
+	switch {
+	case err != nil || !has || old == d:
+		return decision{}, err
+	case tag.Immutable:
+		return decision{verdict: tagImmutable, tag: tag.Name}, nil
+	case tag.Replaces != nil && *tag.Replaces != string(formatDigest([]byte(old))):
+		return decision{verdict: tagsMismatch}, nil
+	}
+	return decision{}, nil
+}
+
+// checkPromotedBlobs rejects op if a required blob is lost, or linked in neither repository.
+func (t *tx) checkPromotedBlobs(op *wire.Promote) (decision, error) {
+	var missing []rawDigest
+	for _, blob := range op.Blobs {
+		d, ok := parseDigest(blob)
+		if !ok {
+			return decision{verdict: badDigest}, nil
+		}
+		source, err := t.findMountSource(op, d)
+		if err != nil {
+			return decision{}, err
+		}
+		if source == "" && len(missing) < maxMissingBlobs && !slices.Contains(missing, d) {
+			missing = append(missing, d)
+		}
+	}
+	if len(missing) > 0 {
+		return decision{verdict: blobsMissing, missing: missing}, nil
+	}
+	return decision{}, nil
+}
+
+// findMountSource returns the repository of op that links the blob d, or "" if there is none or the
+// blob is lost.
+func (t *tx) findMountSource(op *wire.Promote, d rawDigest) (string, error) {
+	if lost, err := isLost(t.batch, d); lost || err != nil {
+		return "", err
+	}
+	for _, repo := range []string{op.From, op.To} {
+		if _, isLinked, err := t.getLink(repo, d); isLinked || err != nil {
+			return repo, err
+		}
+	}
+	return "", nil
+}
+
+// mountReferences links into the target of op the blobs of m that either repository has.
+func (t *tx) mountReferences(op *wire.Promote, m *wire.Manifest) error {
+	for _, ref := range m.Children {
+		d, _ := parseDigest(ref)
+		source, err := t.findMountSource(op, d)
+		if err == nil && source != "" {
+			link := &wire.Link{Repo: op.To, Digest: ref, Mount: true, From: source}
+			_, err = t.execute(&wire.Command{Op: &wire.Command_Link{Link: link}})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
