@@ -38,6 +38,7 @@ type requestState struct {
 	isOpenToSites bool // the route accepts a site's credential
 
 	keepsExistingTags bool // the request may create tags, but not move them
+	ignoresQuotas     bool // the request restores what an administrator provides
 
 	authorize func() error // repeats the access check; nil if the route has none to repeat
 }

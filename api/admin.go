@@ -85,6 +85,7 @@ type Admin struct {
 	Switch  UpstreamSwitch // optional
 	Tags    TagSetter      // optional
 	Site    EdgeSite       // optional
+	Quotas  Quotas         // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

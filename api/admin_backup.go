@@ -141,6 +141,7 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 // atomically, so a tag that a client pushes during the restore is safe too.
 func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
 	requestStateFrom(r).keepsExistingTags = !r.URL.Query().Has("overwrite")
+	requestStateFrom(r).ignoresQuotas = true
 	err := s.putManifest(w, r)
 	if errors.Is(err, oci.ErrDenied) && recheckAuthorization(r) == nil {
 		return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)

@@ -161,6 +161,9 @@ func New(cfg Config) (http.Handler, error) {
 		keeper := keeperKind{cfg.Admin.UpstreamKeeper, cfg.Catalog}
 		cfg.Admin.UpstreamKeeper, cfg.Admin.Sections = keeper, []settings.Section{settings.ListSection("upstreams", keeper)}
 	}
+	if cfg.Admin.Quotas == nil {
+		cfg.Admin.Quotas = noQuotas{}
+	}
 	if cfg.Admin.Syncer == nil {
 		cfg.Admin.Syncer = noSyncs{}
 	}

@@ -43,6 +43,10 @@
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_tag_batch.go  setting several tags at once
+//	admin_promote.go    copying an image to another repository
+//	admin_promote_plan.go  finds the platforms and attachments that go with it
+//	admin_space.go      bytes and untagged images of repositories
+//	admin_quotas.go     quotas, and their checks in a push
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
 //	admin_sites.go      sites, their tokens and their pins
@@ -62,6 +66,7 @@
 //	page_history.go     the activity page, and the forms that change tags or prefetch
 //	page_mesh.go        the access and upstreams pages
 //	page_sites.go       the list of sites, and the page of one
+//	page_space.go       space, quotas and untagged images
 //
 // A handler validates its input with package oci before it reads or writes anything. It
 // returns an error instead of writing an error response.

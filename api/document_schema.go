@@ -23,6 +23,7 @@ type documentFields struct {
 	Syncs     []admin.Sync       `yaml:"syncs"`
 	Pins      []admin.Pin        `yaml:"pins"`
 	SitePins  []admin.SitePin    `yaml:"sitePins"`
+	Quotas    []admin.QuotaEntry `yaml:"quotas"`
 	Accounts  []admin.UserEntry  `yaml:"accounts"`
 	Robots    []admin.RobotEntry `yaml:"robots"`
 	Settings  admin.MeshSettings `yaml:"settings"`
@@ -38,6 +39,7 @@ type EntryChecks struct {
 	Sync     func(admin.Sync) error
 	Pin      func(admin.Pin) error
 	SitePin  func(admin.SitePin) error
+	Quota    func(admin.QuotaEntry) error
 
 	IsValidZone func(string) bool
 	LinkAge     time.Duration // see metadata.CheckRetention
@@ -71,6 +73,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "syncs", d.Syncs, checks.Sync),
 		checkEntries(src, "pins", d.Pins, checks.Pin),
 		checkEntries(src, "sitePins", d.SitePins, checks.SitePin),
+		checkEntries(src, "quotas", d.Quotas, checks.Quota),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -167,6 +170,10 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"syncs.every":       {Text: "Interval between runs. The default is 6h."},
 	"syncs.hours":       {Text: "When the sync may run, in UTC, such as 22:00-06:00."},
 	"syncs.prune":       {Text: "Delete tags that the upstream no longer has."},
+
+	"quotas":              {Text: "All limits on the bytes that repositories may hold. Every matching quota applies."},
+	"quotas.repositories": {Text: "Patterns of the repositories that share the quota.", IsRequired: true},
+	"quotas.bytes":        {Text: "A size such as 500GiB.", IsRequired: true},
 
 	"pins":          {Text: "All rules that hold images in a zone."},
 	"pins.zone":     {Text: "The zone that holds the images.", IsRequired: true},

@@ -119,6 +119,9 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	if err := s.checkQuotaForManifest(r, repo, m, appendUniqueTag(tags, ref.Tag)); err != nil {
+		return err
+	}
 	if err := s.linkSkippedUploads(r, repo, m); err != nil {
 		return err
 	}

@@ -41,11 +41,13 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
 	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositoryPage)}))
 	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
+	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveUntaggedPage)}))
 	for path, on := range map[string]methodHandlers{
 		"/":          {"GET": s.serveHomePage},
 		"/images":    {"GET": s.withOptionalLogin(s.serveImagesPage)},
 		"/images/":   {"GET": s.withOptionalLogin(s.serveImagesPage)},
 		"/activity":  {"GET": s.withOptionalLogin(s.serveActivityPage)},
+		"/space":     {"GET": s.withOptionalLogin(s.serveSpacePage)},
 		"/pins":      {"GET": s.requireAdminUnlessOpen(s.servePinsPage)},
 		"/sites":     {"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitesPage))},
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},

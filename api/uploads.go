@@ -24,8 +24,7 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	switch {
-	case q.Has("mount"):
+	if q.Has("mount") { // a mount uses no space, and counts for a quota once a manifest refers to it
 		d, err := oci.ParseDigest(q.Get("mount"))
 		if err != nil {
 			return err
@@ -39,7 +38,11 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 		if !q.Has("digest-algorithm") {
 			alg = d.Algorithm() // the client will upload the blob that it tried to mount
 		}
-	case q.Has("digest"):
+	}
+	if err := s.Admin.Quotas.CheckUpload(r.Context(), repo); err != nil {
+		return err
+	}
+	if q.Has("digest") && !q.Has("mount") {
 		return s.uploadMonolithicBlob(w, r, repo)
 	}
 	id, err := s.Uploads.Start(r.Context(), bindUploadToAccount(r, repo), alg)

@@ -33,6 +33,8 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
 		{"finish take-overs", time.Minute, nil, n.mirror.FinishTakeOvers},
+		{"count new quotas", n.minTaskInterval(), nil, n.quotas.StartMeters},
+		{"sample the space", n.cfg.spaceSampleInterval(), nil, n.space.Refresh},
 		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
 	}
 }

@@ -37,6 +37,7 @@ func (c Config) checkDocument(document []byte) error {
 		Sync:        mirror.CheckSync,
 		Pin:         func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
 		SitePin:     fleet.CheckPin,
+		Quota:       c.quotasWithoutMesh().CheckEntry,
 		IsValidZone: namePattern.MatchString,
 		LinkAge:     c.Unused,
 	})
@@ -59,7 +60,7 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: c.announcedLevel, Log: log})
 	centre := fleet.New()
 	centre.Connect(fleet.Config{FeatureLevel: c.announcedLevel, PatternResolver: m.PatternResolver, Log: log})
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section()))
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section()))
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

@@ -17,6 +17,7 @@
 //	wiring_rejoin.go          connects package rejoin
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
+//	wiring_space.go           connects the packages quota and space
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
 //	reload.go                 what a node does on SIGHUP
@@ -79,6 +80,7 @@
 //	metrics_links.go          broken links, and the work as a relay
 //	metrics_edge.go           how a site follows its centre
 //	metrics_sites.go          states of the sites that follow this mesh
+//	metrics_space.go          space of repositories, and usage of quotas
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      problems in the settings of upstreams
 //	metrics_port.go           optional separate port for /metrics

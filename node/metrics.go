@@ -29,6 +29,7 @@ type metrics struct {
 	series   map[requestLabels]requestSeries
 
 	lastSyncs func() []SyncStatus
+	space     spaceCollector
 }
 
 func newMetrics(n *Node) *metrics {
@@ -36,6 +37,7 @@ func newMetrics(n *Node) *metrics {
 	m := &metrics{
 		registry:     prometheus.NewRegistry(),
 		lastSyncs:    n.mirror.LastSyncs,
+		space:        spaceCollector{sampler: n.space, quotas: n.quotas},
 		startSeconds: n.latency.responses,
 		series:       map[requestLabels]requestSeries{},
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -102,17 +104,19 @@ func (m *metrics) findSeries(l requestLabels) requestSeries {
 	return series
 }
 
-// handler serves all metrics, including the names of syncs.
-func (m *metrics) handler() http.Handler { return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}) }
-
-// redactedHandler serves the metrics without the names of syncs.
-func (m *metrics) redactedHandler() http.Handler {
-	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true})
+// handler serves all metrics, including the names of syncs, repositories and quotas.
+func (m *metrics) handler() http.Handler {
+	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}, m.space)
 }
 
-func (m *metrics) handlerWith(syncs syncCollector) http.Handler {
+// redactedHandler serves the metrics without the names of syncs, repositories and quotas.
+func (m *metrics) redactedHandler() http.Handler {
+	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true}, m.space.redacted())
+}
+
+func (m *metrics) handlerWith(named ...prometheus.Collector) http.Handler {
 	extra := prometheus.NewRegistry()
-	extra.MustRegister(syncs)
+	extra.MustRegister(named...)
 	return promhttp.HandlerFor(prometheus.Gatherers{m.registry, extra}, promhttp.HandlerOpts{})
 }
 

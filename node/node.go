@@ -27,8 +27,10 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
+	"github.com/flotilla-registry/flotilla/node/internal/space"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -66,6 +68,8 @@ type Node struct {
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
 	failover *failover.Service
+	quotas   *quota.Service
+	space    *space.Sampler
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
@@ -231,6 +235,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
+	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.log)
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
 	n.metrics = newMetrics(n)

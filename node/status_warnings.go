@@ -52,6 +52,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(survival.PlacementWarnings(s), "", seeStatus),
 		newWarnings(n.prefetch.Warnings(ctx), "a pin needs attention", seePins),
 		newWarnings(n.incompletePinWarnings(s), "", seePins),
+		newWarnings(n.quotas.Warnings(), "", web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}),
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
 		newWarnings(zoneSpellingWarnings(n.catalog.Members()), "", seeNodes),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),

@@ -285,7 +285,7 @@ func (n *Node) servePeers() {
 // featureSections returns the sections of the configuration document that package api does not have.
 // checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
-	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section())
+	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section())
 }
 
 func (n *Node) servePublic() (err error) {
@@ -318,6 +318,7 @@ func (n *Node) servePublic() (err error) {
 			Switch:    n.mirror,
 			Tags:      n.catalog,
 			Site:      n.site,
+			Quotas:    n.quotas,
 			Sections:  n.featureSections(),
 		},
 		Auth:       n.auth,

@@ -12,6 +12,9 @@
 //	document.go   accounts, robots and mesh settings in a configuration document
 //	images.go     repositories, tags and their history
 //	where.go      which nodes hold an image
+//	space.go      bytes and untagged images of repositories, and the format of sizes
+//	quotas.go     quotas and their usage
+//	promotion.go  copying an image to another repository
 //	broken.go     images that cannot be pulled
 //	edge_status.go  how a site follows its centre
 //	pins.go       images that a zone always holds

@@ -17,6 +17,7 @@
 //	mesh.go         status, members and settings of the mesh
 //	images.go       repositories, tags, history, and where an image is stored
 //	broken.go       images that cannot be pulled, and moving their tags back
+//	space.go        space, untagged images and quotas
 //	edge_status.go  how a site follows its centre
 //	pins.go         pins
 //	sites.go        sites that follow the mesh, their tokens and their pins

@@ -70,6 +70,12 @@ func (c *Client) SetTags(ctx context.Context, batch admin.TagBatch) (admin.TagBa
 	return callJSON[admin.TagBatch](ctx, c, request{method: http.MethodPost, path: tagsPath + "/batch", json: batch, tokenOptional: true})
 }
 
+// Promote copies an image with its platforms and attachments to another repository, and tags it there,
+// in one transaction.
+func (c *Client) Promote(ctx context.Context, p admin.Promotion) (admin.Promoted, error) {
+	return callJSON[admin.Promoted](ctx, c, request{method: http.MethodPost, path: tagsPath + "/promote", json: p, tokenOptional: true})
+}
+
 // DeleteManifest removes only the tag if ref is a tag. If ref is a digest, it deletes the
 // manifest with all its tags.
 func (c *Client) DeleteManifest(ctx context.Context, repo, ref string) error {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // View is the data of one page.
@@ -195,6 +197,7 @@ type Tag struct {
 // Repository is one page of a repository's tags.
 type Repository struct {
 	Frame
+	Space  admin.RepositorySpace
 	Name   string
 	Filter string   // substring that the listed tags must contain
 	Tags   []Tag    // newest first

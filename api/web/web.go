@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 //go:embed *.html style.css page.js icon.svg
@@ -49,6 +51,7 @@ func New() (*Pages, error) {
 		"file":  func(name string) string { return "/web/" + name + "?v=" + p.files[name].hash },
 		"count": formatCount,
 		"size":  formatSize,
+		"bytes": admin.FormatSize, // for figures that commands and refusals show too
 		"age":   func(t time.Time) string { return formatAge(t, time.Now()) },
 		"span":  formatDuration,
 		"list":  formatList,

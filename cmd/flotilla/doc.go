@@ -47,6 +47,9 @@
 //	edge.go               edge add, token, set, remove and resume
 //	edge_list.go          edge list and show
 //	gc.go                 gc
+//	space.go              space, and the untagged images in the output of gc
+//	quotas.go             quota
+//	tag_promote.go        tag, for a tag in another repository
 //
 //	login.go              login, logout, and the file of saved logins
 //	accounts.go           user and robot

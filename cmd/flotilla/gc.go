@@ -49,7 +49,7 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 				if err != nil {
 					return err
 				}
-				return printResult(c, asJSON, g, printGarbage)
+				return r.printGarbageWithUntagged(c, asJSON, g, printGarbage)
 			}
 			return r.collectGarbage(c, asJSON)
 		},
@@ -75,7 +75,7 @@ func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
 			return nil
 		}
 	}
-	return printResult(c, asJSON, g, printCollected)
+	return r.printGarbageWithUntagged(c, asJSON, g, printCollected)
 }
 
 func printCollected(out io.Writer, g admin.Garbage) error {
@@ -107,6 +107,7 @@ func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
 			return err
 		}
 		fmt.Fprintf(messageWriter(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
+		r.fetchUntaggedTotal(c.Context()).print(messageWriter(c, asJSON))
 		return errNotConfirmed
 	}
 	done, err := r.client().PurgeDeleted(c.Context())
@@ -118,6 +119,7 @@ func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
 		if len(done.Unfinished) > 0 {
 			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", formatShortList(done.Unfinished))
 		}
+		r.fetchUntaggedTotal(c.Context()).print(out)
 		return err
 	})
 }

@@ -17,6 +17,10 @@ import (
 func TestGCSaysWhatGoesWhen(t *testing.T) {
 	var asked []string
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/flotilla/v1/space" { // as with a node of an earlier version
+			http.NotFound(w, r)
+			return
+		}
 		asked = append(asked, r.Method+" "+r.URL.RequestURI())
 		switch {
 		case r.Method == http.MethodGet:

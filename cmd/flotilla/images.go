@@ -277,14 +277,16 @@ func tagCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "tag IMAGE... TAG",
-		Short: "Point a tag at an image in the same repository",
-		Long: `Point a tag at an image in the same repository. IMAGE is NAME@DIGEST or NAME:TAG.
-TAG may also be written as NAME:TAG, as with docker tag.
+		Short: "Point a tag at an image, or promote the image to another repository",
+		Long: `Point a tag at an image. IMAGE is NAME@DIGEST or NAME:TAG. TAG may also be written as
+NAME:TAG, as with docker tag. If that names another repository, the image is copied there
+in one step, with its platforms, signatures, SBOMs and attestations.
 
 Several images, each of another repository, get the tag in one step: all or none.
 
 To undo a push that overwrote a tag, run the command that flotilla history prints.`,
 		Example: `  flotilla tag team/app:1.4 stable
+  flotilla tag staging/app:1.4 prod/app:1.4
   flotilla tag pos/till:2.0 pos/printer:1.7 stable`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) < 2 {
@@ -300,12 +302,15 @@ To undo a push that overwrote a tag, run the command that flotilla history print
 			if err != nil {
 				return err
 			}
-			set := tagResult{Repository: i.repo}
-			if set.Tag, err = r.parseNewTag(c.Context(), i.repo, args[1]); err != nil {
+			var set tagResult
+			if set.Repository, set.Tag, err = r.parseNewTag(c.Context(), i.repo, args[1]); err != nil {
 				return err
 			}
 			if i, err = r.expandShortDigest(c.Context(), i); err != nil {
 				return err
+			}
+			if set.Repository != i.repo {
+				return r.promoteImage(c, i, set.Repository, set.Tag, asJSON)
 			}
 			if set.Digest, err = r.client().SetTag(c.Context(), i.repo, i.ref.String(), set.Tag); err != nil {
 				return r.explainMissingTag(c.Context(), err, i)
@@ -349,21 +354,16 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 	})
 }
 
-// parseNewTag parses the second argument of `flotilla tag`: TAG, or NAME:TAG where NAME is repo.
-func (r *remote) parseNewTag(ctx context.Context, repo, text string) (string, error) {
+// parseNewTag parses the second argument of `flotilla tag`: NAME:TAG, or a TAG in the repository source.
+func (r *remote) parseNewTag(ctx context.Context, source, text string) (repo, tag string, err error) {
 	if !strings.ContainsAny(text, ":/") {
-		return text, nil
+		return source, text, nil
 	}
 	to, err := r.parseImageToChange(ctx, text)
-	switch {
-	case err != nil:
-		return "", err
-	case to.repo != repo:
-		return "", usageError{fmt.Errorf("the tag must be in %s too; copy the image to %s with docker, crane or skopeo", repo, to.repo)}
-	case !to.hasRef || to.ref.Tag == "":
-		return "", usageError{fmt.Errorf("specify the tag to set, such as %s:latest", repo)}
+	if err == nil && (!to.hasRef || to.ref.Tag == "") {
+		err = usageError{fmt.Errorf("specify the tag to set, such as %s:latest", to.repo)}
 	}
-	return to.ref.Tag, nil
+	return to.repo, to.ref.Tag, err
 }
 
 // tagResult is the JSON output of `flotilla tag`.

@@ -123,6 +123,12 @@ groups:
         annotations:
           summary: '{{ $value }} pins have matched no image, or lacked images of their upstream, for two hours.'
           description: '"flotilla pin status" shows which pins are incomplete, and why.'
+      - alert: FlotillaQuotaNearlyFull
+        expr: max by (job, quota) (flotilla_quota_used_bytes / flotilla_quota_limit_bytes) >= 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The quota {{ $labels.quota }} is {{ $value | humanizePercentage }} used; images that do not fit are refused.
       - alert: FlotillaSyncBehind
         # The second term finds a sync that has never succeeded. The third is for nodes of an earlier
         # release, which do not export flotilla_sync_behind.

@@ -1,0 +1,83 @@
+package admin
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Space is what one or more repositories store. A blob counts once in each repository that has it,
+// whatever the number of copies.
+type Space struct {
+	// Bytes is the size of all manifests and of the stored blobs that they refer to. Quotas limit it.
+	Bytes int64 `json:"bytes"`
+	// UntaggedImages does not count the platforms of an index, or what is attached to a stored image.
+	UntaggedImages int   `json:"untaggedImages"`
+	UntaggedBytes  int64 `json:"untaggedBytes"` // the part of Bytes that no tagged image needs
+	// UnusedBytes is the size of the blobs of deleted images and unfinished pushes. Garbage collection
+	// frees them, and they are not part of Bytes.
+	UnusedBytes int64 `json:"unusedBytes"`
+}
+
+// Add adds the figures of other to s.
+func (s *Space) Add(other Space) {
+	s.Bytes += other.Bytes
+	s.UntaggedImages += other.UntaggedImages
+	s.UntaggedBytes += other.UntaggedBytes
+	s.UnusedBytes += other.UnusedBytes
+}
+
+// RepositorySpace is the space of one repository.
+type RepositorySpace struct {
+	Repository string `json:"repository"`
+	Space
+}
+
+// SpaceList is the response of GET /flotilla/v1/space.
+type SpaceList struct {
+	Repositories []RepositorySpace `json:"repositories"` // sorted by name
+	// Quotas has the quotas of those of the repositories to which the client may push.
+	Quotas []QuotaUsage `json:"quotas,omitempty"`
+	More   bool         `json:"more,omitempty"` // the next page starts after the last repository
+}
+
+// Total returns the sum over the repositories.
+func (l SpaceList) Total() (total Space) {
+	for _, r := range l.Repositories {
+		total.Add(r.Space)
+	}
+	return total
+}
+
+// UntaggedList is the response of GET /flotilla/v1/space/untagged.
+type UntaggedList struct {
+	RepositorySpace
+	Images []UntaggedImage `json:"images"`         // newest first
+	More   bool            `json:"more,omitempty"` // the next page starts after the last digest in Images
+}
+
+// UntaggedImage is an image that no tag keeps.
+type UntaggedImage struct {
+	Digest digest.Digest `json:"digest"`
+	Since  time.Time     `json:"since,omitzero"` // when it was pushed, or lost its last tag
+	// Bytes is what the image, its platforms and its attachments hold beyond the tagged images and the
+	// newer untagged ones.
+	Bytes int64 `json:"bytes"`
+}
+
+// FormatSize formats n bytes with a binary unit, such as "1.5 MiB". A negative n means unknown and
+// gives "-".
+func FormatSize(n int64) string {
+	switch {
+	case n < 0:
+		return "-"
+	case n < 1<<10:
+		return fmt.Sprintf("%d B", n)
+	}
+	value, unit := float64(n)/(1<<10), 0
+	for ; value >= 1<<10; unit++ {
+		value /= 1 << 10
+	}
+	return fmt.Sprintf("%.1f %ciB", value, "KMGTPE"[unit])
+}

@@ -1,0 +1,163 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// authenticateAndPromoteImage is promoteImage for a client without an operator token.
+func (s *server) authenticateAndPromoteImage(w http.ResponseWriter, r *http.Request) error {
+	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Push.String(), true); err != nil {
+		return s.addAuthChallenge(w, r, err)
+	}
+	return s.limitConcurrentUploads(s.promoteImage)(w, r)
+}
+
+// promoteImage handles POST /flotilla/v1/tags/promote. Like a push, it makes the bytes durable first.
+// One log entry then stores all manifests and tags, so no client sees the image without its
+// signatures.
+func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
+	req, ref, err := s.parsePromotion(w, r)
+	if err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("repository", req.Repository), slog.String("reference", req.Tag), slog.String("from", req.From))
+	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
+	for _, check := range []func() error{state.authorize, s.Catalog.CheckPromotionLevel, s.Room} {
+		if err := check(); err != nil {
+			return err
+		}
+	}
+	plan, err := s.planPromotion(r, req, ref)
+	if err != nil {
+		return err
+	}
+	ctx := contextWithActor(r)
+	if err := s.Admin.Quotas.CheckManifests(ctx, req.Repository, plan.manifests[:plan.imageManifests], false); err != nil {
+		return err
+	}
+	if err := s.Admin.Quotas.CheckManifests(ctx, req.Repository, plan.manifests, true); err != nil {
+		return err
+	}
+	if err := s.securePromotedBlobs(r, plan); err != nil {
+		return err
+	}
+	if err := recheckAuthorization(r); err != nil {
+		return err
+	}
+	if err := s.Catalog.Promote(ctx, plan.toPromotion()); err != nil {
+		return err
+	}
+	state.auditAttrs = append(state.auditAttrs, slog.String("digest", plan.result.Digest.String()))
+	return writeJSON(w, http.StatusOK, plan.result)
+}
+
+// parsePromotion reads the request, and resolves its names to local repositories.
+func (s *server) parsePromotion(w http.ResponseWriter, r *http.Request) (req admin.Promotion, ref oci.Reference, err error) {
+	if err := decodeJSONBody(r, &req); err != nil {
+		return req, ref, err
+	}
+	for _, name := range []*string{&req.From, &req.Repository} {
+		if *name, err = s.resolveRepository(w, r, *name); err != nil {
+			return req, ref, err
+		}
+	}
+	if err := oci.CheckTag(req.Tag); err != nil {
+		return req, ref, err
+	}
+	ref, err = oci.ParseReference(req.Image)
+	return req, ref, err
+}
+
+// authorizePromotion requires the rights to pull from the source and to push to the target.
+func (s *server) authorizePromotion(w http.ResponseWriter, r *http.Request, req admin.Promotion) error {
+	state := requestStateFrom(r)
+	if err := s.checkMirrorAllowsPush(req.Repository, auth.Push); err != nil || state.isOperator {
+		return err
+	}
+	err := s.Auth.Allow(state.principal, req.Repository, auth.Push)
+	if err == nil {
+		err = s.Auth.Allow(state.principal, req.From, auth.Pull)
+	}
+	return s.addAuthChallenge(w, r, err, requiredTokenScope(req.Repository, auth.Push), requiredTokenScope(req.From, auth.Pull))
+}
+
+// securePromotedBlobs returns once every blob of the plan is as durable as a pushed one.
+func (s *server) securePromotedBlobs(r *http.Request, plan *promotionPlan) error {
+	ctx := r.Context()
+	for _, d := range plan.blobs {
+		_, err := s.Catalog.BlobHere(plan.from, d)
+		if errors.Is(err, oci.ErrBlobUnknown) {
+			_, err = s.Catalog.BlobHere(plan.to, d)
+		}
+		switch {
+		case err == nil && !s.hasLiveCopy(ctx, d):
+			err = oci.ErrUnavailable.Because("no node that holds the blob %s can be reached", d)
+		case errors.Is(err, oci.ErrBlobUnknown) && plan.isMirrored:
+			err = s.storeMirroredBlob(r, plan, d)
+		}
+		if errors.Is(err, oci.ErrBlobUnknown) {
+			return oci.ErrManifestBlobUnknown.Because("%s lacks the blob %s of this image", plan.from, d)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	checker, ok := s.Blobs.(copyChecker)
+	if !ok {
+		return nil
+	}
+	progress.BeginWait(ctx, "confirming the copies", maxRestoreStepTime)
+	return checker.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) { return plan.listStoredParts(), nil })
+}
+
+// storeMirroredBlob uploads a blob of the mirrored source to the target, from the cache or the upstream.
+// If the promotion fails later, the link expires like that of an unfinished push.
+func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d digest.Digest) error {
+	ctx := r.Context()
+	progress.BeginWait(ctx, "copying "+d.String()+" from the upstream", maxRestoreStepTime)
+	size, err := s.Mirror.Blob(ctx, plan.from, d)
+	if err != nil {
+		return err
+	}
+	content, size, err := s.openWithSizeCheck(ctx, d, size, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+		return s.Mirror.Open(ctx, plan.from, d)
+	})
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	return s.storeAndCommit(r, pushSteps{
+		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
+		renew:  func() error { return s.Blobs.Renew(ctx, d) },
+		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, plan.to, d, size, placed) },
+	})
+}
+
+// toPromotion lists the image last, so that whoever follows the history finds its signatures in place.
+func (p *promotionPlan) toPromotion() metadata.Promotion {
+	op := metadata.Promotion{From: p.from, To: p.to, Blobs: p.blobs}
+	for _, m := range slices.Backward(p.manifests) {
+		op.Manifests = append(op.Manifests, metadata.PromotedManifest{Digest: m.Digest, Tags: p.tags[m.Digest]})
+	}
+	return op
+}
+
+// listStoredParts returns all parts of the plan that are stored as blobs.
+func (p *promotionPlan) listStoredParts() []digest.Digest {
+	return slices.Concat(p.blobs, p.largeManifests)
+}

@@ -1,0 +1,265 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxPromotionWarnings limits the warnings in the response to a promotion.
+const maxPromotionWarnings = 10
+
+// promotionPlan collects what a promotion copies.
+type promotionPlan struct {
+	server     *server
+	request    *http.Request
+	from, to   string
+	isMirrored bool // an upstream serves the source
+
+	manifests      []oci.Manifest // the image and its children, and then what is attached to them
+	imageManifests int            // how many of manifests are the image and its children
+	manifestBytes  int64
+	largeManifests []digest.Digest // those whose bodies are stored as blobs
+	blobs          []digest.Digest
+	tags           map[digest.Digest][]metadata.PromotedTag
+	hasManifest    map[digest.Digest]bool
+	hasBlob        map[digest.Digest]bool
+
+	result admin.Promoted
+}
+
+// planPromotion finds the image ref, its children, and all that is attached to any of these or to
+// another attachment.
+func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Reference) (*promotionPlan, error) {
+	ctx := r.Context()
+	if err := s.Catalog.Sync(ctx); err != nil { // this replica may lack a signature that was just pushed
+		return nil, err
+	}
+	p := &promotionPlan{
+		server: s, request: r, from: req.From, to: req.Repository, isMirrored: s.isMirrored(req.From),
+		tags: map[digest.Digest][]metadata.PromotedTag{}, hasManifest: map[digest.Digest]bool{}, hasBlob: map[digest.Digest]bool{},
+		result: admin.Promoted{Repository: req.Repository, Tag: req.Tag},
+	}
+	root, err := p.resolve(ctx, ref)
+	if err == nil {
+		err = p.addImage(ctx, root)
+	}
+	if isManifestMissing(err) {
+		err = oci.ErrManifestUnknown.Because("%s has no image %s", req.From, ref)
+	}
+	if err != nil {
+		return nil, err
+	}
+	tag := metadata.PromotedTag{Name: req.Tag, IsImmutable: s.Auth.Immutable(p.to, req.Tag)}
+	if old, err := s.Catalog.TagHere(p.to, req.Tag); err == nil && tag.IsImmutable && old.Digest != "" && old.Digest != root {
+		return nil, oci.ErrDenied.Because("tag %s is immutable", req.Tag) // before any blob is fetched
+	}
+	p.result.Digest, p.imageManifests, p.tags[root] = root, len(p.manifests), []metadata.PromotedTag{tag}
+	progress.Begin(ctx, "finding signatures and other attachments")
+	for i := 0; i < len(p.manifests); i++ {
+		if err := p.addAttachmentsOf(ctx, p.manifests[i].Digest); err != nil {
+			return nil, err
+		}
+		progress.Set(ctx, int64(i+1), int64(len(p.manifests)))
+	}
+	return p, nil
+}
+
+func isManifestMissing(err error) bool {
+	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+}
+
+func (p *promotionPlan) warn(text string) {
+	if all := &p.result.Warnings; text != "" && len(*all) < maxPromotionWarnings && !slices.Contains(*all, text) {
+		*all = append(*all, text)
+	}
+}
+
+// resolve returns the digest of ref in the source. The manifest of a mirrored source is then stored.
+func (p *promotionPlan) resolve(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
+	switch {
+	case p.isMirrored:
+		d, warning, err := p.server.Mirror.Manifest(ctx, p.from, ref)
+		p.warn(warning)
+		return d, err
+	case ref.Digest != "":
+		return ref.Digest, nil
+	}
+	tag, err := p.server.Catalog.TagHere(p.from, ref.Tag)
+	if err == nil && tag.Digest == "" {
+		err = oci.ErrManifestUnknown
+	}
+	return tag.Digest, err
+}
+
+// loadManifest returns the stored manifest d of repo, and whether its body is stored as a blob.
+func (p *promotionPlan) loadManifest(ctx context.Context, repo string, d digest.Digest) (_ oci.Manifest, body []byte, isLarge bool, _ error) {
+	stored, err := p.server.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d})
+	if err != nil {
+		return oci.Manifest{}, nil, false, err
+	}
+	body, release, err := p.server.loadManifestBody(p.request, stored)
+	defer release()
+	if err != nil {
+		return oci.Manifest{}, nil, false, err
+	}
+	m, err := oci.ParseManifest(stored.MediaType, d, body)
+	return m, body, stored.Body == nil, err
+}
+
+// addImage adds the manifest root and its children.
+func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error {
+	if p.hasManifest[root] {
+		return nil
+	}
+	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		if _, err := p.resolve(ctx, oci.Reference{Digest: d}); err != nil {
+			return oci.Manifest{}, nil, err
+		}
+		m, body, isLarge, err := p.loadManifest(ctx, p.from, d)
+		if isLarge && !p.hasManifest[d] {
+			p.largeManifests = append(p.largeManifests, d)
+		}
+		return m, body, err
+	}
+	for v, err := range oci.Walk(ctx, root, load, oci.WalkFilter{}) {
+		switch {
+		case err != nil:
+			return err
+		case v.State == oci.VisitMissing:
+			p.warn(fmt.Sprintf("%s lacks the manifest %s that an index lists, so the copy lacks it too", p.from, v.Digest))
+		case !p.hasManifest[v.Digest]:
+			if err := p.addManifest(v); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (p *promotionPlan) addManifest(v oci.Visit) error {
+	m := v.Manifest
+	if p.manifestBytes += m.Size; len(p.manifests) == metadata.MaxPromotedManifests || p.manifestBytes > metadata.MaxPromotedBytes {
+		return oci.ErrDenied.Because("an image with its attachments can be promoted if it has at most %d manifests, of %s in total; copy this one with oras or regctl",
+			metadata.MaxPromotedManifests, admin.FormatSize(metadata.MaxPromotedBytes))
+	}
+	m.Blobs = v.Blobs // includes the blobs that a build cache lists in an index
+	for _, layer := range m.Optional {
+		if _, err := p.server.Catalog.BlobHere(p.from, layer.Digest); err == nil {
+			m.Blobs = append(m.Blobs, layer)
+		}
+	}
+	for _, b := range m.Blobs {
+		if !p.hasBlob[b.Digest] {
+			p.hasBlob[b.Digest], p.blobs = true, append(p.blobs, b.Digest)
+		}
+	}
+	isPartOfImage := p.imageManifests == 0
+	switch {
+	case len(p.manifests) == 0 || !v.IsImage():
+	case isPartOfImage && oci.PlatformName(v.Platform) != admin.AttestationPlatform:
+		p.result.Platforms++
+	default:
+		p.result.Attachments++
+	}
+	p.hasManifest[m.Digest], p.manifests = true, append(p.manifests, m)
+	return nil
+}
+
+// addAttachmentsOf adds the referrers of subject, and the manifests under its attachment tags.
+func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Digest) error {
+	referrers, err := p.listReferrers(ctx, subject)
+	if err != nil {
+		return err
+	}
+	for _, referrer := range referrers {
+		if err := p.addImage(ctx, referrer.Digest); err != nil && !isManifestMissing(err) {
+			return err
+		}
+	}
+	for _, tag := range oci.AttachmentTags(subject) {
+		if p.isMirrored && tag == oci.ReferrersTag(subject) { // the mirror has read it for listReferrers
+			continue
+		}
+		if err := p.addAttachmentTag(ctx, tag); err != nil && !isManifestMissing(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *promotionPlan) listReferrers(ctx context.Context, subject digest.Digest) ([]oci.Descriptor, error) {
+	if p.isMirrored {
+		all, warning, err := p.server.Mirror.Referrers(ctx, p.from, subject)
+		p.warn(warning)
+		return all, err
+	}
+	page, err := p.server.Catalog.Referrers(ctx, p.from, subject, "", metadata.Page{N: metadata.MaxPromotedManifests})
+	return page.Items, err
+}
+
+// addAttachmentTag adds the manifest under a tag such as sha256-HEX.sig. Such a tag holds all of an
+// image's signatures, so the target's own is replaced only by one that has all its entries.
+func (p *promotionPlan) addAttachmentTag(ctx context.Context, tag string) error {
+	d, err := p.resolve(ctx, oci.Reference{Tag: tag})
+	if err != nil || tag == p.result.Tag {
+		return err
+	}
+	old, err := p.server.Catalog.TagHere(p.to, tag)
+	if err != nil {
+		return err
+	}
+	if old.Digest != "" && old.Digest != d {
+		existing, err := p.listEntries(ctx, p.to, old.Digest)
+		if err != nil {
+			return err
+		}
+		incoming, err := p.listEntries(ctx, p.from, d)
+		if err != nil || containsAll(existing, incoming) {
+			return err
+		}
+		if !containsAll(incoming, existing) {
+			return oci.ErrConflict.Because("%s:%s has signatures or attestations that %s lacks, and would lose them: delete that tag first, or attach the new ones there", p.to, tag, p.from)
+		}
+	}
+	if err := p.addImage(ctx, d); err != nil {
+		return err
+	}
+	p.tags[d] = append(p.tags[d], metadata.PromotedTag{Name: tag, IsImmutable: p.server.Auth.Immutable(p.to, tag), Replaces: &old.Digest})
+	return nil
+}
+
+// listEntries returns the layers or children of a manifest as JSON. Digests would not tell them apart,
+// because cosign keeps a signature in the annotations of its layer.
+func (p *promotionPlan) listEntries(ctx context.Context, repo string, d digest.Digest) (map[string]bool, error) {
+	_, body, _, err := p.loadManifest(ctx, repo, d)
+	if err != nil {
+		return nil, err
+	}
+	var lists struct{ Layers, Manifests []json.RawMessage }
+	err = json.Unmarshal(body, &lists)
+	entries := map[string]bool{}
+	for _, entry := range slices.Concat(lists.Layers, lists.Manifests) {
+		entries[string(entry)] = true
+	}
+	return entries, err
+}
+
+func containsAll(set, subset map[string]bool) bool {
+	for entry := range subset {
+		if !set[entry] {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,106 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+)
+
+// maxUntaggedPerResponse is large, because each page scans the whole repository.
+const maxUntaggedPerResponse = 10_000
+
+// listSpace handles GET /flotilla/v1/space?repo=PATTERN&n=&last=.
+func (s *server) listSpace(w http.ResponseWriter, r *http.Request) error {
+	p, err := parsePageParams(r, oci.CheckName)
+	if err != nil {
+		return err
+	}
+	isVisible, err := s.newRepositoryFilter(w, r)
+	if err != nil {
+		return err
+	}
+	ctx := r.Context()
+	repos, err := s.Catalog.Repositories(ctx, clampPageSize(p), isVisible)
+	if err != nil {
+		return err
+	}
+	warnIfStale(w, repos.Freshness)
+	list := admin.SpaceList{Repositories: []admin.RepositorySpace{}, More: repos.More}
+	progress.Begin(ctx, "measuring the repositories")
+	for i, repo := range repos.Items {
+		space, err := s.Catalog.SpaceOf(ctx, repo)
+		if err != nil {
+			return err
+		}
+		list.Repositories = append(list.Repositories, admin.RepositorySpace{Repository: repo, Space: admin.Space(space)})
+		progress.Set(ctx, int64(i+1), int64(len(repos.Items)))
+	}
+	if list.Quotas, err = s.listVisibleQuotas(r, repos.Items); err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// listVisibleQuotas returns the quotas of those of repos to which the sender may push. A quota may
+// name other repositories, so only a client that it could refuse sees it.
+func (s *server) listVisibleQuotas(r *http.Request, repos []string) ([]admin.QuotaUsage, error) {
+	state := requestStateFrom(r)
+	return s.Admin.Quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
+		return !state.isOperator && s.Auth.Allow(state.principal, repo, auth.Push) != nil
+	}))
+}
+
+// listUntaggedImages handles GET /flotilla/v1/space/untagged?repo=&n=&last=.
+func (s *server) listUntaggedImages(w http.ResponseWriter, r *http.Request) error {
+	p, err := parsePageParams(r, checkDigest)
+	if err != nil {
+		return err
+	}
+	if p.N < 0 || p.N > maxUntaggedPerResponse {
+		p.N = maxUntaggedPerResponse
+	}
+	list, err := s.readUntaggedPage(r.Context(), w, mux.Vars(r)["name"], p.Last, p.N)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+func checkDigest(text string) error {
+	_, err := oci.ParseDigest(text)
+	return err
+}
+
+// readUntaggedPage returns up to n untagged images of repo that follow the image last, or the newest if
+// last is "".
+func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, repo, last string, n int) (admin.UntaggedList, error) {
+	space, all, err := s.Catalog.UntaggedImages(ctx, repo)
+	if err != nil {
+		return admin.UntaggedList{}, err
+	}
+	warnIfStale(w, all.Freshness)
+	list := admin.UntaggedList{RepositorySpace: admin.RepositorySpace{Repository: repo, Space: admin.Space(space)}, Images: []admin.UntaggedImage{}}
+	hasBegun := last == ""
+	for _, image := range all.Items {
+		switch {
+		case !hasBegun:
+			hasBegun = image.Digest.String() == last
+		case len(list.Images) == n:
+			list.More = true
+			return list, nil
+		default:
+			list.Images = append(list.Images, admin.UntaggedImage(image))
+		}
+	}
+	if !hasBegun {
+		return list, oci.ErrConflict.Because("%s is no longer an untagged image: list them again from the start", last)
+	}
+	return list, nil
+}

@@ -1,0 +1,69 @@
+package api
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// serveSpacePage handles GET /space. It shows the quotas and the largest repositories.
+func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
+	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
+	if err != nil {
+		return err
+	}
+	view := web.Space{Frame: s.newPageFrame(r, "Space")}
+	view.Here, view.Every = "/space", homeRefreshSeconds
+	var names []string
+	err = s.Catalog.EachSpace(r.Context(), isVisible, func(repo string, space metadata.Space) {
+		names = append(names, repo)
+		view.Total.Add(admin.Space(space))
+		view.Largest = append(view.Largest, admin.RepositorySpace{Repository: repo, Space: admin.Space(space)})
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(view.Largest, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	view.Repositories, view.Largest = len(names), view.Largest[:min(len(names), rowsPerPage)]
+	if view.Admin {
+		view.Quotas, err = s.Admin.Quotas.AllQuotas(r.Context())
+	} else {
+		view.Quotas, err = s.listVisibleQuotas(r, names)
+	}
+	if err != nil {
+		return err
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// serveUntaggedPage handles GET /space/NAME?last=. It shows the space, the quotas and the untagged
+// images of a repository.
+func (s *server) serveUntaggedPage(w http.ResponseWriter, r *http.Request) error {
+	repo := mux.Vars(r)["name"]
+	p, err := parsePageParams(r, checkDigest)
+	if err != nil {
+		return err
+	}
+	view := web.Untagged{Frame: s.newPageFrame(r, "Space of "+repo)}
+	view.Here = "/space"
+	if view.List, err = s.readUntaggedPage(r.Context(), w, repo, p.Last, rowsPerPage); err != nil {
+		return err
+	}
+	if view.Quotas, err = s.listVisibleQuotas(r, []string{repo}); err != nil {
+		return err
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// addRepositorySpace adds the summary of the space to the page of a repository.
+func (s *server) addRepositorySpace(view *web.Repository, r *http.Request) error {
+	space, err := s.Catalog.SpaceOf(r.Context(), view.Name)
+	view.Space = admin.RepositorySpace{Repository: view.Name, Space: admin.Space(space)}
+	return err
+}

@@ -1,0 +1,103 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/node"
+)
+
+func quotaCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "quota",
+		Short: "Limit the bytes that repositories may hold",
+		Long: `Limit the total size of the repositories that match some patterns. A push that does not
+fit is refused with the figures that flotilla quota list shows. A quota deletes nothing,
+and deleting an image frees its bytes at once. All quotas that match a repository apply.`,
+		Args: noArguments,
+	}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	c.AddCommand(quotaSetCommand(), listCommand("List the quotas and their usage", (*client.Client).Quotas, printQuotas), quotaRemoveCommand())
+	return c
+}
+
+func quotaSetCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "set PATTERN... SIZE",
+		Short: "Add a quota, or change the one with the same patterns",
+		Example: `  flotilla quota set 'team-a/**' 500GiB
+  flotilla quota set 'ci/**' 'cache/**' 2TiB`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) < 2 {
+				return usageError{fmt.Errorf("%s needs a pattern and a size, such as 'team/**' 500GiB", c.CommandPath())}
+			}
+			last := len(args) - 1
+			bytes, err := node.ParseSize(args[last])
+			if err != nil {
+				return usageError{err}
+			}
+			done, err := r.client().SetQuota(c.Context(), admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes})
+			if err != nil {
+				return err
+			}
+			return printQuotaChange(c, asJSON, done)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+func quotaRemoveCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "remove PATTERN...",
+		Short: "Remove the quota that has these patterns",
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return usageError{fmt.Errorf("%s needs the patterns of the quota", c.CommandPath())}
+			}
+			done, err := r.client().RemoveQuota(c.Context(), splitQuotaPatterns(args))
+			if err != nil {
+				return err
+			}
+			return printQuotaChange(c, asJSON, done)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+// splitQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.
+func splitQuotaPatterns(args []string) []string { return strings.Split(strings.Join(args, ","), ",") }
+
+func printQuotaChange(c *cobra.Command, asJSON bool, done admin.QuotaChange) error {
+	if err := printResult(c, asJSON, done, printNothing); err != nil {
+		return err
+	}
+	printNotes(c, "warning: ", done.Warnings)
+	return checkAppliedEverywhere(done.Everywhere)
+}
+
+func printQuotas(out io.Writer, list admin.QuotaList) error {
+	if len(list.Quotas) == 0 {
+		_, err := fmt.Fprintln(out, "no quotas")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "QUOTA\tUSED\tLIMIT\tSHARE\tUNTAGGED SIZE")
+	for _, q := range list.Quotas {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), formatSize(q.UsedBytes), formatSize(q.Bytes), q.Percent(), formatSize(q.UntaggedBytes))
+	}
+	return w.Flush()
+}

@@ -1,0 +1,136 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func spaceCommand() *cobra.Command {
+	var r remote
+	var untagged, asJSON bool
+	c := &cobra.Command{
+		Use:   "space [PATTERN]",
+		Short: "Show the bytes and untagged images of each repository",
+		Long: `Show the repositories that you have permission to list, largest first, and the quotas
+of those that you may push to. SIZE counts each blob once per repository, whatever the
+number of copies. UNTAGGED SIZE is the part that no tagged image needs. Platforms of an
+index and attachments of an image are not untagged images. UNUSED is not part of SIZE:
+it is what deleted images and unfinished pushes leave to garbage collection.
+
+With --untagged, list the untagged images of one repository, newest first.`,
+		Example: `  flotilla space 'team/**'
+  flotilla space --untagged team/app`,
+		Args: atMostOneArgument("pattern"),
+		RunE: func(c *cobra.Command, args []string) error {
+			filter, err := r.parseImageFilter(c.Context(), args)
+			switch {
+			case err != nil:
+				return err
+			case filter.hasRef:
+				return usageError{fmt.Errorf("specify repositories without a tag or digest, such as %s", filter.repo)}
+			case untagged && (filter.repo == "" || strings.Contains(filter.repo, "*")):
+				return usageError{errors.New("--untagged needs the name of one repository")}
+			case untagged:
+				list, err := r.client().UntaggedImages(c.Context(), filter.repo)
+				if err != nil {
+					return err
+				}
+				return printResult(c, asJSON, list, printUntaggedImages)
+			}
+			list, err := r.client().Space(c.Context(), filter.repo)
+			if err != nil {
+				return err
+			}
+			if len(list.Repositories) == 0 && len(args) > 0 {
+				return fmt.Errorf("no repository matches %s", args[0])
+			}
+			return printResult(c, asJSON, list, printSpace)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&untagged, "untagged", false, "list the untagged images of the repository")
+	return c
+}
+
+func printSpace(out io.Writer, list admin.SpaceList) error {
+	if len(list.Repositories) == 0 {
+		_, err := fmt.Fprintln(out, "no repositories")
+		return err
+	}
+	rows := slices.Clone(list.Repositories)
+	slices.SortStableFunc(rows, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	if len(rows) > 1 {
+		rows = append(rows, admin.RepositorySpace{Repository: "TOTAL", Space: list.Total()})
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tUNUSED")
+	for _, row := range rows {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", row.Repository, formatSize(row.Bytes), row.UntaggedImages, formatSize(row.UntaggedBytes), formatSize(row.UnusedBytes))
+	}
+	if err := w.Flush(); err != nil || len(list.Quotas) == 0 {
+		return err
+	}
+	fmt.Fprintln(out)
+	return printQuotas(out, admin.QuotaList{Quotas: list.Quotas})
+}
+
+func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
+	if len(list.Images) == 0 {
+		_, err := fmt.Fprintln(out, "no untagged images")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "DIGEST\tHOLDS\tUNTAGGED SINCE")
+	for _, image := range list.Images {
+		fmt.Fprintf(w, "%s\t%s\t%s\n", shortDigest(image.Digest), formatSize(image.Bytes), formatLocalTime(image.Since))
+	}
+	fmt.Fprintf(w, "%s of %s in %s\n", formatSize(list.UntaggedBytes), formatSize(list.Bytes), pluralize(list.UntaggedImages, "untagged image"))
+	return w.Flush()
+}
+
+// untaggedTotal is what gc reports of the untagged images of all repositories.
+type untaggedTotal struct {
+	UntaggedImages int   `json:"untaggedImages,omitempty"`
+	UntaggedBytes  int64 `json:"untaggedBytes,omitempty"`
+}
+
+// fetchUntaggedTotal returns the zero value after an error, because gc must work without this figure,
+// as it does with a node of an earlier version.
+func (r *remote) fetchUntaggedTotal(ctx context.Context) untaggedTotal {
+	list, err := r.client().Space(ctx, "")
+	if err != nil {
+		return untaggedTotal{}
+	}
+	total := list.Total()
+	return untaggedTotal{total.UntaggedImages, total.UntaggedBytes}
+}
+
+func (t untaggedTotal) print(out io.Writer) {
+	if t.UntaggedImages > 0 {
+		fmt.Fprintf(out, "up to %s are in %s, which only flotilla rm or --keep-untagged deletes; see flotilla space\n", formatSize(t.UntaggedBytes), pluralize(t.UntaggedImages, "untagged image"))
+	}
+}
+
+// printGarbageWithUntagged is printResult for the lists of gc, followed by what untagged images hold.
+func (r *remote) printGarbageWithUntagged(c *cobra.Command, asJSON bool, g admin.Garbage, printText func(io.Writer, admin.Garbage) error) error {
+	type result struct {
+		admin.Garbage
+		untaggedTotal
+	}
+	return printResult(c, asJSON, result{g, r.fetchUntaggedTotal(c.Context())}, func(out io.Writer, all result) error {
+		err := printText(out, g)
+		all.print(out)
+		return err
+	})
+}

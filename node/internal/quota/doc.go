@@ -1,0 +1,11 @@
+// Package quota limits the bytes that sets of repositories may hold.
+//
+//	quota.go     Service, and the meter of each quota
+//	settings.go  validation and storage of quotas, and their section of the configuration document
+//	check.go     decides whether an upload may start and whether an image fits
+//	usage.go     usage for commands, pages, metrics and warnings
+//
+// Each node decides from its own replica, where a metadata.Meter for each quota follows the log. No
+// space is reserved, so concurrent pushes can exceed a quota by their size. Only what a manifest
+// refers to counts: deleting an image frees its bytes at once, and a refused push uses none.
+package quota

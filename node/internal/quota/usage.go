@@ -1,0 +1,85 @@
+package quota
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// warningPercent is the usage from which the status warns.
+const warningPercent = 90
+
+// AllQuotas implements api.Quotas.
+func (s *Service) AllQuotas(ctx context.Context) ([]admin.QuotaUsage, error) {
+	return s.listUsage(ctx, func(*quota) bool { return true })
+}
+
+// QuotasOf implements api.Quotas.
+func (s *Service) QuotasOf(ctx context.Context, repos []string) ([]admin.QuotaUsage, error) {
+	return s.listUsage(ctx, func(q *quota) bool { return slices.ContainsFunc(repos, q.covers) })
+}
+
+func (s *Service) listUsage(ctx context.Context, isWanted func(*quota) bool) (list []admin.QuotaUsage, err error) {
+	all, err := s.currentQuotas()
+	if err != nil {
+		return nil, err
+	}
+	for _, q := range all {
+		if !isWanted(q) {
+			continue
+		}
+		usage, err := s.measureUsage(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, usage)
+	}
+	return list, nil
+}
+
+// measureUsage is the one source of the figures in refusals, commands and pages.
+func (s *Service) measureUsage(ctx context.Context, q *quota) (u admin.QuotaUsage, err error) {
+	u.Quota = q.Quota
+	err = s.cfg.Catalog.EachSpace(ctx, q.covers, func(_ string, space metadata.Space) { u.UntaggedBytes += space.UntaggedBytes })
+	if err == nil {
+		u.UsedBytes, err = q.meter.Bytes(ctx)
+	}
+	return u, err
+}
+
+// CountedUsage returns the usage of the quotas that this node has counted, without UntaggedBytes. It
+// never scans, so scrapes and the status stay quick.
+func (s *Service) CountedUsage() (list []admin.QuotaUsage) {
+	all, _ := s.currentQuotas() // StartMeters logs the error
+	for _, q := range all {
+		if used, ok := q.meter.Peek(); ok {
+			list = append(list, admin.QuotaUsage{Quota: q.Quota, UsedBytes: used})
+		}
+	}
+	return list
+}
+
+// Refusals returns how many requests this node has refused because of a quota.
+func (s *Service) Refusals() int64 { return s.refusals.Load() }
+
+// Warnings returns a line for the status if quotas are nearly or fully used. It names no repository,
+// because every account may read the status.
+func (s *Service) Warnings() []string {
+	var count, highest int64
+	for _, u := range s.CountedUsage() {
+		if u.Percent() >= warningPercent {
+			count, highest = count+1, max(highest, u.Percent())
+		}
+	}
+	const advice = "images that do not fit are refused; see flotilla quota list"
+	switch count {
+	case 0:
+		return nil
+	case 1:
+		return []string{fmt.Sprintf("a quota is %d %% used: %s", highest, advice)}
+	}
+	return []string{fmt.Sprintf("%d quotas are at least %d %% used: %s", count, warningPercent, advice)}
+}

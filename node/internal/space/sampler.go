@@ -1,0 +1,70 @@
+package space
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxLargest limits the repositories that get series of their own.
+const maxLargest = 20
+
+// Catalog is the part of metadata.Catalog that a Sampler reads.
+type Catalog interface {
+	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
+}
+
+// Sample is the space of all repositories at about one time.
+type Sample struct {
+	Repositories int
+	Total        admin.Space
+	Largest      []admin.RepositorySpace // largest first
+}
+
+// Sampler keeps the latest Sample. It is safe for concurrent use.
+type Sampler struct {
+	catalog  Catalog
+	log      *slog.Logger
+	latest   atomic.Pointer[Sample]
+	isWanted atomic.Bool // Latest was called since the last sample
+}
+
+// NewSampler returns a Sampler that has no sample yet.
+func NewSampler(catalog Catalog, log *slog.Logger) *Sampler {
+	return &Sampler{catalog: catalog, log: log}
+}
+
+// Latest returns the latest sample, or nil, and makes the next Refresh take a new one.
+func (s *Sampler) Latest() *Sample {
+	s.isWanted.Store(true)
+	return s.latest.Load()
+}
+
+// Refresh takes a sample if one is wanted. Otherwise, and after a failure, it drops the last sample,
+// so that no scrape gets an old one.
+func (s *Sampler) Refresh(ctx context.Context) {
+	if !s.isWanted.Swap(false) {
+		s.latest.Store(nil)
+		return
+	}
+	sample := new(Sample)
+	if err := s.catalog.EachSpace(ctx, nil, sample.add); err != nil {
+		if sample = nil; ctx.Err() == nil {
+			s.log.Warn("cannot measure the space of the repositories", "error", err)
+		}
+	}
+	s.latest.Store(sample)
+}
+
+func (s *Sample) add(repo string, space metadata.Space) {
+	s.Repositories++
+	s.Total.Add(admin.Space(space))
+	s.Largest = append(s.Largest, admin.RepositorySpace{Repository: repo, Space: admin.Space(space)})
+	slices.SortStableFunc(s.Largest, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	s.Largest = s.Largest[:min(len(s.Largest), maxLargest)]
+}
