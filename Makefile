@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross mirror migration bundles web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale edge edge-scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross quotas mirror migration bundles web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale edge edge-scale lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale edge edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -67,6 +67,9 @@ clients: ## push and pull with docker, podman, helm and others (as root on Debia
 logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
 	@deploy/test/logins.sh
 
+quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
+	@deploy/test/quotas.sh
+
 mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
 	@deploy/test/mirror.sh
 
@@ -118,8 +121,8 @@ faults-status: ## apply every loss that status calls survivable, and break every
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
-bench: ## measure every workload beside the reference registry, or beside the commits in BASE (ROUNDS, BENCH_FLAGS)
-	@$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh)
+bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
+	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))
 
 mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside the last release, against their targets (ROUNDS, MESH_PARTS)
 	@deploy/test/mesh-bench.sh $(MESH_PARTS)
