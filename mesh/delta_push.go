@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+	"time"
 )
 
 // deltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value
@@ -62,6 +63,7 @@ func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, i
 	}
 	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
 		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
+			f.b.recentLayers.add(recentLayer{f.digest, f.size, time.Now()})
 			return f.throttleIfRepair(ctx, body), f.size, nil
 		}
 	}

@@ -156,6 +156,27 @@ func TestRecentLayersAsBases(t *testing.T) {
 	}
 }
 
+// TestPushedCopiesAreRecentLayers: a layer that a push has brought to the zone, whole or as a delta, is a
+// base for the next push too.
+func TestPushedCopiesAreRecentLayers(t *testing.T) {
+	t.Parallel()
+	c := upgrading(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = &noRelatives{}, 0, true
+	}}, "hub", "ship")
+	hub, ship := c.nodes[0], c.nodes[1]
+	a, b := bytesOf(1, 300<<10), bytesOf(2, 300<<10)
+	for _, layer := range [][]byte{a, slices.Concat(a, b), b} {
+		d := digest.FromBytes(layer)
+		if err := hub.blobs.Put(t.Context(), d, int64(len(layer)), bytes.NewReader(layer)); err != nil {
+			t.Fatal(err)
+		}
+		until(t, "the other zone has its copy", func() bool { return ship.holds(d) })
+	}
+	if received, _ := ship.came(); received > int64(len(a)+len(b))*11/10 {
+		t.Errorf("%d bytes crossed: %s", received, ship.results())
+	}
+}
+
 // TestOffersShareADelta: a requester that offers more bases does not get the cached delta from fewer,
 // but offers that lead to the same base are encoded once. A requester that has a part of the layer
 // gets no delta that is longer than the rest.

@@ -225,6 +225,8 @@ func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body so
 	neighbour := "" // only a node in this zone is a neighbour
 	if from.Zone == dl.b.zone {
 		neighbour = from.ID
+	} else {
+		dl.b.recentLayers.add(recentLayer{dl.digest, dl.size, time.Now()})
 	}
 	if dl.b.localZoneHead(dl.digest) == dl.b.id {
 		s := line.Step{Node: dl.b.id, From: neighbour}
