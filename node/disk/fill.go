@@ -263,6 +263,7 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 			}
 		}()
 	}
+	defer func() { _ = w.waitForCheckpoint() }() // one still runs only if the download has failed
 	for emptyAttempts := 0; !f.hasFile() || w.size < f.size; {
 		off := w.size
 		err := s.copyFromNextSource(ctx, f, w, src)
@@ -301,6 +302,9 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 		return digestMismatchError(f.digest)
 	}
 	f.publishAll() // readers need verified bytes, but need not wait for the commit
+	if err := w.waitForCheckpoint(); err != nil {
+		return err
+	}
 	return s.commit(w.file, f.digest)
 }
 
@@ -333,6 +337,9 @@ func (s *Store) prepareFillFile(ctx context.Context, f *fill, w *hashingWriter, 
 	}
 	if err := s.ensureWritable(ctx, size-w.size); err != nil {
 		return err
+	}
+	if f.resumable && size >= minResumableSize {
+		w.checkpointAt, w.checkpointSize = time.Now(), w.size
 	}
 	if w.file != nil {
 		if size != f.resumedBlobSize {
