@@ -6,7 +6,16 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
+
+func TestSiteThatWaitsHasNoMissingSize(t *testing.T) {
+	if got := formatSiteMissing(admin.Site{State: admin.SiteWaiting, Report: sitelist.Report{IncompleteCount: 1}}); got != "1 tag" {
+		t.Errorf("got %q", got)
+	}
+}
 
 // TestEdgeCommands manages sites, tokens and pins at a centre.
 func TestEdgeCommands(t *testing.T) {

@@ -39,8 +39,10 @@ func TestUnknownIsNotComplete(t *testing.T) {
 	for reason, state := range map[sitelist.Reason]string{
 		"": admin.SiteCopying, sitelist.ReasonBudget: admin.SiteWaiting, sitelist.ReasonHeld: admin.SiteHeld, sitelist.ReasonDiskFull: admin.SiteFailing,
 	} {
-		shop.report(1, sitelist.Report{Current: shop.list.Hash, Reason: reason, Incomplete: []sitelist.IncompleteImage{{Repo: "pos/till", Tag: "stable"}}})
-		shop.wantState(state)
+		shop.report(1, sitelist.Report{Current: shop.list.Hash, Reason: reason, Message: "cause", Incomplete: []sitelist.IncompleteImage{{Repo: "pos/till", Tag: "stable"}}})
+		if why := shop.wantState(state).Why; (why == "cause") == (state == admin.SiteFailing) {
+			t.Errorf("a site that is %s has the details %q", state, why)
+		}
 	}
 	wantAt("pos/till", 0, 0)
 	wantAt("pos/menu", 1, 0)
