@@ -82,8 +82,9 @@ func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, e
 	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaFormat1.String() {
 		return nil, 0, nil
 	}
-	for _, s := range r.Header.Values("If-None-Match") {
-		d, err := oci.ParseDigest(strings.Trim(s, `"`))
+	// The bases come in one line each, or as a list in one line.
+	for s := range strings.FieldsFuncSeq(strings.Join(r.Header.Values("If-None-Match"), ","), func(r rune) bool { return r == ',' }) {
+		d, err := oci.ParseDigest(strings.Trim(s, "\" \t"))
 		if err != nil {
 			return nil, 0, err
 		}

@@ -531,3 +531,41 @@ func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 		t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.results())
 	}
 }
+
+// sharedLink is an upstream whose body is silent until the download has twice asked whether the link is alive.
+type sharedLink struct {
+	*balancer
+	content         []byte
+	fetches, checks atomic.Int32
+	resumed         chan struct{}
+}
+
+func (l *sharedLink) IsLinkAlive(digest.Digest) bool {
+	if l.checks.Add(1) == 2 {
+		close(l.resumed)
+	}
+	return true
+}
+
+func (l *sharedLink) Fetch(ctx context.Context, _ digest.Digest, off int64, _ http.Header) (io.ReadCloser, int64, http.Header, error) {
+	l.fetches.Add(1)
+	r, w := io.Pipe()
+	go func() {
+		select {
+		case <-l.resumed:
+			_, _ = w.Write(l.content[off:]) // fails only if the download has left
+		case <-ctx.Done():
+		}
+		_ = w.Close()
+	}()
+	return r, int64(len(l.content)), http.Header{}, nil
+}
+
+func TestDownloadWaitsForItsTurnOnASharedLink(t *testing.T) {
+	t.Parallel()
+	link := &sharedLink{balancer: newBalancer(t, 1, func() []*peer { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
+	site := newCluster(t, option{silence: 10 * time.Millisecond, config: func(cfg *mesh.BlobsConfig) { cfg.Outside = link }}, "site").nodes[0]
+	if err := site.blobs.Import(t.Context(), digest.FromBytes(link.content), false, func() {}); err != nil || link.fetches.Load() != 1 {
+		t.Errorf("after %d requests: %v", link.fetches.Load(), err)
+	}
+}

@@ -35,9 +35,11 @@ func (c *cluster) askDeltaInFormat2(p, other *peer, d digest.Digest, bases []dig
 	r.Header.Set("Flotilla-A-IM", "flotilla-delta-2")
 	r.Header.Set("Flotilla-Least", "0")
 	r.Header.Set("Range", "bytes="+strconv.Itoa(offset)+"-")
+	var list string // in one line, as a site sends it; members send a line for each
 	for _, base := range bases {
-		r.Header.Add("If-None-Match", strconv.Quote(base.String()))
+		list += ", " + strconv.Quote(base.String())
 	}
+	r.Header.Set("If-None-Match", list[len(", "):])
 	resp, err := c.client(p.id).Do(r)
 	if err != nil {
 		c.t.Fatal(err)

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
@@ -136,9 +138,15 @@ func (dl *download) Held() bool {
 	return src != nil && src.isSilenceExpected()
 }
 
+// sharedLinkWatcher is an Outside whose downloads can share one connection. A download is then silent
+// while it is the others' turn, and asking again would waste its bytes that are already queued.
+type sharedLinkWatcher interface {
+	IsLinkAlive(d digest.Digest) bool
+}
+
 // isSilenceExpected reports whether the download should keep waiting for a source that sends
-// nothing. It should if the body is throttled (see crossZoneBody). Otherwise, unless the source is
-// down, it waits:
+// nothing. It should if the body is throttled (see crossZoneBody), or if a sharedLinkWatcher says so.
+// Otherwise, unless the source is down, it waits:
 //
 //   - for a source in another zone, up to Patience.Link: the link may be slow, and another source
 //     would share it and need a new connection;
@@ -149,7 +157,7 @@ func (dl *download) Held() bool {
 func (src *sourceStream) isSilenceExpected() bool {
 	b := src.dl.b
 	crosses, held := src.linkState()
-	if held {
+	if watcher, ok := b.upstreams.(sharedLinkWatcher); held || ok && src.node == upstreamID && watcher.IsLinkAlive(src.dl.digest) {
 		return true
 	}
 	silent, timeout := src.idleTime(), b.timeouts.Persist

@@ -27,8 +27,9 @@ func (n *Node) openSiteLists() *edge.Applier {
 			freed, _ := n.purgeBlobsOnAllMembers(ctx) // the log names the members that failed
 			return freed
 		},
-		Now: time.Now,
-		Log: n.log,
+		CheckFromCentre: n.mirror.CheckFromCentre,
+		Now:             time.Now,
+		Log:             n.log,
 	})
 }
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# A centre of three nodes behind nginx with TLS, as docs/proxies.md shows it, and eight edge sites. Each site is a network
-# namespace behind a link of links.sh. The cases check what docs/edge.md and docs/edge-site.md promise.
+# A centre of three nodes behind nginx with TLS and HTTP/2, as docs/proxies.md shows it, and eight edge sites. Each site is a
+# network namespace behind a link of links.sh. The cases check what docs/edge.md and docs/edge-site.md promise.
 #
 #   edge.sh [CASE...]    the cases named, else all
 #
 # Bytes are counted on the wire, with the headers of Ethernet, IP, TCP and TLS. EDGE_POLLS (6) is the number of polls over which
-# idle traffic is measured, and EDGE_MIB (4) the size of the image whose arrival is timed. With FLOTILLA, LEAP names the program
-# that was built from cmd/faults/leap. Needs root.
+# idle traffic is measured, and EDGE_MIB (4) the size of the image whose arrival is timed. EDGE_HTTP=1.1 turns HTTP/2 off. With
+# FLOTILLA, LEAP names the program that was built from cmd/faults/leap. Needs root.
 # shellcheck disable=SC2317 # the cases and conditions are called by name
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
@@ -47,11 +47,13 @@ start_centre() {
 
 # start_nginx logs each request to $work/requests as ADDRESS STATUS SECONDS REQUEST.
 start_nginx() {
+  local protocols='ssl http2'
+  [[ ${EDGE_HTTP:-2} == 2 ]] || protocols=ssl
   {
     # shellcheck disable=SC2016 # these are nginx' variables
     say 'log_format brief "$remote_addr $status $request_time $request";'
     proxy_example nginx | sed -e "s/a\.example/$(address h0)/; s/b\.example/$(address h1)/; s/c\.example/$(address h2)/" \
-      -e "s|/etc/ssl/|$work/|; s|server_name .*|access_log $work/requests brief;|"
+      -e "s|/etc/ssl/|$work/|; s|server_name .*|access_log $work/requests brief;|; s|listen 443 ssl;|listen 443 $protocols;|"
   } | nginx_config nginx >"$work/nginx.conf"
   spawn nginx ip netns exec "$lab-h0" nginx -e stderr -c "$work/nginx.conf"
 }
@@ -155,6 +157,7 @@ case_moved_tag() {
   local shop size=$((${EDGE_MIB:-4} << 20)) took bound down
   prepare_image pos/till 3 "$size"
   for shop in "${shops[@]}"; do : >"$work/watch-$shop.log" && spawn "watch-$shop" watch_tag "$shop"; done
+  sleep 2 # the centre evaluates its pins once a second at most, and has just done so for the tag of the preparation
   move_tag pos/till
   for shop in "${shops[@]}"; do wait_for "watch-$shop"; done
   for shop in "${shops[@]}"; do

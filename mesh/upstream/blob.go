@@ -119,7 +119,7 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 		q.byteRange += strconv.FormatInt(blob.Size-1, 10)
 	}
 	q.downloadSlots = r.downloadSlotsFor(blob.Size)
-	resp, err := r.do(ctx, q)
+	resp, err := r.offerDelta(ctx, q)
 	if s := statusCode(err); len(q.deltaHeader) > 0 && s >= 300 && s < 500 && errors.Is(err, oci.ErrUnavailable) {
 		q.deltaHeader = nil // a proxy may have rejected the delta headers
 		resp, err = r.do(ctx, q)
@@ -145,6 +145,26 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 		return nil, 0, nil, r.badResponseError(err)
 	}
 	return content, size, resp.Header, nil
+}
+
+// offerDelta sends q, whose deltaHeader may repeat a header. nginx answers 400 to a repeated
+// If-None-Match, so after that status the values go in one line; see Config.FoldsDeltaHeaders.
+func (r *Registry) offerDelta(ctx context.Context, q request) (*http.Response, error) {
+	folded, isRepeated := http.Header{}, false
+	for name, values := range q.deltaHeader {
+		folded[name], isRepeated = []string{strings.Join(values, ", ")}, isRepeated || len(values) > 1
+	}
+	if !r.cfg.FoldsDeltaHeaders && !r.refusesRepeatedHeaders.Load() {
+		if resp, err := r.do(ctx, q); !isRepeated || statusCode(err) != http.StatusBadRequest {
+			return resp, err
+		}
+	}
+	q.deltaHeader = folded
+	resp, err := r.do(ctx, q)
+	if err == nil {
+		r.refusesRepeatedHeaders.Store(true)
+	}
+	return resp, err
 }
 
 // Range opens the bytes of a blob from off up to end. It fails if the registry sends any other range.

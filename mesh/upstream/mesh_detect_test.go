@@ -122,3 +122,34 @@ func TestRangeIsExact(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
+
+// TestBasesPassAProxyThatRefusesRepeatedHeaders: the proxy acts as nginx does, and costs one request at most.
+func TestBasesPassAProxyThatRefusesRepeatedHeaders(t *testing.T) {
+	for folds, wantRefused := range map[bool]int64{false: 1, true: 0} {
+		var refused atomic.Int64
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if len(r.Header.Values("If-None-Match")) > 1 {
+				refused.Add(1)
+				w.WriteHeader(http.StatusBadRequest)
+				return
+			}
+			w.Header().Set("Flotilla-Node", "n0")
+			w.Header().Set("Offered", r.Header.Get("If-None-Match"))
+		}))
+		defer server.Close()
+		r, err := upstream.New(upstream.Config{URL: server.URL, Mesh: "this mesh", FoldsDeltaHeaders: folds})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		for range 2 {
+			body, _, header, err := r.Delta(t.Context(), "app", oci.Descriptor{Digest: digest.FromString("")}, 0, http.Header{"If-None-Match": {`"a"`, `"b"`}}, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _ = body.Close(); header.Get("Offered") != `"a", "b"` || refused.Load() != wantRefused {
+				t.Errorf("folds %t: offered %q, after %d refusals", folds, header.Get("Offered"), refused.Load())
+			}
+		}
+	}
+}

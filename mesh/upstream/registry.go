@@ -41,6 +41,13 @@ type Config struct {
 	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
 	// too. The default is 4 MiB.
 	ReceiveWindow int
+	// Borrowed is optional. It has open connections to the registry, which spare the handshakes, and gets
+	// each request first. One that it fails to answer is sent over this client's own connections. It is
+	// not used with a ReceiveWindow or a client certificate, which its connections lack.
+	Borrowed http.RoundTripper
+	// FoldsDeltaHeaders offers all delta bases in one header line from the first request on. It is for a
+	// mesh that is known to read them so; older versions need a line for each.
+	FoldsDeltaHeaders bool
 
 	// Username and Password are the account. If they and Helper are empty, requests are anonymous.
 	// As with Docker's credential helpers, the username "<token>" marks the password as a refresh
@@ -76,7 +83,8 @@ type Registry struct {
 	// Each request holds a slot of one of these semaphores until its body is closed.
 	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots, rangeSlots chan struct{}
 
-	refusesBlobHead atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
+	refusesBlobHead        atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
+	refusesRepeatedHeaders atomic.Bool // see offerDelta
 
 	loginRefusedAt atomic.Pointer[time.Time] // see LoginRefusedAt
 
@@ -128,6 +136,9 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
 	}
 	net.setReceiveWindow(cfg.ReceiveWindow)
+	if cfg.ReceiveWindow == 0 && len(cfg.ClientCert) == 0 {
+		net.borrowed = cfg.Borrowed
+	}
 	if cfg.Host == "" {
 		cfg.Host = base.Host // error messages and credential helpers need a host name
 	}

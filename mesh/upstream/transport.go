@@ -45,6 +45,8 @@ type guardedTransport struct {
 	guarded *http.Transport // for all other hosts; checks each address before it connects
 	proxied *http.Transport // for any host for which a proxy is configured
 
+	borrowed http.RoundTripper // Config.Borrowed, or nil
+
 	clientCertificate tls.Certificate // empty if there is none
 
 	registryClass atomic.Int32 // the addressClass of the registry's address at the last connection
@@ -183,6 +185,11 @@ func (n *guardedTransport) sendAs(req *http.Request, timeout time.Duration, isAu
 
 func (n *guardedTransport) roundTrip(req *http.Request) (*http.Response, error) {
 	isRegistry := n.isRegistryURL(req.URL)
+	if n.borrowed != nil && isRegistry && req.Body == nil { // a body could not be sent twice
+		if resp, err := n.borrowed.RoundTrip(req); err == nil || req.Context().Err() != nil {
+			return resp, err
+		}
+	}
 	proxyURL, err := n.proxy(req)
 	switch {
 	case err != nil:

@@ -32,6 +32,14 @@ func (m *Mirror) isListed(u *upstreamConfig, tag reference) bool {
 	return m.SiteList != nil && isCentre(u) && m.SiteList.HasTag(tag.repo, tag.name)
 }
 
+// CheckFromCentre returns an error unless repo belongs to the wildcard upstream, which a site keeps for its centre.
+func (m *Mirror) CheckFromCentre(repo string) error {
+	if u := m.upstreams.Current().Lookup(repo); u == nil || u.Folder != upstreams.Wildcard {
+		return oci.ErrDenied.Because("%s is a repository of this site or of another upstream, so the centre's is not copied", repo)
+	}
+	return nil
+}
+
 // ReceivedFromCentre returns the bytes of manifests and blobs that this node has downloaded from the
 // centre since it started, for clients too.
 func (m *Mirror) ReceivedFromCentre() (bytes int64) {

@@ -3,7 +3,10 @@ package mirror
 import (
 	"context"
 	"errors"
+	"net/http"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -78,6 +81,8 @@ type ListLimits struct {
 	Allow func() error
 	// PrefersDeltas asks for deltas however fast the link is, because its bytes are scarce.
 	PrefersDeltas bool
+	// Borrowed is optional, and has open connections to the centre; see upstream.Config.
+	Borrowed http.RoundTripper
 }
 
 // ListCopier copies images from a site's centre. This node downloads all blobs itself, so that one
@@ -90,6 +95,8 @@ type ListCopier struct {
 	// lifetime ends with Close, or when the centre stops answering.
 	lifetime context.Context
 	cancel   context.CancelCauseFunc
+
+	lastReceived atomic.Pointer[time.Time] // when bytes of any blob last arrived
 }
 
 // NewListCopier returns a copier, which the caller must close.
@@ -98,7 +105,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	if u == nil || !isCentre(u) || !u.IsOnline() {
 		return nil, oci.ErrUnavailable.Because("the upstream * is offline or is not the centre: see flotilla upstream list")
 	}
-	client, err := m.newClient(u, receiveWindowFor(limits.Rate))
+	client, err := m.newClient(u, limits)
 	if err != nil {
 		return nil, err
 	}
@@ -147,20 +154,9 @@ func (c *ListCopier) bindContext(ctx context.Context) (_ context.Context, releas
 	}
 }
 
-// checkMirrored returns an error unless repo is mirrored from the centre.
-func (c *ListCopier) checkMirrored(repo string) error {
-	if u := c.session.m.upstreams.Current().Lookup(repo); u == nil || !isCentre(u) {
-		return oci.ErrDenied.Because("%s is a repository of this site or of another upstream, so the centre's is not copied", repo)
-	}
-	return nil
-}
-
 // Diff downloads and stores the manifests of an image that the mesh lacks, and compares the image with
-// what repo links.
+// what repo links. The caller has asked CheckFromCentre.
 func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
-	if err := c.checkMirrored(repo); err != nil {
-		return ListedDiff{}, err
-	}
 	ctx, release := c.bindContext(ctx)
 	defer release()
 	diff, err := newTagCopier(c.session, repo, copyRule{isSync: true, isRun: true}).diffListed(ctx, root, platforms)

@@ -22,6 +22,9 @@ const (
 	ratePerDownload = 256 << 10
 	// abandonDelay is how long a download goes on that nobody waits for. A new list usually needs it again.
 	abandonDelay = 10 * time.Second
+	// linkSilenceTimeout is how long all downloads of a ListCopier may be silent before they ask again. It
+	// outlasts several retransmissions on a satellite link.
+	linkSilenceTimeout = 20 * time.Second
 )
 
 // downloadsFor returns the number of concurrent downloads for a rate.
@@ -137,6 +140,16 @@ func (m *Mirror) AssumesSlowLink(d digest.Digest) bool {
 	return j != nil && j.isOnlyForList()
 }
 
+// IsLinkAlive reports whether d is downloaded for a site list of which any download has lately received bytes.
+func (m *Mirror) IsLinkAlive(d digest.Digest) bool {
+	j := m.localFetches.leastTried(d, nil)
+	if j == nil || !j.isOnlyForList() || j.checkListAllows() != nil {
+		return false
+	}
+	last := j.list.lastReceived.Load()
+	return last != nil && time.Since(*last) < linkSilenceTimeout
+}
+
 // listBody is the body of a download for a site list. It fails instead of blocking when the list's
 // limits are reached, because the mesh would take a blocked read for a stalled link, and reconnect.
 type listBody struct {
@@ -153,10 +166,15 @@ func (b *listBody) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	c := b.job.list
-	if c.limiter == nil {
-		return b.ReadCloser.Read(p)
+	if c.limiter != nil {
+		p = p[:min(len(p), c.limiter.Burst())]
 	}
-	n, err := b.ReadCloser.Read(p[:min(len(p), c.limiter.Burst())])
-	_ = c.limiter.WaitN(c.lifetime, n) // fails only after Close, which the next Read reports
+	n, err := b.ReadCloser.Read(p)
+	if n > 0 {
+		c.lastReceived.Store(new(time.Now()))
+	}
+	if c.limiter != nil {
+		_ = c.limiter.WaitN(c.lifetime, n) // fails only after Close, which the next Read reports
+	}
 	return n, err
 }

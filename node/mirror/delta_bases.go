@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"strings"
@@ -48,6 +49,23 @@ func (m *Mirror) restrictBases(u *upstreamConfig, target string, request http.He
 	offer = request.Clone()
 	offer[offeredBasesHeader] = allowed
 	return offer, hasForeign, nil
+}
+
+// maxBlobToBasesRatio is how many times larger than all its bases a blob may be for a site to offer them.
+const maxBlobToBasesRatio = 32
+
+// areBasesTooSmall reports whether the offered bases could save only a sliver of j's blob. The attempt
+// would delay the first byte, and cost a round trip when the centre gives up.
+func (m *Mirror) areBasesTooSmall(ctx context.Context, j *fetchJob, offer http.Header) bool {
+	var total int64
+	for _, quoted := range offer.Values(offeredBasesHeader) {
+		size, err := m.localBlobSize(ctx, j.Repo, digest.Digest(strings.Trim(quoted, `"`)))
+		if err != nil || size < 0 { // the base is of another repository
+			return false
+		}
+		total += size
+	}
+	return total < j.Size/maxBlobToBasesRatio
 }
 
 // adjustDeltaResponse corrects an upstream's response headers for the mesh, which made request

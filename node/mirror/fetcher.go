@@ -396,6 +396,9 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if hasForeignBases {
 		ctx = upstream.WithForeignBases(ctx)
 	}
+	if j.isOnlyForList() && !j.list.limits.PrefersDeltas && m.areBasesTooSmall(ctx, j, offer) {
+		offer = nil
+	}
 	stats, cause := m.statsFor(u.Host), j.Cause
 	if cause == "" || cause == causeCompletion {
 		cause = CausePull

@@ -25,7 +25,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	if old != nil && old.u.Revision == u.Revision {
 		return old, nil
 	}
-	o, err := m.newClient(u, 0)
+	o, err := m.newClient(u, ListLimits{})
 	if err != nil {
 		return nil, err
 	}
@@ -39,11 +39,12 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	return o, nil
 }
 
-// newClient returns a client for u. For receiveWindow, see upstream.Config.
-func (m *Mirror) newClient(u *upstreamConfig, receiveWindow int) (o *upstreamClient, err error) {
+// newClient returns a client for u. list is zero unless the client is a ListCopier's.
+func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
-	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, ReceiveWindow: receiveWindow}
+	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version}
+	cfg.ReceiveWindow, cfg.Borrowed, cfg.FoldsDeltaHeaders = receiveWindowFor(list.Rate), list.Borrowed, isCentre(u)
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

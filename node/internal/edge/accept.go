@@ -10,8 +10,12 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
-// maxScopes limits the series of lists in one mesh.
-const maxScopes = 64
+const (
+	// maxScopes limits the series of lists in one mesh.
+	maxScopes = 64
+	// maxReplacedCentres limits the earlier centres that a scope remembers.
+	maxReplacedCentres = 16
+)
 
 // hold is what a list may not do until an administrator releases it.
 type hold string
@@ -45,7 +49,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		if len(l.Scopes) >= maxScopes {
 			l.forgetOldestScope()
 		}
-		s = &scope{Centre: list.Centre}
+		s = &scope{followedCentre: followedCentre{Centre: list.Centre}}
 		l.Scopes[opts.Scope] = s
 	}
 	if !opts.AllowOlder && list.Centre == s.List.Centre && list.Hash == s.List.Hash {
@@ -58,8 +62,8 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		return false, err
 	}
 	s.List, s.Hold, s.IsPolled = list, l.decideHold(s, list, opts), !opts.Offline
-	if s.Hold != holdCentre {
-		s.Centre, s.Index = list.Centre, list.Index
+	if s.Hold != holdCentre && (opts.AllowOlder || !s.isFromReplacedCentre(list, opts)) {
+		s.followCentre(list)
 	}
 	if s.Hold == "" {
 		s.Baseline = countTags(list)
@@ -75,6 +79,24 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		l.setWanted(opts.Scope, image, now)
 	}
 	return false, nil
+}
+
+// followCentre makes the list's centre the one whose later lists may move tags.
+func (s *scope) followCentre(list sitelist.List) {
+	if list.Centre != s.Centre {
+		s.Replaced = slices.DeleteFunc(append(s.Replaced, s.followedCentre), func(c followedCentre) bool { return c.Centre == list.Centre })
+		s.Replaced = s.Replaced[max(0, len(s.Replaced)-maxReplacedCentres):]
+	}
+	s.followedCentre = followedCentre{list.Centre, list.Index, list.Settings.Resume}
+}
+
+// isFromReplacedCentre reports whether list is of a centre that the scope has left, and that no administrator
+// has resumed since. Such a centre may still run, and its bundles may still be on their way.
+func (s *scope) isFromReplacedCentre(list sitelist.List, opts ApplyOptions) bool {
+	return slices.ContainsFunc(s.Replaced, func(c followedCentre) bool {
+		isResumedAgain := !opts.Offline && list.IsCentreResumed() && list.Settings.Resume != c.Resume && list.Index > c.Index
+		return c.Centre == list.Centre && !isResumedAgain
+	})
 }
 
 // forgetOldestScope makes room for another series of lists, since a bundle for each version tag starts
@@ -109,8 +131,8 @@ func (l *ledger) recordSwitchedTags(readTag tagReader, now time.Time) error {
 
 // decideHold returns the hold of a list that follows those of s.
 func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hold {
-	// An old bundle may carry the release of a centre that has since been replaced.
-	isResumed := list.IsCentreResumed() && !opts.Offline
+	// An old bundle, or a centre that has since been replaced, may carry the release of an earlier hold.
+	isResumed := list.IsCentreResumed() && !opts.Offline && !s.isFromReplacedCentre(list, opts)
 	switch {
 	case opts.AllowOlder:
 		return ""

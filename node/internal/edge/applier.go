@@ -40,7 +40,7 @@ type Copier interface {
 	CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error
 }
 
-// ApplierConfig holds what an Applier needs from its node. All fields are required.
+// ApplierConfig holds what an Applier needs from its node. A field is required unless it is called optional.
 type ApplierConfig struct {
 	Catalog Catalog
 	Ledger  *LedgerStore
@@ -49,6 +49,9 @@ type ApplierConfig struct {
 	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
 	// Immutable reports whether the access policy keeps a tag from being moved or removed.
 	Immutable func(repo, tag string) bool
+	// CheckFromCentre returns an error for a repository that polled lists must not change, such as one of
+	// the site's own. It is optional.
+	CheckFromCentre func(repo string) error
 	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
 	Purge func(context.Context) int64
 	Now   func() time.Time

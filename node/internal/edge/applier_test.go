@@ -116,6 +116,48 @@ func TestOlderListsAndOtherCentresDowngradeNothing(t *testing.T) {
 	}
 }
 
+func TestAReplacedCentreDowngradesNothing(t *testing.T) {
+	m := newTestMesh(t)
+	v1, v2 := newImage("v1"), newImage("v2")
+	m.place("app", v1, v2)
+	m.apply(v1.as("app:v"), v2.as("app:w")) // links the blobs
+	poll := func(centre, resumed string, image, want testImage) {
+		t.Helper()
+		list := m.newList(image.as("app:v"), v2.as("app:w"))
+		list.Centre, list.Settings.Resume = centre, sitelist.Resume{Centre: centre, Hash: resumed}
+		list.Hash = list.ComputeHash()
+		_, err := m.Apply(t.Context(), list, ApplyOptions{})
+		m.must(err)
+		m.expectTag("app:v", want)
+	}
+	const earlier, later = "00000000000000000000000000000001", "00000000000000000000000000000002"
+	poll("centre/1", earlier, v1, v1)
+	poll("centre/2", earlier, v2, v2)
+	poll("centre/1", earlier, v1, v2) // it still runs, and its list still has the old release
+	poll("centre/1", earlier, v2, v2) // this changes no tag, and must not bring the centre back
+	poll("centre/1", earlier, v1, v2)
+	poll("centre/1", later, v1, v1) // an administrator returns to it
+	poll("centre/1", later, v2, v2)
+	poll("centre/2", earlier, v1, v2)
+}
+
+func TestAPolledListLeavesTheSitesOwnRepositoriesAlone(t *testing.T) {
+	m := newTestMesh(t)
+	listed, own := newImage("listed"), newImage("own")
+	m.place("app", listed, own)
+	m.applyList(m.newList(own.as("app:a"), listed.as("app:b")), ApplyOptions{Scope: "seed"}) // links the blobs
+	m.must(m.catalog.SetTags(t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "v", Digest: own.Digest}, {Repo: "app", Tag: "same", Digest: listed.Digest}}))
+	m.cfg.CheckFromCentre = func(repo string) error { return oci.ErrDenied.Because("%s is the site's own", repo) }
+	result, err := m.Apply(t.Context(), m.newList(listed.as("app:v"), listed.as("app:same"), listed.as("b:1"), listed.as("b:2")), ApplyOptions{})
+	if err != nil || len(result.Incomplete) != 4 || result.Incomplete[1].Message != "app is the site's own" {
+		t.Fatalf("result: %+v, %v", result, err)
+	}
+	_, err = m.Apply(t.Context(), m.newList(listed.as("b:1"), listed.as("b:2")), ApplyOptions{})
+	m.must(err)
+	m.expectTag("app:v", own)
+	m.expectTag("app:same", listed)
+}
+
 func TestBundlesForOtherPatternsDowngradeNothing(t *testing.T) {
 	m := newTestMesh(t)
 	v1, v2 := newImage("v1"), newImage("v2")

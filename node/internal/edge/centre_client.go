@@ -3,13 +3,11 @@ package edge
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
@@ -30,58 +28,15 @@ const (
 	maxResponseBytes = 256 << 10 // of any response but a list
 )
 
-// centreClient speaks the protocol of package sitelist. It has its own transport, without the TCP
-// keep-alives and HTTP/2 pings that would triple the cost of an idle site. The timeout of each poll
-// finds a dead connection instead.
+// centreClient speaks the protocol of package sitelist.
 type centreClient struct {
-	url       string
-	transport *http.Transport
-	clock     *centreClock
-	bytes     atomic.Int64 // sent and received on all connections
+	url         string
+	connections *centreConnections
+	clock       *centreClock
 }
 
 func newCentreClient(baseURL string, ca []byte, clock *centreClock) *centreClient {
-	c := &centreClient{url: strings.TrimRight(baseURL, "/"), clock: clock}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}
-	if len(ca) > 0 {
-		if config.RootCAs, _ = x509.SystemCertPool(); config.RootCAs == nil {
-			config.RootCAs = x509.NewCertPool()
-		}
-		config.RootCAs.AppendCertsFromPEM(ca)
-	}
-	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
-	c.transport = &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout,
-		IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10,
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := dialer.DialContext(ctx, network, address)
-			if err != nil {
-				return nil, err
-			}
-			return countingConn{conn, &c.bytes}, nil
-		},
-	}
-	return c
-}
-
-func (c *centreClient) closeConnections() { c.transport.CloseIdleConnections() }
-
-// countingConn adds the bytes of both directions to a counter.
-type countingConn struct {
-	net.Conn
-	bytes *atomic.Int64
-}
-
-func (c countingConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	c.bytes.Add(int64(n))
-	return n, err
-}
-
-func (c countingConn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
-	c.bytes.Add(int64(n))
-	return n, err
+	return &centreClient{url: strings.TrimRight(baseURL, "/"), connections: newCentreConnections(ca), clock: clock}
 }
 
 // credentials identify an enrolled site. The zero value sends none.
@@ -123,9 +78,10 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	}
 	timer := time.AfterFunc(wait+responseTimeout, func() { cancel(errors.New("no response in time")) })
 	defer timer.Stop()
-	resp, err := c.transport.RoundTrip(req)
+	transport := c.connections.own.Load().transport
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		c.closeConnections()
+		transport.CloseIdleConnections()
 		if wasSent.Load() {
 			return fmt.Errorf("%w: %w", errCut, err)
 		}

@@ -178,7 +178,9 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	from := source{pausedBy: next.pausedBy, now: c.clock.now, isClockUnknown: errors.Is(next.pausedBy, errNoContact)}
 	from.isFrozen = errors.Is(next.pausedBy, errOffline)
 	if c.copier == nil && from.pausedBy == nil {
-		c.copier, from.pausedBy = c.cfg.NewCopier(mirror.ListLimits{Rate: next.rate, Allow: c.checkMayCopy, PrefersDeltas: next.isScarce})
+		c.copier, from.pausedBy = c.cfg.NewCopier(mirror.ListLimits{
+			Rate: next.rate, Allow: c.checkMayCopy, PrefersDeltas: next.isScarce, Borrowed: c.centre.connections,
+		})
 	}
 	from.copier = c.copier
 	p, err := c.cfg.Applier.newPass(ApplyOptions{}, from)
@@ -216,6 +218,7 @@ func (c *copyLoop) closeCopier() {
 	if c.copier != nil {
 		c.copier.Close()
 		c.copier = nil
+		c.centre.connections.closeLent()
 	}
 }
 

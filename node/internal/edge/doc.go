@@ -15,14 +15,15 @@
 //	imports.go       records the images of a bundle before its list, and makes room for them
 //	reasons.go       why a tag is incomplete
 //
-//	site.go           Site, its configuration, and the state of its poller
-//	election.go       which node polls
-//	enrol.go          the site's secret and name
-//	centre_client.go  requests to the centre, and why they fail
-//	poll.go           long polls, their wait and their retries
-//	copy_loop.go      when a pass starts, stops and is repeated
-//	schedule.go       windows and budgets, by the centre's clock
-//	usage.go          counts the bytes of each day
-//	report.go         what the site tells its centre, and when
-//	status.go         flotilla edge status, and warnings
+//	site.go                Site, its configuration, and the state of its poller
+//	election.go            which node polls
+//	enrol.go               the site's secret and name
+//	centre_client.go       requests to the centre, and why they fail
+//	centre_connections.go  their connections, and the loan of one to the copier
+//	poll.go                long polls, their wait and their retries
+//	copy_loop.go           when a pass starts, stops and is repeated
+//	schedule.go            windows and budgets, by the centre's clock
+//	usage.go               counts the bytes of each day
+//	report.go              what the site tells its centre, and when
+//	status.go              flotilla edge status, and warnings
 package edge

@@ -24,15 +24,23 @@ type scope struct {
 	List sitelist.List `json:"list"` // the newest
 	// IsPolled is set if List did not come with its manifests, as it does in a bundle.
 	IsPolled bool `json:"isPolled,omitempty"`
-	// Centre and Index are those of the newest list that was allowed to move tags.
-	Centre string `json:"centre"`
-	Index  uint64 `json:"index"`
+	// followedCentre describes the newest list that was allowed to move tags.
+	followedCentre
+	// Replaced holds the centres that were followed before, oldest first.
+	Replaced []followedCentre `json:"replaced,omitempty"`
 	// Baseline counts the tags of each repository in the newest list that was allowed to remove tags.
 	Baseline map[string]int `json:"baseline,omitempty"`
 	Hold     hold           `json:"hold,omitempty"`
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
 	// Base holds the images of the last list with ApplyOptions.IsBase.
 	Base []imageRef `json:"base,omitempty"`
+}
+
+// followedCentre is the last list of a centre that a scope has followed.
+type followedCentre struct {
+	Centre string          `json:"centre"`
+	Index  uint64          `json:"index"`
+	Resume sitelist.Resume `json:"resume,omitzero"`
 }
 
 // ownedTag is a tag that a list names, or that an earlier list has set.

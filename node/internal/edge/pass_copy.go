@@ -31,6 +31,9 @@ type entryCopy struct {
 // copyEntry returns nil once the mesh has the entry's image, its referrers and the images of its
 // attachment tags.
 func (p *pass) copyEntry(ctx context.Context, e *entry) error {
+	if err := p.checkMayChange(e.Repo); err != nil {
+		return err
+	}
 	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage)}
 	manifests, err := c.startImage(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name()) {
@@ -43,6 +46,14 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 		return errNotImported
 	}
 	return err
+}
+
+// checkMayChange returns an error if the pass must leave the tags of repo alone, even if the mesh has their images.
+func (p *pass) checkMayChange(repo string) error {
+	if check := p.applier.cfg.CheckFromCentre; check != nil && !p.opts.Offline {
+		return check(repo)
+	}
+	return nil
 }
 
 // startImage gets the manifests of an image, returns their digests, and starts the copies of its blobs.

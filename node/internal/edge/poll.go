@@ -161,6 +161,10 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 			return false, unusableListError{err}
 		}
 	}
+	// The copier starts as soon as the list is stored. With a rate, it needs connections with a small window.
+	if list.Settings.Rate == 0 && sitelist.HashImages(list.Images) != sitelist.HashImages(have.Images) {
+		p.centre.connections.lend()
+	}
 	isOlder, err := p.cfg.Applier.acceptList(ctx, list, ApplyOptions{}, p.clock.now())
 	switch {
 	case err != nil:

@@ -75,7 +75,7 @@ func (p *pass) removeTag(ctx context.Context, name sitelist.Name) error {
 	if err := p.checkNewest(ctx); err != nil {
 		return err
 	}
-	if isOurs, err := p.applier.isRemovable(p.ledger, name); err != nil || !isOurs {
+	if isOurs, err := p.applier.isRemovable(p.ledger, name); err != nil || !isOurs || p.checkMayChange(name.Repo) != nil {
 		return err
 	}
 	if _, err := p.applier.cfg.Catalog.DeleteTag(ctx, name.Repo, name.Tag); err != nil && !isAbsent(err) {

@@ -115,7 +115,7 @@ type follower struct {
 
 // follow polls, copies and reports until ctx ends.
 func (f *follower) follow(ctx context.Context) {
-	defer f.centre.closeConnections()
+	defer f.centre.connections.close()
 	var loops sync.WaitGroup
 	loops.Go(func() { f.runPolls(ctx) })
 	loops.Go(func() { f.runCopies(ctx) })
@@ -134,7 +134,7 @@ func (s *Site) newFollower() *follower {
 
 // receivedHere returns the bytes that this node has exchanged with the centre so far.
 func (f *follower) receivedHere() int64 {
-	return f.cfg.Mirror.ReceivedFromCentre() + f.centre.bytes.Load()
+	return f.cfg.Mirror.ReceivedFromCentre() + f.centre.connections.bytes.Load()
 }
 
 // storedScope returns the site's own list and its state, which are zero before the first list.

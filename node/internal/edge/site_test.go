@@ -369,8 +369,9 @@ func TestAClockThatFailsTLSIsNamed(t *testing.T) {
 		t.Errorf("an unknown authority: %v", err)
 	}
 	c = newCentreClient(server.URL, nil, &centreClock{local: wrong})
-	c.transport.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
-	c.transport.TLSClientConfig.RootCAs.AddCert(server.Certificate())
+	config := &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
+	config.RootCAs.AddCert(server.Certificate())
+	c.connections.own.Load().transport.TLSClientConfig = config
 	if _, err := c.poll(t.Context(), credentials{}, "", 0); !strings.Contains(fmt.Sprint(err), "clock shows 2100-01-01") {
 		t.Errorf("a wrong clock: %v", err)
 	}

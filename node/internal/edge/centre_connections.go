@@ -1,0 +1,165 @@
+package edge
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// lentSilenceTimeout closes a lent connection on which nothing arrives. It stands in for the pings
+// with which the copier finds that one of its own is dead.
+const lentSilenceTimeout = 25 * time.Second
+
+var errNoLentConnection = errors.New("no connection of a poll is free")
+
+// centreConnections are those of polls and reports. They have no TCP keep-alives and no HTTP/2 pings,
+// which would triple the cost of an idle site; the timeout of each poll finds a dead connection instead.
+//
+// The connection that has brought a new list is lent to the copier, which so saves the two round trips
+// of the handshakes. The next poll opens another, so that it never waits behind the bytes of a blob.
+type centreConnections struct {
+	tls   *tls.Config
+	bytes atomic.Int64 // sent and received; the copier counts what it receives itself
+	own   atomic.Pointer[connectionPool]
+	lent  atomic.Pointer[connectionPool] // nil if there is none
+}
+
+func newCentreConnections(ca []byte) *centreConnections {
+	c := &centreConnections{tls: &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}}
+	if len(ca) > 0 {
+		if c.tls.RootCAs, _ = x509.SystemCertPool(); c.tls.RootCAs == nil {
+			c.tls.RootCAs = x509.NewCertPool()
+		}
+		c.tls.RootCAs.AppendCertsFromPEM(ca)
+	}
+	c.own.Store(c.newPool())
+	return c
+}
+
+func (c *centreConnections) newPool() *connectionPool {
+	p := &connectionPool{bytes: &c.bytes, open: map[*pooledConn]bool{}}
+	p.transport = &http.Transport{
+		Proxy: http.ProxyFromEnvironment, TLSClientConfig: c.tls.Clone(), ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout,
+		IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10, DialContext: p.dial,
+	}
+	return p
+}
+
+// lend passes the open connections on to RoundTrip. Those of an earlier loan may still carry downloads,
+// and close when they fall silent.
+func (c *centreConnections) lend() {
+	p := c.own.Swap(c.newPool())
+	p.isLent.Store(true)
+	for _, conn := range p.listOpen() {
+		conn.extendDeadline() // also of the read that is waiting
+	}
+	c.lent.Store(p)
+}
+
+// RoundTrip sends a request of the copier over a lent connection. It fails at once if none is free.
+func (c *centreConnections) RoundTrip(req *http.Request) (*http.Response, error) {
+	p := c.lent.Load()
+	if p == nil {
+		return nil, errNoLentConnection
+	}
+	req = req.Clone(req.Context())
+	req.Header.Set("Accept-Encoding", "identity") // the transport would ask for gzip, and hide the length
+	return p.transport.RoundTrip(req)
+}
+
+// closeLent also ends running downloads. With HTTP/2, nothing else stops the bytes that the centre has queued.
+func (c *centreConnections) closeLent() { c.lent.Swap(nil).close() }
+
+func (c *centreConnections) close() {
+	c.closeLent()
+	c.own.Load().close()
+}
+
+// connectionPool is a transport with its connections. Once it is lent, it opens no more.
+type connectionPool struct {
+	transport *http.Transport
+	bytes     *atomic.Int64 // counts both directions until the pool is lent
+	isLent    atomic.Bool
+
+	mu   sync.Mutex // guards open
+	open map[*pooledConn]bool
+}
+
+func (p *connectionPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if p.isLent.Load() {
+		return nil, errNoLentConnection
+	}
+	raw, err := (&net.Dialer{Timeout: connectTimeout, KeepAlive: -1}).DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	conn := &pooledConn{raw, p}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.open[conn] = true
+	return conn, nil
+}
+
+func (p *connectionPool) listOpen() (conns []*pooledConn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for conn := range p.open {
+		conns = append(conns, conn)
+	}
+	return conns
+}
+
+// close closes all connections. p may be nil.
+func (p *connectionPool) close() {
+	if p == nil {
+		return
+	}
+	p.transport.CloseIdleConnections()
+	for _, conn := range p.listOpen() {
+		_ = conn.Close()
+	}
+}
+
+func (p *connectionPool) count(n int) {
+	if !p.isLent.Load() {
+		p.bytes.Add(int64(n))
+	}
+}
+
+// pooledConn is a connection of a connectionPool.
+type pooledConn struct {
+	net.Conn
+	pool *connectionPool
+}
+
+func (c *pooledConn) extendDeadline() {
+	_ = c.SetReadDeadline(time.Now().Add(lentSilenceTimeout)) // fails only if c is closed
+}
+
+func (c *pooledConn) Read(p []byte) (int, error) {
+	if c.pool.isLent.Load() {
+		c.extendDeadline()
+	}
+	n, err := c.Conn.Read(p)
+	c.pool.count(n)
+	return n, err
+}
+
+func (c *pooledConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.pool.count(n)
+	return n, err
+}
+
+func (c *pooledConn) Close() error {
+	c.pool.mu.Lock()
+	delete(c.pool.open, c)
+	c.pool.mu.Unlock()
+	return c.Conn.Close()
+}
