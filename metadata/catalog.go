@@ -135,6 +135,8 @@ type Config struct {
 	// change. It is called with nil when a snapshot was restored. It must not block or call the
 	// Catalog.
 	OnBlobs func(ds []digest.Digest)
+	// Untagged, if set, decides how long each repository keeps untagged manifests.
+	Untagged UntaggedRules
 	// Body reads a manifest body that is stored as a blob. Only Expire calls it.
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an

@@ -256,11 +256,17 @@ func (c *Catalog) SyncTime(ctx context.Context) (time.Time, error) {
 	}
 	behind := c.cfg.Now().Sub(c.LogTime())
 	if behind > c.cfg.Timing.maxLogTimeLag() && c.state.Level() >= state.LevelHealing {
-		if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}}); err != nil {
-			return time.Time{}, wrapWrite("advance log time", err)
+		if err := c.advanceLogTime(ctx); err != nil {
+			return time.Time{}, err
 		}
 	}
 	return c.LogTime(), nil
+}
+
+// advanceLogTime commits a command that changes nothing else.
+func (c *Catalog) advanceLogTime(ctx context.Context) error {
+	_, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}})
+	return wrapWrite("advance log time", err)
 }
 
 // LogTime returns this replica's log time, in which ages are measured. Read it before storing a

@@ -20,6 +20,7 @@
 //	history.go             the history, tag details, and the account of a write
 //	writes.go              writes of manifests, tags, links and members
 //	writes_tags.go         sets several tags in one transaction
+//	writes_deletion.go     deletes many tags and manifests in one transaction
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
 //	writes_promote.go      copies an image to another repository in one transaction
 //	writes_cluster.go      several settings of the mesh, changed in one transaction with other settings
@@ -32,6 +33,7 @@
 //	peer.go                HTTP requests between nodes
 //
 //	expire.go              expiry of unused links and untagged manifests
+//	expire_untagged.go     the retention of each repository, and the tags that go with an image
 //	expire_backfill.go     adds the references that levels below 5 omitted, before expiry
 //	clocks.go              log time, and checks of the leader's clock
 //	backup.go              backup and restore

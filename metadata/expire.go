@@ -30,19 +30,6 @@ type Expired struct {
 	Manifests int
 }
 
-// expiryCutoffs returns the cutoffs that apply at now. Links get no cutoff until backfillReferences
-// has finished, because unrecorded references may need them.
-func (c *Catalog) expiryCutoffs(now time.Time) (a state.Ages, err error) {
-	complete, err := c.state.IsComplete()
-	if complete {
-		a.Links = now.Add(-c.cfg.Timing.LinkAge).UnixNano()
-	}
-	if keep := c.Cluster().UntaggedAfter; keep > 0 { // plus the grace period described at Manifest.Stale
-		a.Untagged = now.Add(-keep - c.cfg.Timing.LinkAge/2).UnixNano()
-	}
-	return a, err
-}
-
 // Expire runs one expiry pass. It deletes links that have been unused for Timing.LinkAge and that no
 // manifest of their repository references. If retention is set, it also deletes untagged manifests
 // that nothing retains. A pass is bounded, and the next one resumes where it ended.
@@ -60,14 +47,14 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 		return expired, nil
 	}
 	defer c.expiry.Unlock()
-	a, err := c.prepareExpiryPass(ctx)
+	p, err := c.prepareExpiryPass(ctx)
 	if err != nil {
 		return expired, fmt.Errorf("expire names: %w", err)
 	}
 	for left := c.limits.expireKeysPerPass; left > 0 && c.raft.State() == raft.Leader; {
-		f, err := c.state.FindIdle(c.expiry.next, a, expireBatchSize, min(left, expireScanLimit))
+		f, err := c.state.FindIdle(c.expiry.next, p.ages, expireBatchSize, min(left, expireScanLimit))
 		if err == nil {
-			err = c.proposeExpiry(ctx, f.Found, a, &expired)
+			err = c.proposeExpiry(ctx, f.Found, p, &expired)
 		}
 		if err != nil {
 			return expired, fmt.Errorf("expire names: %w", err)
@@ -81,52 +68,44 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 	return expired, nil
 }
 
-// prepareExpiryPass checks the clock, backfills references, and returns the cutoffs for a pass.
-func (c *Catalog) prepareExpiryPass(ctx context.Context) (a state.Ages, err error) {
+// prepareExpiryPass checks the clock, backfills references, and returns a pass that may delete.
+func (c *Catalog) prepareExpiryPass(ctx context.Context) (p expiryPass, err error) {
 	if err := c.verifyClock(ctx); err != nil {
-		return a, err
+		return p, err
 	}
 	if err := c.backfillReferences(ctx); err != nil {
-		return a, err
+		return p, err
 	}
 	now, err := c.expiryBaseTime(ctx)
 	if err != nil {
-		return a, err
+		return p, err
 	}
-	return c.expiryCutoffs(now)
+	mark, err := c.MarkSettings(ctx)
+	if err != nil {
+		return p, err
+	}
+	return c.newExpiryPass(ctx, now, toWireMark(mark))
 }
 
 // proposeExpiry proposes deleting the candidates, and adds the deletions to expired. Links and
 // manifests go into separate entries, because an entry returns only one count.
-func (c *Catalog) proposeExpiry(ctx context.Context, found []Candidate, a state.Ages, expired *Expired) error {
-	links := &wire.Expire{LinksBefore: a.Links}
-	manifests := &wire.Expire{UntaggedBefore: a.Untagged}
+func (c *Catalog) proposeExpiry(ctx context.Context, found []Candidate, p expiryPass, expired *Expired) error {
+	op := &wire.Expire{LinksBefore: p.ages.Links}
 	for _, f := range found {
-		n := &wire.Name{Repo: f.Repo, Digest: f.Digest.String()}
 		if f.Kind == CandidateLink {
-			links.Links = append(links.Links, n)
-		} else {
-			manifests.Manifests = append(manifests.Manifests, n)
+			op.Links = append(op.Links, &wire.Name{Repo: f.Repo, Digest: f.Digest.String()})
 		}
 	}
-	for _, entry := range []struct {
-		op    *wire.Expire
-		names int
-		count *int
-	}{
-		{links, len(links.Links), &expired.Links},
-		{manifests, len(manifests.Manifests), &expired.Manifests},
-	} {
-		if entry.names == 0 {
-			continue
-		}
-		out, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: entry.op}})
+	if len(op.Links) > 0 {
+		out, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: op}})
 		if err != nil {
 			return err
 		}
-		*entry.count += int(out.Size)
+		expired.Links += int(out.Size)
 	}
-	return nil
+	manifests, err := c.proposeManifestExpiry(ctx, p, found)
+	expired.Manifests += manifests
+	return err
 }
 
 // DropUnneeded deletes all links that no manifest of their repository references, regardless of age.
@@ -152,7 +131,7 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
 	var writeErr error
 	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
-		writeErr = c.proposeExpiry(ctx, page, a, &expired)
+		writeErr = c.proposeExpiry(ctx, page, expiryPass{ages: a}, &expired)
 		return writeErr
 	})
 	if writeErr != nil {
@@ -201,16 +180,20 @@ func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due 
 		return nil, later, err
 	}
 	defer leave()
-	a, err := c.expiryCutoffs(now)
+	p, err := c.newExpiryPass(ctx, now, nil)
 	if err != nil {
 		return nil, later, wrapRead("names that would expire", err)
 	}
+	a := p.ages
 	if a.Links != 0 {
 		a.Links = now.UnixNano()
 	}
 	var counted digest.Digest // the links of one blob are found in a row
 	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
 		for _, found := range page {
+			if found.Kind == CandidateManifest && c.manifestCutoff(p, found) == 0 {
+				continue
+			}
 			expiresAt := found.Since.Add(c.cfg.Timing.LinkAge)
 			if found.Kind != CandidateLink || !expiresAt.After(now) {
 				if len(due) < n {

@@ -46,7 +46,7 @@ func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest,
 		err = c.manifestNotFoundError(repo)
 	}
 	if err == nil {
-		m.Stale, err = c.state.StaleManifest(repo, d)
+		m.Stale, err = c.state.IsStaleAfter(repo, d, c.keepUntagged(repo))
 	}
 	return m, err
 }

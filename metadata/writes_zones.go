@@ -49,7 +49,7 @@ func WithSingleZone(ctx context.Context) context.Context {
 // lower the goal while a zone is down.
 func mustSurviveZone(ctx context.Context, cmd *wire.Command) bool {
 	switch cmd.Op.(type) {
-	case *wire.Command_Manifest, *wire.Command_Promote, *wire.Command_Tags, *wire.Command_Untag, *wire.Command_Unmanifest:
+	case *wire.Command_Manifest, *wire.Command_Promote, *wire.Command_Tags, *wire.Command_Untag, *wire.Command_Unmanifest, *wire.Command_Deletion:
 		return ctx.Value(singleZoneKey{}) == nil
 	}
 	return false

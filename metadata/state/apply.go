@@ -298,6 +298,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applyUntag(op.Untag)
 	case *wire.Command_Unmanifest:
 		return t.applyUnmanifest(op.Unmanifest)
+	case *wire.Command_Deletion:
+		return t.applyDeletion(op.Deletion)
 	case *wire.Command_Member:
 		return t.applyMember(op.Member)
 	case *wire.Command_Standing:

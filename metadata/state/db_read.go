@@ -2,6 +2,7 @@ package state
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -31,20 +32,30 @@ func scanPrefix(r pebble.Reader, prefix []byte, fn func(rest, value []byte) (boo
 	if err != nil {
 		return err
 	}
-	for ok := it.First(); ok; ok = it.Next() {
-		v, err := it.ValueAndErr()
-		more := false
-		if err == nil {
-			more, err = fn(it.Key()[len(prefix):], v)
-		}
-		if err != nil {
-			return errors.Join(err, it.Close())
-		}
-		if !more {
-			break
-		}
+	if err := visitKeys(it, prefix, fn); err != nil {
+		return errors.Join(err, it.Close())
 	}
 	return it.Close() // Close also returns any iteration error
+}
+
+// rescanPrefix is scanPrefix with an existing iterator, which costs a fraction of a new one. It does not
+// see what was written after the iterator was made.
+func rescanPrefix(it *pebble.Iterator, prefix []byte, fn func(rest, value []byte) (bool, error)) error {
+	it.SetBounds(prefix, prefixEnd(prefix))
+	return errors.Join(visitKeys(it, prefix, fn), it.Error())
+}
+
+func visitKeys(it *pebble.Iterator, prefix []byte, fn func(rest, value []byte) (bool, error)) error {
+	for ok := it.First(); ok; ok = it.Next() {
+		v, err := it.ValueAndErr()
+		if err != nil {
+			return err
+		}
+		if more, err := fn(it.Key()[len(prefix):], v); !more || err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // newPrefixIter returns an iterator over the keys that start with prefix.
@@ -64,4 +75,17 @@ func hasKeyWithPrefix(r pebble.Reader, prefix []byte) (bool, error) {
 		return false, nil
 	})
 	return found, err
+}
+
+// hasKeyAfter reports whether a key starts with prefix and continues with something greater than rest.
+// A search from the start of a prefix steps over every deleted key until a compaction drops it. So code
+// that deletes many keys of one prefix asks this first, or else takes quadratic time.
+func hasKeyAfter(r pebble.Reader, prefix []byte, rest string) (bool, error) {
+	from := append(append(slices.Clip(prefix), rest...), 0)
+	it, err := r.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: prefixEnd(prefix)})
+	if err != nil {
+		return false, err
+	}
+	found := it.First()
+	return found, it.Close()
 }

@@ -9,6 +9,7 @@
 //	rules_manifest.go       rules for manifests, their references and tags
 //	rules_promote.go        copies an image to another repository
 //	rules_tags.go           sets several tags at once
+//	rules_deletion.go       deletes many tags and manifests at once
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
 //	rules_expire.go         expiry of links, retention of untagged manifests
@@ -37,6 +38,7 @@
 //	query_delta_bases.go    layers that are probably earlier versions of another
 //	query_delta_bases_other.go  other layers that may resemble it
 //	query_expiry.go         candidates for expiry
+//	query_deletion.go       what a deletion needs to know: relations, sizes and untagged manifests
 //	query_sites.go          site records, and a consistent view of tags for site lists
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions

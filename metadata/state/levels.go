@@ -49,6 +49,9 @@ func Needs(cmd *wire.Command) uint32 {
 		}
 		return LevelHealing
 	case *wire.Command_Expire:
+		if op.Expire.Settings != nil { // an older member would not compare them, and would keep attachment tags
+			return LevelZones
+		}
 		if op.Expire.Fence != 0 { // an older member would accept commands that the others reject
 			return LevelHistory
 		}
@@ -60,7 +63,7 @@ func Needs(cmd *wire.Command) uint32 {
 			return LevelZones
 		}
 		return LevelSettings
-	case *wire.Command_Tags, *wire.Command_Sites:
+	case *wire.Command_Tags, *wire.Command_Deletion, *wire.Command_Sites:
 		return LevelZones
 	case *wire.Command_Promote:
 		return LevelZones

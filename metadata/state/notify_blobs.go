@@ -18,6 +18,12 @@ func appendChangedBlobs(ds []digest.Digest, cmd *wire.Command) []digest.Digest {
 		return append(ds, digest.Digest(op.Lost.Digest))
 	case *wire.Command_Unmanifest:
 		return append(ds, digest.Digest(op.Unmanifest.Digest))
+	case *wire.Command_Deletion:
+		for _, repo := range op.Deletion.Repos {
+			for _, d := range repo.Manifests {
+				ds = append(ds, digest.Digest(d))
+			}
+		}
 	case *wire.Command_Manifest:
 		if op.Manifest.Body == nil {
 			return append(ds, digest.Digest(op.Manifest.Digest))
@@ -60,6 +66,10 @@ func appendLinkEvent(events []linkEvent, cmd *wire.Command) []linkEvent {
 		return append(events, linkEvent{repo: op.Untag.Repo})
 	case *wire.Command_Unmanifest:
 		return append(events, linkEvent{repo: op.Unmanifest.Repo})
+	case *wire.Command_Deletion:
+		for _, repo := range op.Deletion.Repos {
+			events = append(events, linkEvent{repo: repo.Repo})
+		}
 	}
 	return events
 }

@@ -17,6 +17,9 @@ func (t *tx) applyExpire(op *wire.Expire) (decision, error) {
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}
+	if same, err := hasSettingsMark(t.batch, op.Settings); !same || err != nil {
+		return decision{verdict: revisionMismatch}, err
+	}
 	var expired int64
 	for _, l := range links {
 		deleted, err := t.expireLink(l.repo, l.digest, op.LinksBefore)
@@ -27,8 +30,12 @@ func (t *tx) applyExpire(op *wire.Expire) (decision, error) {
 			expired++
 		}
 	}
-	for _, m := range manifests {
-		deleted, err := t.expireManifest(m.repo, m.digest, op.UntaggedBefore)
+	for i, m := range manifests {
+		var tags []string
+		if op.Settings != nil {
+			tags = op.Manifests[i].AttachmentTags
+		}
+		deleted, err := t.expireManifest(m.repo, m.digest, op.UntaggedBefore, tags)
 		if err != nil {
 			return decision{}, err
 		}
@@ -83,8 +90,9 @@ func isLinkExpired(r pebble.Reader, repo string, d rawDigest, l linkRecord, befo
 	return !named, err
 }
 
-// expireManifest deletes an untagged manifest if it has expired, and reports whether it did.
-func (t *tx) expireManifest(repo string, d rawDigest, before int64) (bool, error) {
+// expireManifest deletes an untagged manifest if it has expired, and reports whether it did. It then
+// also removes those of attachmentTags that exist.
+func (t *tx) expireManifest(repo string, d rawDigest, before int64, attachmentTags []string) (bool, error) {
 	since, ok, err := untaggedSince(t.batch, repo, d)
 	if !ok || err != nil {
 		return false, err
@@ -93,7 +101,29 @@ func (t *tx) expireManifest(repo string, d rawDigest, before int64) (bool, error
 	if !idle || err != nil {
 		return false, err
 	}
+	for _, tag := range attachmentTags {
+		if err := t.expireAttachmentTag(repo, tag, since); err != nil {
+			return false, err
+		}
+	}
 	return true, t.deleteManifest(repo, d, m, since)
+}
+
+// expireAttachmentTag removes a tag of an expired image, if it exists. The tag's manifest then counts as
+// untagged since the same time as that image, so that it does not wait for a second retention.
+func (t *tx) expireAttachmentTag(repo, tag string, since int64) error {
+	d, ok, err := t.getTag(repo, tag)
+	if !ok || err != nil {
+		return err
+	}
+	if err := t.removeTag(repo, tag, d); err != nil {
+		return err
+	}
+	t.linkEvents = append(t.linkEvents, linkEvent{repo: repo})
+	if _, isUntagged, err := untaggedSince(t.batch, repo, d); !isUntagged || err != nil {
+		return err
+	}
+	return t.batch.Set(untaggedKey(repo, d), encodeTime(since), nil)
 }
 
 // isManifestExpired reports whether a manifest, untagged since the given log time, may be deleted.

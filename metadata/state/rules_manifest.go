@@ -201,7 +201,10 @@ func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, re
 		if !linked {
 			continue
 		}
-		used, err := hasKeyWithPrefix(t.batch, referenceKey(ref, repo, ""))
+		used, err := hasKeyAfter(t.batch, referenceKey(ref, repo, ""), string(d))
+		if !used && err == nil {
+			used, err = hasKeyWithPrefix(t.batch, referenceKey(ref, repo, ""))
+		}
 		if err != nil {
 			return err
 		}
@@ -262,10 +265,15 @@ func (t *tx) applyUntag(op *wire.Untag) (decision, error) {
 	if !ok {
 		return decision{verdict: manifestUnknown}, nil
 	}
-	if err := t.deleteTag(op.Repo, op.Tag, d); err != nil {
-		return decision{}, err
+	return decision{}, t.removeTag(op.Repo, op.Tag, d)
+}
+
+// removeTag is deleteTag with a record in the history.
+func (t *tx) removeTag(repo, tag string, d rawDigest) error {
+	if err := t.deleteTag(repo, tag, d); err != nil {
+		return err
 	}
-	return decision{}, t.recordChange(changeRecord{kind: TagRemoved, repo: op.Repo, previous: d, tags: []string{op.Tag}})
+	return t.recordChange(changeRecord{kind: TagRemoved, repo: repo, previous: d, tags: []string{tag}})
 }
 
 // deleteTag removes tag from manifest d, and indexes d as untagged if that was its last tag.

@@ -51,6 +51,7 @@ type Command struct {
 	//	*Command_Promote
 	//	*Command_Tags
 	//	*Command_Sites
+	//	*Command_Deletion
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -265,6 +266,15 @@ func (x *Command) GetSites() *Sites {
 	return nil
 }
 
+func (x *Command) GetDeletion() *Deletion {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Deletion); ok {
+			return x.Deletion
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -333,6 +343,10 @@ type Command_Sites struct {
 	Sites *Sites `protobuf:"bytes,60,opt,name=sites,proto3,oneof"`
 }
 
+type Command_Deletion struct {
+	Deletion *Deletion `protobuf:"bytes,80,opt,name=deletion,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -364,6 +378,8 @@ func (*Command_Promote) isCommand_Op() {}
 func (*Command_Tags) isCommand_Op() {}
 
 func (*Command_Sites) isCommand_Op() {}
+
+func (*Command_Deletion) isCommand_Op() {}
 
 // Link makes a blob part of a repository: pushed, or mounted from another.
 type Link struct {
@@ -1082,6 +1098,249 @@ func (x *Unmanifest) GetTags() []byte {
 	return nil
 }
 
+// Deletion deletes tags and manifests: all of them, or none (level 7). The proposer
+// chose them, and says what its choice rests on.
+type Deletion struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Settings      *SettingsMark          `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"` // if present, the settings must still have it
+	Repos         []*RepoDeletion        `protobuf:"bytes,2,rep,name=repos,proto3" json:"repos,omitempty"`       // each of another repository
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Deletion) Reset() {
+	*x = Deletion{}
+	mi := &file_command_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deletion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deletion) ProtoMessage() {}
+
+func (x *Deletion) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
+func (*Deletion) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Deletion) GetSettings() *SettingsMark {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *Deletion) GetRepos() []*RepoDeletion {
+	if x != nil {
+		return x.Repos
+	}
+	return nil
+}
+
+type RepoDeletion struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
+	Tags          []*TagState            `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
+	Manifests     []string               `protobuf:"bytes,3,rep,name=manifests,proto3" json:"manifests,omitempty"` // their tags must all be in `tags`, and their parents in this list
+	Kept          []*TagState            `protobuf:"bytes,4,rep,name=kept,proto3" json:"kept,omitempty"`           // other tags, which must still have their digests
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepoDeletion) Reset() {
+	*x = RepoDeletion{}
+	mi := &file_command_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepoDeletion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepoDeletion) ProtoMessage() {}
+
+func (x *RepoDeletion) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepoDeletion.ProtoReflect.Descriptor instead.
+func (*RepoDeletion) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RepoDeletion) GetRepo() string {
+	if x != nil {
+		return x.Repo
+	}
+	return ""
+}
+
+func (x *RepoDeletion) GetTags() []*TagState {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *RepoDeletion) GetManifests() []string {
+	if x != nil {
+		return x.Manifests
+	}
+	return nil
+}
+
+func (x *RepoDeletion) GetKept() []*TagState {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+type TagState struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tag           string                 `protobuf:"bytes,1,opt,name=tag,proto3" json:"tag,omitempty"`
+	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	Set           int64                  `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`                           // log time at which the tag was set
+	ImageSet      int64                  `protobuf:"varint,4,opt,name=image_set,json=imageSet,proto3" json:"image_set,omitempty"` // unless 0, no tag of this digest may have been set later
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TagState) Reset() {
+	*x = TagState{}
+	mi := &file_command_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TagState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TagState) ProtoMessage() {}
+
+func (x *TagState) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TagState.ProtoReflect.Descriptor instead.
+func (*TagState) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *TagState) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *TagState) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *TagState) GetSet() int64 {
+	if x != nil {
+		return x.Set
+	}
+	return 0
+}
+
+func (x *TagState) GetImageSet() int64 {
+	if x != nil {
+		return x.ImageSet
+	}
+	return 0
+}
+
+// SettingsMark identifies a state of all settings.
+type SettingsMark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // the highest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingsMark) Reset() {
+	*x = SettingsMark{}
+	mi := &file_command_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingsMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingsMark) ProtoMessage() {}
+
+func (x *SettingsMark) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingsMark.ProtoReflect.Descriptor instead.
+func (*SettingsMark) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SettingsMark) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *SettingsMark) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // Member enters a node, updates what is known of it, or buries it.
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1100,7 +1359,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1371,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[11]
+	mi := &file_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1384,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{11}
+	return file_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Member) GetId() string {
@@ -1203,7 +1462,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1474,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[12]
+	mi := &file_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1487,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{12}
+	return file_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Cluster) GetId() string {
@@ -1268,14 +1527,15 @@ type Expire struct {
 	UntaggedBefore int64                  `protobuf:"varint,2,opt,name=untagged_before,json=untaggedBefore,proto3" json:"untagged_before,omitempty"` // log time: manifests without a tag since then; 0 keeps them
 	Links          []*Name                `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
 	Manifests      []*Name                `protobuf:"bytes,4,rep,name=manifests,proto3" json:"manifests,omitempty"`
-	Fence          int64                  `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"` // from now on, names whose named_by is this or earlier are refused (level 6)
+	Fence          int64                  `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`       // from now on, names whose named_by is this or earlier are refused (level 6)
+	Settings       *SettingsMark          `protobuf:"bytes,80,opt,name=settings,proto3" json:"settings,omitempty"` // as in Deletion (level 7)
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1547,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1560,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{13}
+	return file_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Expire) GetLinksBefore() int64 {
@@ -1338,18 +1598,26 @@ func (x *Expire) GetFence() int64 {
 	return 0
 }
 
+func (x *Expire) GetSettings() *SettingsMark {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
 // Name is a digest in a repository.
 type Name struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
-	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Repo           string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
+	Digest         string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	AttachmentTags []string               `protobuf:"bytes,80,rep,name=attachment_tags,json=attachmentTags,proto3" json:"attachment_tags,omitempty"` // go if this manifest expires (level 7; only with Expire.settings)
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Name) Reset() {
 	*x = Name{}
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1629,7 @@ func (x *Name) String() string {
 func (*Name) ProtoMessage() {}
 
 func (x *Name) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1642,7 @@ func (x *Name) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Name.ProtoReflect.Descriptor instead.
 func (*Name) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{14}
+	return file_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Name) GetRepo() string {
@@ -1391,6 +1659,13 @@ func (x *Name) GetDigest() string {
 	return ""
 }
 
+func (x *Name) GetAttachmentTags() []string {
+	if x != nil {
+		return x.AttachmentTags
+	}
+	return nil
+}
+
 // Lost records that no member holds a blob any more, or that one turned up
 // again. A blob that was linked at or after `since` (log time) was pushed
 // meanwhile and is not lost.
@@ -1405,7 +1680,7 @@ type Lost struct {
 
 func (x *Lost) Reset() {
 	*x = Lost{}
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1417,7 +1692,7 @@ func (x *Lost) String() string {
 func (*Lost) ProtoMessage() {}
 
 func (x *Lost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1430,7 +1705,7 @@ func (x *Lost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lost.ProtoReflect.Descriptor instead.
 func (*Lost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{15}
+	return file_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Lost) GetDigest() string {
@@ -1470,7 +1745,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1757,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1770,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{16}
+	return file_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Standing) GetId() string {
@@ -1546,7 +1821,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1558,7 +1833,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1571,7 +1846,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{17}
+	return file_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Policy) GetUntaggedAfter() int64 {
@@ -1614,7 +1889,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1901,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1914,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{18}
+	return file_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Recover) GetEpoch() uint64 {
@@ -1667,7 +1942,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1954,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1967,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{19}
+	return file_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Settings) GetChanges() []*Setting {
@@ -1721,7 +1996,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +2008,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +2021,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{20}
+	return file_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Setting) GetKey() string {
@@ -1781,7 +2056,7 @@ type Sites struct {
 
 func (x *Sites) Reset() {
 	*x = Sites{}
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +2068,7 @@ func (x *Sites) String() string {
 func (*Sites) ProtoMessage() {}
 
 func (x *Sites) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +2081,7 @@ func (x *Sites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sites.ProtoReflect.Descriptor instead.
 func (*Sites) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{21}
+	return file_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Sites) GetChanges() []*SiteChange {
@@ -1828,7 +2103,7 @@ type SiteChange struct {
 
 func (x *SiteChange) Reset() {
 	*x = SiteChange{}
-	mi := &file_command_proto_msgTypes[22]
+	mi := &file_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2115,7 @@ func (x *SiteChange) String() string {
 func (*SiteChange) ProtoMessage() {}
 
 func (x *SiteChange) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[22]
+	mi := &file_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2128,7 @@ func (x *SiteChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteChange.ProtoReflect.Descriptor instead.
 func (*SiteChange) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{22}
+	return file_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SiteChange) GetKey() string {
@@ -1897,7 +2172,7 @@ type Amend struct {
 
 func (x *Amend) Reset() {
 	*x = Amend{}
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +2184,7 @@ func (x *Amend) String() string {
 func (*Amend) ProtoMessage() {}
 
 func (x *Amend) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +2197,7 @@ func (x *Amend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amend.ProtoReflect.Descriptor instead.
 func (*Amend) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{23}
+	return file_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Amend) GetManifests() []*Amendment {
@@ -1950,7 +2225,7 @@ type Amendment struct {
 
 func (x *Amendment) Reset() {
 	*x = Amendment{}
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1962,7 +2237,7 @@ func (x *Amendment) String() string {
 func (*Amendment) ProtoMessage() {}
 
 func (x *Amendment) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1975,7 +2250,7 @@ func (x *Amendment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amendment.ProtoReflect.Descriptor instead.
 func (*Amendment) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{24}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Amendment) GetRepo() string {
@@ -2003,7 +2278,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\xc9\a\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\x84\b\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -2028,7 +2303,8 @@ const file_command_proto_rawDesc = "" +
 	"\x05amend\x18\x11 \x01(\v2\x18.flotilla.metadata.AmendH\x00R\x05amend\x126\n" +
 	"\apromote\x18Z \x01(\v2\x1a.flotilla.metadata.PromoteH\x00R\apromote\x12-\n" +
 	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tags\x120\n" +
-	"\x05sites\x18< \x01(\v2\x18.flotilla.metadata.SitesH\x00R\x05sitesB\x04\n" +
+	"\x05sites\x18< \x01(\v2\x18.flotilla.metadata.SitesH\x00R\x05sites\x129\n" +
+	"\bdeletion\x18P \x01(\v2\x1b.flotilla.metadata.DeletionH\x00R\bdeletionB\x04\n" +
 	"\x02op\"\xad\x01\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
@@ -2093,7 +2369,23 @@ const file_command_proto_rawDesc = "" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x17\n" +
 	"\x04tags\x18\x03 \x01(\fH\x00R\x04tags\x88\x01\x01B\a\n" +
-	"\x05_tags\"\xea\x01\n" +
+	"\x05_tags\"~\n" +
+	"\bDeletion\x12;\n" +
+	"\bsettings\x18\x01 \x01(\v2\x1f.flotilla.metadata.SettingsMarkR\bsettings\x125\n" +
+	"\x05repos\x18\x02 \x03(\v2\x1f.flotilla.metadata.RepoDeletionR\x05repos\"\xa2\x01\n" +
+	"\fRepoDeletion\x12\x12\n" +
+	"\x04repo\x18\x01 \x01(\tR\x04repo\x12/\n" +
+	"\x04tags\x18\x02 \x03(\v2\x1b.flotilla.metadata.TagStateR\x04tags\x12\x1c\n" +
+	"\tmanifests\x18\x03 \x03(\tR\tmanifests\x12/\n" +
+	"\x04kept\x18\x04 \x03(\v2\x1b.flotilla.metadata.TagStateR\x04kept\"c\n" +
+	"\bTagState\x12\x10\n" +
+	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x10\n" +
+	"\x03set\x18\x03 \x01(\x03R\x03set\x12\x1b\n" +
+	"\timage_set\x18\x04 \x01(\x03R\bimageSet\"@\n" +
+	"\fSettingsMark\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xea\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -2108,16 +2400,18 @@ const file_command_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\breplicas\x18\x03 \x01(\x03R\breplicas\x12!\n" +
-	"\fallow_sparse\x18\x04 \x01(\bR\vallowSparse\"\xd0\x01\n" +
+	"\fallow_sparse\x18\x04 \x01(\bR\vallowSparse\"\x8d\x02\n" +
 	"\x06Expire\x12!\n" +
 	"\flinks_before\x18\x01 \x01(\x03R\vlinksBefore\x12'\n" +
 	"\x0funtagged_before\x18\x02 \x01(\x03R\x0euntaggedBefore\x12-\n" +
 	"\x05links\x18\x03 \x03(\v2\x17.flotilla.metadata.NameR\x05links\x125\n" +
 	"\tmanifests\x18\x04 \x03(\v2\x17.flotilla.metadata.NameR\tmanifests\x12\x14\n" +
-	"\x05fence\x18\x05 \x01(\x03R\x05fence\"2\n" +
+	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12;\n" +
+	"\bsettings\x18P \x01(\v2\x1f.flotilla.metadata.SettingsMarkR\bsettings\"[\n" +
 	"\x04Name\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"J\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12'\n" +
+	"\x0fattachment_tags\x18P \x03(\tR\x0eattachmentTags\"J\n" +
 	"\x04Lost\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x03R\x05since\x12\x14\n" +
@@ -2184,7 +2478,7 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),          // 0: flotilla.metadata.Command
 	(*Link)(nil),             // 1: flotilla.metadata.Link
@@ -2197,21 +2491,25 @@ var file_command_proto_goTypes = []any{
 	(*PromotedTag)(nil),      // 8: flotilla.metadata.PromotedTag
 	(*Untag)(nil),            // 9: flotilla.metadata.Untag
 	(*Unmanifest)(nil),       // 10: flotilla.metadata.Unmanifest
-	(*Member)(nil),           // 11: flotilla.metadata.Member
-	(*Cluster)(nil),          // 12: flotilla.metadata.Cluster
-	(*Expire)(nil),           // 13: flotilla.metadata.Expire
-	(*Name)(nil),             // 14: flotilla.metadata.Name
-	(*Lost)(nil),             // 15: flotilla.metadata.Lost
-	(*Standing)(nil),         // 16: flotilla.metadata.Standing
-	(*Policy)(nil),           // 17: flotilla.metadata.Policy
-	(*Recover)(nil),          // 18: flotilla.metadata.Recover
-	(*Settings)(nil),         // 19: flotilla.metadata.Settings
-	(*Setting)(nil),          // 20: flotilla.metadata.Setting
-	(*Sites)(nil),            // 21: flotilla.metadata.Sites
-	(*SiteChange)(nil),       // 22: flotilla.metadata.SiteChange
-	(*Amend)(nil),            // 23: flotilla.metadata.Amend
-	(*Amendment)(nil),        // 24: flotilla.metadata.Amendment
-	nil,                      // 25: flotilla.metadata.Manifest.AnnotationsEntry
+	(*Deletion)(nil),         // 11: flotilla.metadata.Deletion
+	(*RepoDeletion)(nil),     // 12: flotilla.metadata.RepoDeletion
+	(*TagState)(nil),         // 13: flotilla.metadata.TagState
+	(*SettingsMark)(nil),     // 14: flotilla.metadata.SettingsMark
+	(*Member)(nil),           // 15: flotilla.metadata.Member
+	(*Cluster)(nil),          // 16: flotilla.metadata.Cluster
+	(*Expire)(nil),           // 17: flotilla.metadata.Expire
+	(*Name)(nil),             // 18: flotilla.metadata.Name
+	(*Lost)(nil),             // 19: flotilla.metadata.Lost
+	(*Standing)(nil),         // 20: flotilla.metadata.Standing
+	(*Policy)(nil),           // 21: flotilla.metadata.Policy
+	(*Recover)(nil),          // 22: flotilla.metadata.Recover
+	(*Settings)(nil),         // 23: flotilla.metadata.Settings
+	(*Setting)(nil),          // 24: flotilla.metadata.Setting
+	(*Sites)(nil),            // 25: flotilla.metadata.Sites
+	(*SiteChange)(nil),       // 26: flotilla.metadata.SiteChange
+	(*Amend)(nil),            // 27: flotilla.metadata.Amend
+	(*Amendment)(nil),        // 28: flotilla.metadata.Amendment
+	nil,                      // 29: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	1,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
@@ -2219,33 +2517,39 @@ var file_command_proto_depIdxs = []int32{
 	3,  // 2: flotilla.metadata.Command.manifest:type_name -> flotilla.metadata.Manifest
 	9,  // 3: flotilla.metadata.Command.untag:type_name -> flotilla.metadata.Untag
 	10, // 4: flotilla.metadata.Command.unmanifest:type_name -> flotilla.metadata.Unmanifest
-	13, // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
-	11, // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
-	15, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
-	16, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
-	17, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
-	18, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
-	19, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
-	23, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
+	17, // 5: flotilla.metadata.Command.expire:type_name -> flotilla.metadata.Expire
+	15, // 6: flotilla.metadata.Command.member:type_name -> flotilla.metadata.Member
+	19, // 7: flotilla.metadata.Command.lost:type_name -> flotilla.metadata.Lost
+	20, // 8: flotilla.metadata.Command.standing:type_name -> flotilla.metadata.Standing
+	21, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
+	22, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
+	23, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
+	27, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
 	6,  // 13: flotilla.metadata.Command.promote:type_name -> flotilla.metadata.Promote
 	4,  // 14: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
-	21, // 15: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
-	25, // 16: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	5,  // 17: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	7,  // 18: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
-	8,  // 19: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
-	12, // 20: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	14, // 21: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	14, // 22: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	20, // 23: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	17, // 24: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	22, // 25: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
-	24, // 26: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	25, // 15: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
+	11, // 16: flotilla.metadata.Command.deletion:type_name -> flotilla.metadata.Deletion
+	29, // 17: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	5,  // 18: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	7,  // 19: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
+	8,  // 20: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
+	14, // 21: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
+	12, // 22: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
+	13, // 23: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
+	13, // 24: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
+	16, // 25: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	18, // 26: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	18, // 27: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	14, // 28: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
+	24, // 29: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	21, // 30: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	26, // 31: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	28, // 32: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -2270,21 +2574,22 @@ func file_command_proto_init() {
 		(*Command_Promote)(nil),
 		(*Command_Tags)(nil),
 		(*Command_Sites)(nil),
+		(*Command_Deletion)(nil),
 	}
 	file_command_proto_msgTypes[3].OneofWrappers = []any{}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_command_proto_msgTypes[10].OneofWrappers = []any{}
-	file_command_proto_msgTypes[16].OneofWrappers = []any{}
-	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[20].OneofWrappers = []any{}
-	file_command_proto_msgTypes[22].OneofWrappers = []any{}
+	file_command_proto_msgTypes[21].OneofWrappers = []any{}
+	file_command_proto_msgTypes[24].OneofWrappers = []any{}
+	file_command_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,266 @@
+package state
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// MaxDeletedAtOnce is the most tags and manifests that one entry deletes, and separately the most
+// tags that it requires to be kept. It affects the result of applying an entry, so changing it requires
+// a new feature level.
+const MaxDeletedAtOnce = 10_000
+
+// repoDeletion is a validated wire.RepoDeletion.
+type repoDeletion struct {
+	*wire.RepoDeletion
+	tags      map[string]bool
+	manifests []rawDigest
+	isDeleted map[rawDigest]bool // the set of manifests
+}
+
+// applyDeletion deletes tags and manifests: all of them, or none if a condition no longer holds.
+func (t *tx) applyDeletion(op *wire.Deletion) (decision, error) {
+	repos, v := parseDeletion(op)
+	if v != accepted {
+		return decision{verdict: v}, nil
+	}
+	if same, err := hasSettingsMark(t.batch, op.Settings); !same || err != nil {
+		return decision{verdict: revisionMismatch}, err
+	}
+	historyStart, err := readHistoryStart(t.batch)
+	if err != nil {
+		return decision{}, err
+	}
+	for _, r := range repos {
+		if holds, err := r.checkConditions(t.batch, historyStart); !holds || err != nil {
+			return decision{verdict: tagsMismatch}, err
+		}
+	}
+	for _, r := range repos {
+		if err := t.deleteFromRepo(r); err != nil {
+			return decision{}, err
+		}
+	}
+	return decision{}, nil
+}
+
+// parseDeletion validates op without reading the state.
+func parseDeletion(op *wire.Deletion) (repos []repoDeletion, v verdict) {
+	seen, deleted, kept := map[string]bool{}, 0, 0
+	for _, one := range op.Repos {
+		deleted, kept = deleted+len(one.Tags)+len(one.Manifests), kept+len(one.Kept)
+		if !isValidName(one.Repo, maxRepoLen) {
+			return nil, badName
+		}
+		if seen[one.Repo] || max(deleted, kept) > MaxDeletedAtOnce {
+			return nil, badRequest
+		}
+		seen[one.Repo] = true
+		r, v := parseRepoDeletion(one)
+		if v != accepted {
+			return nil, v
+		}
+		repos = append(repos, r)
+	}
+	if deleted == 0 {
+		return nil, badRequest
+	}
+	return repos, accepted
+}
+
+func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
+	r = repoDeletion{RepoDeletion: op, tags: map[string]bool{}, isDeleted: map[rawDigest]bool{}}
+	for _, tag := range op.Tags {
+		if !isValidName(tag.Tag, maxTagLen) || r.tags[tag.Tag] {
+			return r, badTag
+		}
+		r.tags[tag.Tag] = true
+	}
+	for _, tag := range op.Kept {
+		if !isValidName(tag.Tag, maxTagLen) || r.tags[tag.Tag] {
+			return r, badTag
+		}
+	}
+	for _, text := range op.Manifests {
+		d, ok := parseDigest(text)
+		if !ok || r.isDeleted[d] {
+			return r, badDigest
+		}
+		r.manifests, r.isDeleted[d] = append(r.manifests, d), true
+	}
+	return r, accepted
+}
+
+// checkConditions reports whether all that the deletion rests on still holds.
+func (r repoDeletion) checkConditions(db pebble.Reader, historyStart int64) (holds bool, err error) {
+	it, err := db.NewIter(nil)
+	if err != nil {
+		return false, err
+	}
+	if holds, err = r.areTagsUnchanged(db, it, historyStart); holds && err == nil {
+		holds, err = r.areManifestsUnused(db, it)
+	}
+	return holds, errors.Join(err, it.Close())
+}
+
+// areTagsUnchanged reports whether the deleted and the kept tags are as the proposer read them.
+func (r repoDeletion) areTagsUnchanged(db pebble.Reader, it *pebble.Iterator, historyStart int64) (bool, error) {
+	for _, tag := range r.Kept {
+		d, _ := parseDigest(tag.Digest)
+		if exists, err := get(db, repoKey(r.Repo, kindManifestTag, string(d), tag.Tag), nil); !exists || err != nil {
+			return false, err
+		}
+	}
+	imageTimes := map[rawDigest]int64{}
+	for _, tag := range r.Tags {
+		d, _ := parseDigest(tag.Digest)
+		var set int64
+		exists, err := get(db, repoKey(r.Repo, kindManifestTag, string(d), tag.Tag), func(v []byte) (err error) {
+			set, err = decodeStampTime(v, historyStart)
+			return err
+		})
+		if !exists || set != tag.Set || err != nil {
+			return false, err
+		}
+		if tag.ImageSet == 0 {
+			continue
+		}
+		if _, isKnown := imageTimes[d]; !isKnown {
+			if imageTimes[d], err = latestTagTime(it, r.Repo, d, historyStart); err != nil {
+				return false, err
+			}
+		}
+		if imageTimes[d] > tag.ImageSet {
+			return false, nil
+		}
+	}
+	return true, nil
+}
+
+// decodeStampTime returns the time of an encoded tagStamp, or historyStart for a tag without one.
+func decodeStampTime(stamp []byte, historyStart int64) (int64, error) {
+	if len(stamp) == 0 {
+		return historyStart, nil
+	}
+	return decodeTime(stamp)
+}
+
+// latestTagTime returns the log time at which a tag of manifest d was last set.
+func latestTagTime(it *pebble.Iterator, repo string, d rawDigest, historyStart int64) (latest int64, err error) {
+	err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(_, v []byte) (bool, error) {
+		at, err := decodeStampTime(v, historyStart)
+		latest = max(latest, at)
+		return true, err
+	})
+	return latest, err
+}
+
+// areManifestsUnused reports whether the manifests exist, and all their tags and parents go with them.
+func (r repoDeletion) areManifestsUnused(db pebble.Reader, it *pebble.Iterator) (bool, error) {
+	for _, d := range r.manifests {
+		isUnused, err := get(db, repoKey(r.Repo, kindManifest, string(d)), nil)
+		if isUnused && err == nil {
+			err = rescanPrefix(it, repoKey(r.Repo, kindManifestTag, string(d)), func(tag, _ []byte) (bool, error) {
+				isUnused = r.tags[string(tag)]
+				return isUnused, nil
+			})
+		}
+		if isUnused && err == nil {
+			err = rescanPrefix(it, referenceKey(d, r.Repo, ""), func(parent, _ []byte) (bool, error) {
+				isUnused = r.isDeleted[rawDigest(parent)]
+				return isUnused, nil
+			})
+		}
+		if !isUnused || err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// deleteFromRepo writes a checked deletion. A tag of a deleted manifest appears in the history only
+// with that manifest, because it cannot be put back.
+func (t *tx) deleteFromRepo(r repoDeletion) error {
+	var images []rawDigest // that lose a tag, and stay
+	for _, tag := range r.Tags {
+		d, _ := parseDigest(tag.Digest)
+		if r.isDeleted[d] {
+			continue
+		}
+		images = append(images, d)
+		if err := t.deleteKeys(repoKey(r.Repo, kindTag, tag.Tag), repoKey(r.Repo, kindManifestTag, string(d), tag.Tag)); err != nil {
+			return err
+		}
+		if err := t.recordChange(changeRecord{kind: TagRemoved, repo: r.Repo, previous: d, tags: []string{tag.Tag}}); err != nil {
+			return err
+		}
+	}
+	slices.Sort(images)
+	if err := t.indexAllUntagged(r.Repo, slices.Compact(images)); err != nil {
+		return err
+	}
+	for _, d := range r.manifests {
+		old, _, err := getManifestInfo(t.batch, r.Repo, d)
+		if err == nil {
+			err = t.recordManifestDeleted(r.Repo, d)
+		}
+		if err == nil {
+			err = t.deleteManifest(r.Repo, d, old, t.progress.now)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// indexAllUntagged is indexIfUntagged for many manifests, with one iterator.
+func (t *tx) indexAllUntagged(repo string, manifests []rawDigest) error {
+	it, err := t.batch.NewIter(nil)
+	if err != nil {
+		return err
+	}
+	for _, d := range manifests {
+		isTagged := false
+		err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(_, _ []byte) (bool, error) {
+			isTagged = true
+			return false, nil
+		})
+		if !isTagged && err == nil {
+			err = t.batch.Set(untaggedKey(repo, d), encodeTime(t.progress.now), nil)
+		}
+		if err != nil {
+			break
+		}
+	}
+	return errors.Join(err, it.Close())
+}
+
+// SettingsMark identifies a state of all settings. Every write raises Revision, and every deletion
+// lowers Count.
+type SettingsMark struct {
+	Count    uint64
+	Revision uint64 // the highest
+}
+
+func readSettingsMark(r pebble.Reader) (mark SettingsMark, err error) {
+	err = scanPrefix(r, []byte{keySetting}, func(_, v []byte) (bool, error) {
+		s, err := decodeSetting(v)
+		mark.Count, mark.Revision = mark.Count+1, max(mark.Revision, s.revision)
+		return true, err
+	})
+	return mark, err
+}
+
+// hasSettingsMark reports whether the settings still have the mark. A nil mark always matches.
+func hasSettingsMark(r pebble.Reader, want *wire.SettingsMark) (bool, error) {
+	if want == nil {
+		return true, nil
+	}
+	mark, err := readSettingsMark(r)
+	return mark == SettingsMark{want.Count, want.Revision}, err
+}
