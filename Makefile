@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross quotas mirror migration bundles web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale edge edge-scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross quotas mirror migration bundles web monitoring packages installs stories kube kill small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale edge edge-scale lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -142,6 +142,9 @@ delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several b
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/scale.sh $(BASE)
+
+retention-scale: ## check the CPU of a retention pass over 100,000 tags and that pushes go on, and run the model test with 20 seeds
+	@FLOTILLA_RETENTION_TAGS=100000 FLOTILLA_RETENTION_SEEDS=20 go test -count=1 -timeout 1h -v -run 'TestScale|TestModel' ./node/internal/retention
 
 edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
 	@deploy/test/edge-scale.sh $(EDGE_SITES)

@@ -87,6 +87,9 @@ type Admin struct {
 	Site    EdgeSite       // optional
 	Quotas  Quotas         // optional
 
+	Deleter   Deleter   // optional
+	Retention Retention // optional
+
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
 	Sections []settings.Section

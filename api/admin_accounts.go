@@ -103,14 +103,16 @@ func writeChangeResult(w http.ResponseWriter, everywhere bool, err error) error 
 }
 
 // readAdminBody reads the whole request body, and then checks that the sender is still authorized.
-func readAdminBody(r *http.Request) ([]byte, error) {
-	requireMinBodyRate(r, maxAdminBodySize)
-	b, err := io.ReadAll(io.LimitReader(r.Body, maxAdminBodySize+1))
+func readAdminBody(r *http.Request) ([]byte, error) { return readBodyUpTo(r, maxAdminBodySize) }
+
+func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
+	requireMinBodyRate(r, limit)
+	b, err := io.ReadAll(io.LimitReader(r.Body, limit+1))
 	switch {
 	case err != nil:
 		return nil, oci.ErrSizeInvalid.Because("the request body ended early").Wrap(err)
-	case len(b) > maxAdminBodySize:
-		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", maxAdminBodySize>>10)
+	case int64(len(b)) > limit:
+		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
 	}
 	return b, recheckAuthorization(r)
 }

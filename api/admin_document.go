@@ -5,9 +5,11 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strconv"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -55,7 +57,7 @@ func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 
 // putPolicy handles PUT /flotilla/v1/policy with a configuration document in YAML or JSON, and
 // responds with the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a
-// change that its sender has not seen.
+// change that its sender has not seen. ?confirm-deletions= allows new retention rules to remove that many tags.
 func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 	text, err := readAdminBody(r)
 	if err != nil {
@@ -63,6 +65,11 @@ func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 	}
 	state := requestStateFrom(r)
 	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: r.URL.Query().Has("dry-run")}
+	if text := r.URL.Query().Get("confirm-deletions"); text != "" {
+		if opts.ConfirmedDeletions, err = strconv.Atoi(text); err != nil {
+			return oci.ErrUnsupported.Because("confirm-deletions must be a number of tags")
+		}
+	}
 	changes, result, err := s.document().Apply(r.Context(), text, opts)
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	warnIfStale(w, tags.Freshness)
 	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
-	manifestsRead := 0
+	manifestsRead, reasons := 0, s.explainTags(repo, tags.Items...)
 	for _, tag := range tags.Items {
 		if manifestsRead >= maxManifestsPerResponse {
 			list.More = true
@@ -101,6 +101,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 			known[tag.Digest] = info
 			manifestsRead += n
 		}
+		info.Retention = reasons[tag.Name]
 		list.Tags = append(list.Tags, withTagDetails(r, info, tag))
 	}
 	return writeJSON(w, http.StatusOK, list)

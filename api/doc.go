@@ -47,6 +47,8 @@
 //	admin_promote_plan.go  finds the platforms and attachments that go with it
 //	admin_space.go      bytes and untagged images of repositories
 //	admin_quotas.go     quotas, and their checks in a push
+//	admin_deletions.go  deleting many tags and images at once
+//	admin_retention.go  what the retention rules remove, and its confirmation
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
 //	admin_sites.go      sites, their tokens and their pins
@@ -67,6 +69,7 @@
 //	page_mesh.go        the access and upstreams pages
 //	page_sites.go       the list of sites, and the page of one
 //	page_space.go       space, quotas and untagged images
+//	page_retention.go   the retention rules, and the tags that they remove
 //
 // A handler validates its input with package oci before it reads or writes anything. It
 // returns an error instead of writing an error response.

@@ -15,18 +15,19 @@ import (
 // documentFields has the top-level fields of the configuration document, for use without a mesh. A
 // test in package node compares them with the sections of a running node.
 type documentFields struct {
-	Rules     []auth.Rule        `yaml:"rules"`
-	Anonymous auth.Anonymous     `yaml:"anonymous"`
-	Immutable []auth.Immutable   `yaml:"immutable"`
-	Limits    auth.Limits        `yaml:"limits"`
-	Upstreams []admin.Upstream   `yaml:"upstreams"`
-	Syncs     []admin.Sync       `yaml:"syncs"`
-	Pins      []admin.Pin        `yaml:"pins"`
-	SitePins  []admin.SitePin    `yaml:"sitePins"`
-	Quotas    []admin.QuotaEntry `yaml:"quotas"`
-	Accounts  []admin.UserEntry  `yaml:"accounts"`
-	Robots    []admin.RobotEntry `yaml:"robots"`
-	Settings  admin.MeshSettings `yaml:"settings"`
+	Rules     []auth.Rule           `yaml:"rules"`
+	Anonymous auth.Anonymous        `yaml:"anonymous"`
+	Immutable []auth.Immutable      `yaml:"immutable"`
+	Limits    auth.Limits           `yaml:"limits"`
+	Upstreams []admin.Upstream      `yaml:"upstreams"`
+	Syncs     []admin.Sync          `yaml:"syncs"`
+	Pins      []admin.Pin           `yaml:"pins"`
+	SitePins  []admin.SitePin       `yaml:"sitePins"`
+	Quotas    []admin.QuotaEntry    `yaml:"quotas"`
+	Retention []admin.RetentionRule `yaml:"retention"`
+	Accounts  []admin.UserEntry     `yaml:"accounts"`
+	Robots    []admin.RobotEntry    `yaml:"robots"`
+	Settings  admin.MeshSettings    `yaml:"settings"`
 }
 
 // CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
@@ -40,6 +41,8 @@ type EntryChecks struct {
 	Pin      func(admin.Pin) error
 	SitePin  func(admin.SitePin) error
 	Quota    func(admin.QuotaEntry) error
+
+	Retention func([]admin.RetentionRule, *settings.Source) error // checks the whole section
 
 	IsValidZone func(string) bool
 	LinkAge     time.Duration // see metadata.CheckRetention
@@ -66,6 +69,11 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	}
 	if err := (auth.Document{Rules: d.Rules, Anonymous: d.Anonymous, Immutable: d.Immutable, Limits: d.Limits}).Normalize(src); err != nil {
 		return err
+	}
+	if checks.Retention != nil {
+		if err := checks.Retention(d.Retention, src); err != nil {
+			return err
+		}
 	}
 	return cmp.Or(
 		checkMeshSettings(d.Settings, src, checks),
@@ -190,6 +198,14 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"sitePins.platforms": {Text: "Such as linux/arm64. The default is all platforms."},
 	"sitePins.newest":    {Text: "Hold only this many of the most recently pushed tags of each repository."},
 	"sitePins.together":  {Text: "Switch all tags of the pin at once, when the site has all their images."},
+
+	"retention":              {Text: "All rules that remove old tags. The first rule that matches a tag decides; other tags stay."},
+	"retention.repositories": {Text: "Repository patterns.", IsRequired: true},
+	"retention.tags":         {Text: "Tag patterns. The default is all tags."},
+	"retention.newest":       {Text: "Keep the tags of this many most recently tagged images in each repository, from 1 to 1000."},
+	"retention.for":          {Text: "Keep each tag for this long after it was set, such as 14d. Without newest and for, all tags stay."},
+	"retention.untagged":     {Text: "How long an image without a tag is kept: forever, or a duration such as 7d. Only in a rule without tags."},
+	"retention.mirrored":     {Text: "Also delete in mirrored repositories."},
 
 	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},

@@ -220,11 +220,13 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 	return everywhere, nil
 }
 
+const notEverywhereWarning = "deleted, but not yet applied on every node; some may serve it for a while"
+
 // writeDeleteAccepted sends 202 for a committed delete, with a warning if some nodes have not
 // applied it yet.
 func writeDeleteAccepted(w http.ResponseWriter, everywhere bool) {
 	if !everywhere {
-		addWarningHeader(w, "deleted, but not yet applied on every node; some may serve it for a while")
+		addWarningHeader(w, notEverywhereWarning)
 	}
 	w.WriteHeader(http.StatusAccepted)
 }

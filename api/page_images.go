@@ -145,6 +145,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 			return err
 		}
 	}
+	view.Reasons = s.explainTagRows(view)
 	return s.pages.Write(w, http.StatusOK, view)
 }
 

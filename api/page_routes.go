@@ -49,6 +49,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/activity":  {"GET": s.withOptionalLogin(s.serveActivityPage)},
 		"/space":     {"GET": s.withOptionalLogin(s.serveSpacePage)},
 		"/pins":      {"GET": s.requireAdminUnlessOpen(s.servePinsPage)},
+		"/retention": {"GET": s.requireAdminUnlessOpen(s.requireRetention(s.serveRetentionPage))},
 		"/sites":     {"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitesPage))},
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},

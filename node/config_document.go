@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/retention"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -38,9 +39,14 @@ func (c Config) checkDocument(document []byte) error {
 		Pin:         func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) },
 		SitePin:     fleet.CheckPin,
 		Quota:       c.quotasWithoutMesh().CheckEntry,
+		Retention:   c.checkRetentionRules,
 		IsValidZone: namePattern.MatchString,
 		LinkAge:     c.Unused,
 	})
+}
+
+func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.Source) error {
+	return retention.CheckRules(rules, src, c.Unused)
 }
 
 // checkDocumentForNewMesh makes a dry run through the code that a node's sections use, so that it
@@ -60,7 +66,9 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: c.announcedLevel, Log: log})
 	centre := fleet.New()
 	centre.Connect(fleet.Config{FeatureLevel: c.announcedLevel, PatternResolver: m.PatternResolver, Log: log})
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section()))
+	rules := retention.New()
+	rules.Connect(retention.Config{FeatureLevel: c.announcedLevel, LinkAge: c.Unused, Log: log})
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section(), rules.Section()))
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

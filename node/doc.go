@@ -13,6 +13,7 @@
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_edge.go            connects package edge
 //	wiring_fleet.go           connects package fleet
+//	wiring_retention.go       connects packages retention and deletion
 //	wiring_bundles.go         connects package bundle
 //	wiring_rejoin.go          connects package rejoin
 //	wiring_failover.go        connects package failover
@@ -81,6 +82,7 @@
 //	metrics_edge.go           how a site follows its centre
 //	metrics_sites.go          states of the sites that follow this mesh
 //	metrics_space.go          space of repositories, and usage of quotas
+//	metrics_retention.go      what the retention rules remove and hold back
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      problems in the settings of upstreams
 //	metrics_port.go           optional separate port for /metrics

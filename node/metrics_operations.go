@@ -40,6 +40,7 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	if status, isPoller := w.n.site.LocalStatus(); isPoller {
 		collectSiteMetrics(ch, status)
 	}
+	collectRetentionMetrics(ch, w.n.retention)
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
+	"github.com/flotilla-registry/flotilla/node/internal/retention"
 	"github.com/flotilla-registry/flotilla/node/internal/space"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -70,6 +71,8 @@ type Node struct {
 	failover *failover.Service
 	quotas   *quota.Service
 	space    *space.Sampler
+
+	retention *retention.Service
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
@@ -214,12 +217,14 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.prefetch, n.census = prefetch.New(), census.New()
 	n.fleet = fleet.New()
+	n.retention = retention.New()
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
 	}
 	n.openedCatalog.Store(n.catalog)
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.mirror = n.openMirror()
+	n.retention.Connect(n.retentionConfig())
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err
 	}

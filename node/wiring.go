@@ -203,6 +203,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnSites:       n.fleet.OnSites,
 		OnTags:        n.fleet.OnTags,
 		OnBlobs:       n.census.OnBlobs,
+		Untagged:      n.retention,
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.latency.observeLogWrite,
 		Fatal:         n.fail,
@@ -285,7 +286,7 @@ func (n *Node) servePeers() {
 // featureSections returns the sections of the configuration document that package api does not have.
 // checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
-	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section())
+	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section(), n.retention.Section())
 }
 
 func (n *Node) servePublic() (err error) {
@@ -317,6 +318,8 @@ func (n *Node) servePublic() (err error) {
 			Bundles:   n.bundles,
 			Switch:    n.mirror,
 			Tags:      n.catalog,
+			Deleter:   n.newDeleter(),
+			Retention: n.retention,
 			Site:      n.site,
 			Quotas:    n.quotas,
 			Sections:  n.featureSections(),

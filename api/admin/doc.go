@@ -11,6 +11,8 @@
 //	accounts.go   accounts, and the result of applying a configuration document
 //	document.go   accounts, robots and mesh settings in a configuration document
 //	images.go     repositories, tags and their history
+//	deletions.go  deleting many tags and images at once
+//	retention.go  retention rules, and why a tag stays
 //	where.go      which nodes hold an image
 //	space.go      bytes and untagged images of repositories, and the format of sizes
 //	quotas.go     quotas and their usage

@@ -38,6 +38,8 @@ type TagInfo struct {
 	// push times, it is when that record began.
 	Set     time.Time `json:"set,omitzero"`
 	Account string    `json:"account,omitempty"` // who pushed the tag; empty if unknown, and hidden from anonymous clients
+
+	Retention *TagRetention `json:"retention,omitempty"` // only in a TagList, if a retention rule matches the repository
 }
 
 // Tagged is the response of PUT /flotilla/v1/tags.

@@ -85,6 +85,17 @@ func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 	return err
 }
 
+// ImmutableTags returns Authority.Immutable for the policy in from, which may be a plan. The function
+// reads no settings, so it may be called while the metadata is locked.
+func ImmutableTags(from settings.Reader) (func(repo, tag string) bool, error) {
+	records, err := from.List(policyKey)
+	policy := &compiledPolicy{}
+	if len(records) > 0 && records[0].Key == policyKey {
+		_, policy, _ = parsePolicy(records[0].Value) // a policy that cannot be read makes all tags immutable
+	}
+	return policy.isTagImmutable, err
+}
+
 // loadPolicy returns the policy and its revision from the plan's snapshot, so that the revision
 // that the commit requires is the one that If-Match was compared with.
 func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {

@@ -3,8 +3,10 @@ package client
 import (
 	"bytes"
 	"context"
+	"maps"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -66,8 +68,26 @@ func (c *Client) Policy(ctx context.Context, allSections bool) ([]byte, error) {
 // status 412 if it would change a section that has changed since. The node does not resolve
 // references; settings.LoadFile does.
 func (c *Client) ApplyPolicy(ctx context.Context, document []byte, dryRun bool) (admin.Applied, error) {
+	return c.ApplyDocument(ctx, document, ApplyOptions{DryRun: dryRun})
+}
+
+// ApplyOptions modify ApplyDocument.
+type ApplyOptions struct {
+	DryRun bool
+	// ConfirmedDeletions is the number of tags that new retention rules would remove. It is required if
+	// that is more than a tenth of all tags.
+	ConfirmedDeletions int
+}
+
+// ApplyDocument is ApplyPolicy with more options.
+func (c *Client) ApplyDocument(ctx context.Context, document []byte, opts ApplyOptions) (admin.Applied, error) {
+	query := url.Values{}
+	maps.Copy(query, switchQuery("dry-run", opts.DryRun))
+	if opts.ConfirmedDeletions > 0 {
+		query.Set("confirm-deletions", strconv.Itoa(opts.ConfirmedDeletions))
+	}
 	return callJSON[admin.Applied](ctx, c, request{
-		method: http.MethodPut, path: policyPath, query: switchQuery("dry-run", dryRun),
+		method: http.MethodPut, path: policyPath, query: query,
 		body: bytes.NewReader(document), ifMatch: documentRevision(document),
 	})
 }

@@ -104,6 +104,11 @@ type ApplyOptions struct {
 	Actor   string // account that makes the change, for the history
 	IfMatch string // entity tag from Export; "" and "*" match any revision
 	DryRun  bool   // make the plan and report it, without committing it
+
+	// ConfirmedDeletions is the number of tags whose removal by retention rules the operator has confirmed.
+	ConfirmedDeletions int
+	// IsUnattended says that nobody can confirm anything, so a section must not refuse for lack of that.
+	IsUnattended bool
 }
 
 // Apply replaces the sections that text contains, in one atomic commit, and leaves the others
@@ -119,6 +124,7 @@ func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (ch
 		return "", result, err
 	}
 	stage := func(p *Plan) (err error) {
+		p.options = opts
 		changes, err = d.stageDrafts(ctx, p, src, drafts, opts.IfMatch)
 		return err
 	}

@@ -19,6 +19,7 @@ const maxAttempts = 10
 type Plan struct {
 	store     Store
 	actor     string
+	options   ApplyOptions
 	snapshots map[string][]Record // by prefix
 	staged    map[string]Change   // by key
 	warnings  []string
@@ -129,6 +130,9 @@ func (p *Plan) Stage(changes ...Change) {
 
 // Actor returns the account that makes the change.
 func (p *Plan) Actor() string { return p.actor }
+
+// Options returns those of Document.Apply, or the zero value for a plan that has another origin.
+func (p *Plan) Options() ApplyOptions { return p.options }
 
 // Warnf adds a warning for the operator to the result, unless the result has it already.
 func (p *Plan) Warnf(format string, args ...any) {

@@ -163,6 +163,9 @@ func (s *Source) findLine(path string) int {
 // "settings.copies".
 func (s *Source) Has(path string) bool { return s.isDecoded[path] }
 
+// Mentions is like Has, but also counts a field without a value.
+func (s *Source) Mentions(path string) bool { return s.lines[path] != 0 }
+
 // hasSection reports whether the document gives one of the fields a value. The default section is
 // also present if one of its fields has no value, or if the document has no fields at all.
 func (s *Source) hasSection(fields map[string]any, isDefault bool) bool {

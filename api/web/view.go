@@ -205,6 +205,8 @@ type Repository struct {
 	More   string   // query string of the next page; empty on the last page
 	Gone   *Change  // the tag deletion that redirected to this page, if any
 	Undo   []Change // other tag deletions that can be undone, newest first
+
+	Reasons TagReasons // empty unless a retention rule matches the repository
 }
 
 // Platforms reports whether any listed tag has platforms to show.

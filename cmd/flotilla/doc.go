@@ -36,7 +36,10 @@
 //	image_name.go         parsing of image references
 //	image_host.go         the check that a reference's host is this mesh
 //	images.go             images, tags, history and tag
-//	rm.go                 rm: what is deleted with an image, and in which order
+//	rm.go                 rm: its arguments, the preview and the deletion
+//	rm_output.go          the texts of rm
+//	rm_sequential.go      rm in a mesh with members of an earlier release
+//	retention.go          retention status and confirm
 //	broken.go             broken: images that cannot be pulled, and moving their tags back
 //	edge_status.go        edge status
 //	where.go              where

@@ -60,6 +60,8 @@ changed since, a document that would change it is refused, so that no change is 
       - {repo: docker.io/library/alpine, tags: ["3.*"]}
     pins:
       - {zone: ship, repo: "base/**"}
+    retention:                      # see flotilla retention
+      - {repositories: ["team-a/**"], tags: ["pr-*"], newest: 5, for: 14d}
     settings:                       # an omitted setting is not changed
       copies: 3                     # also survive, mainZone, keepUntagged
 
@@ -68,7 +70,8 @@ flotilla schema describes every field.`
 func applyCommand(short string) *cobra.Command {
 	var r remote
 	var file string
-	var dryRun, asJSON bool
+	var opts client.ApplyOptions
+	var asJSON bool
 	c := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: short,
@@ -81,7 +84,7 @@ func applyCommand(short string) *cobra.Command {
 			if document, err = guardAgainstOldNodes(c.Context(), r.client(), document); err != nil {
 				return err
 			}
-			done, err := r.client().ApplyPolicy(c.Context(), document, dryRun)
+			done, err := r.client().ApplyDocument(c.Context(), document, opts)
 			if err != nil {
 				return err
 			}
@@ -89,7 +92,7 @@ func applyCommand(short string) *cobra.Command {
 				return err
 			}
 			printNotes(c, "warning: ", done.Warnings)
-			if dryRun {
+			if opts.DryRun {
 				fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
 			}
 			return checkAppliedEverywhere(done.Everywhere)
@@ -98,7 +101,8 @@ func applyCommand(short string) *cobra.Command {
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
+	c.Flags().BoolVar(&opts.DryRun, "dry-run", false, "print what would change, and change nothing")
+	c.Flags().IntVar(&opts.ConfirmedDeletions, "confirm-deletions", 0, "the number of tags that new retention rules remove; required for more than a tenth of all tags")
 	return c
 }
 

@@ -144,9 +144,9 @@ var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UN
 
 func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tPUSHED\tBY")
+	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tPUSHED\tBY"+retentionHeading(list))
 	for _, t := range list.Tags {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+retentionCell(t))
 	}
 	return w.Flush()
 }

@@ -20,166 +20,179 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
+const rmHelp = `Remove tags, or delete images. The command shows what would go, and asks for
+confirmation. It then deletes exactly that in one transaction, or nothing.
+
+  NAME:TAG         removes a tag
+  NAME:PATTERN     removes the tags that match; * matches any characters
+  NAME@DIGEST      deletes an image with all its tags
+  --untagged NAME  deletes the images that have no tag
+  --all NAME       deletes the repository
+
+After its last tag is removed, an image can still be pulled by digest, and the tag can be
+restored unless it is mirrored: see flotilla history. flotilla gc --keep-untagged sets how
+long such images are kept.
+
+An image is deleted with its platforms, signatures, SBOMs and other attachments, unless
+they have a tag of their own or belong to another image. A manifest cannot be deleted
+while an index lists it, and immutable tags cannot be removed.`
+
+type rmOptions struct {
+	yes, dryRun, asJSON      bool
+	untagged, all, inBatches bool
+	olderThan                dayDuration
+	hasOlderThan             bool
+}
+
 func rmCommand() *cobra.Command {
 	var r remote
-	var yes, asJSON bool
+	var opts rmOptions
 	c := &cobra.Command{
 		Use:   "rm IMAGE...",
-		Short: "Remove tags, or delete images with all their tags",
-		Long: `Remove a tag (NAME:TAG), or delete an image with all its tags (NAME@DIGEST). The
-command shows what would be removed, and asks for confirmation. After its last tag is
-removed, an image can still be pulled by digest, and the tag can be restored unless it
-is mirrored: see flotilla history. flotilla gc --keep-untagged sets how long such images
-are kept.
-
-Deleting an index also deletes the manifests of its platforms, unless they have a tag
-or belong to another index. A manifest cannot be deleted while an index lists it.`,
+		Short: "Remove tags, or delete images or repositories",
+		Long:  rmHelp,
+		Example: `  flotilla rm team/app:1.3
+  flotilla rm 'team/app:pr-*'
+  flotilla rm --untagged --older-than 7d team/app`,
 		Args: func(c *cobra.Command, args []string) error {
-			if len(args) == 0 {
+			opts.hasOlderThan = c.Flags().Changed("older-than")
+			switch {
+			case len(args) == 0:
 				return usageError{fmt.Errorf("%s needs an image, as NAME:TAG or NAME@DIGEST", c.CommandPath())}
+			case opts.all && opts.untagged:
+				return usageError{errors.New("--all includes --untagged; give one of them")}
+			case opts.hasOlderThan && (!opts.untagged || opts.olderThan < 0):
+				return usageError{errors.New("--older-than needs --untagged, and must not be negative")}
 			}
 			return nil
 		},
-		RunE: func(c *cobra.Command, args []string) error {
-			all, err := r.planRemovals(c.Context(), args)
-			if err != nil {
-				return err
-			}
-			for _, one := range all {
-				fmt.Fprintln(c.ErrOrStderr(), one.describe(yes))
-			}
-			if !yes {
-				if err := confirmOnTerminal(c); err != nil {
-					return err
-				}
-			}
-			done, err := r.removeImages(c.Context(), all)
-			return errors.Join(err, printResult(c, asJSON, done, printRemoved))
-		},
+		RunE: func(c *cobra.Command, args []string) error { return r.remove(c, args, opts) },
 	}
 	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	addJSONFlag(c, &opts.asJSON)
+	c.Flags().BoolVar(&opts.yes, "yes", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "print what would go, and change nothing")
+	c.Flags().BoolVar(&opts.untagged, "untagged", false, "delete the images without a tag from the named repositories")
+	c.Flags().Var(&opts.olderThan, "older-than", "with --untagged: only images that have had no tag for this long; by default, only those pushed by digest in the last hour stay")
+	c.Flags().BoolVar(&opts.all, "all", false, "delete the named repositories, with all their tags and images")
+	c.Flags().BoolVar(&opts.inBatches, "in-batches", false, "allow several transactions, for more than 10,000 tags and manifests")
 	return c
 }
 
 // removal is the plan for one argument of rm. Its exported fields are the JSON output.
 type removal struct {
 	Image     string          `json:"image"`
-	Digest    digest.Digest   `json:"digest"`
+	Digest    digest.Digest   `json:"digest"`              // empty unless the argument names one tag or image
 	Tags      []string        `json:"tags"`                // tags that are removed
-	Manifests []digest.Digest `json:"manifests,omitempty"` // child manifests that are deleted with an index, parents first
+	Manifests []digest.Digest `json:"manifests,omitempty"` // other manifests that are deleted, parents first
+	Bytes     int64           `json:"bytes,omitempty"`     // see admin.DeletionResult
 
-	image     imageName
-	outline   admin.ImageOutline
-	survivors int // tags that stay on the image, or child manifests that stay
+	target  admin.DeletionTarget
+	result  admin.DeletionResult
+	image   imageName          // zero unless the argument names one tag or image
+	outline admin.ImageOutline // of image
 }
 
-// removalSet is the set of tags and manifests that the command removes.
-type removalSet map[imageName]bool
-
 func imageByTag(repo, tag string) imageName {
-	return imageName{repo: repo, ref: oci.Reference{Tag: tag}}
+	return imageName{repo: repo, ref: oci.Reference{Tag: tag}, hasRef: true}
 }
 
 func imageByDigest(repo string, d digest.Digest) imageName {
-	return imageName{repo: repo, ref: oci.Reference{Digest: d}}
+	return imageName{repo: repo, ref: oci.Reference{Digest: d}, hasRef: true}
 }
 
-// checkNoParentIndex returns an error if an index that is not in the set lists the manifest.
-func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error {
-	var names []string
-	for _, index := range o.Indexes {
-		if g[imageByDigest(repo, index.Digest)] {
-			continue
-		}
-		tags := "no tags"
-		if len(index.Tags) > 0 {
-			tags = "tagged " + strings.Join(index.Tags, ", ")
-		}
-		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, shortDigest(index.Digest), tags))
+// remove previews the deletion of args, and carries it out once it is confirmed.
+func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
+	all, err := r.resolveRemovals(c.Context(), args, opts)
+	if err != nil {
+		return err
 	}
-	if len(names) == 0 {
-		return nil
+	request := admin.DeletionRequest{InBatches: opts.inBatches}
+	for _, one := range all {
+		request.Targets = append(request.Targets, one.target)
 	}
-	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, shortDigest(o.Digest), strings.Join(names, " and of "))
+	preview, err := r.client().Delete(c.Context(), request)
+	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.StatusCode == http.StatusNotFound && refusal.Code == oci.ErrNotFound.Code {
+		return r.removeSequentially(c, all, opts)
+	} else if err != nil {
+		return err
+	} else if len(preview.Results) != len(all) {
+		return errors.New("the node's preview does not match the request; no changes made")
+	}
+	for i, result := range preview.Results {
+		one := &all[i]
+		one.result, one.Digest, one.Tags, one.Manifests, one.Bytes = result, result.Digest, append([]string{}, result.Tags...), result.Manifests, result.Bytes
+	}
+	if preview.Transactions > 1 && !opts.inBatches && !opts.dryRun {
+		printPreview(c, all, false)
+		return errors.New("this is too much for one transaction, and no changes were made; add --in-batches, or select less")
+	}
+	if proceed, err := previewRemovals(c, all, opts); !proceed {
+		return err
+	}
+	request.Plan = preview.Plan
+	if _, err := r.client().Delete(c.Context(), request); err != nil {
+		return err
+	}
+	return printResult(c, opts.asJSON, all, printRemoved)
 }
 
-// planRemovals resolves the arguments, without duplicates. It orders an index before its manifests,
-// so a command that fails halfway leaves no broken image.
-func (r *remote) planRemovals(ctx context.Context, args []string) (all []removal, err error) {
-	var waiting []removal
-	named, planned := removalSet{}, removalSet{}
+// previewRemovals prints the plan, and reports whether to carry it out.
+func previewRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
+	printPreview(c, all, opts.yes && !opts.dryRun)
+	if opts.dryRun {
+		fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
+		return false, printResult(c, opts.asJSON, all, printNothing)
+	}
+	if !opts.yes && slices.ContainsFunc(all, removal.changesSomething) {
+		err = confirmOnTerminal(c)
+	}
+	return err == nil, err
+}
+
+// resolveRemovals resolves the arguments, without duplicates.
+func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOptions) (all []removal, err error) {
+	isNamed := map[admin.DeletionTarget]bool{}
 	for _, arg := range args {
-		one, err := r.resolveRemoval(ctx, arg)
+		var one removal
+		if name, tag, _ := cutTag(arg); opts.all || opts.untagged {
+			one, err = r.resolveSelection(ctx, arg, arg, "", opts)
+		} else if strings.Contains(tag, "*") && !strings.Contains(arg, "@") {
+			one, err = r.resolveSelection(ctx, arg, name, tag, opts)
+		} else {
+			one, err = r.resolveRemoval(ctx, arg)
+		}
 		if err != nil {
 			return nil, err
 		}
-		if !named[one.image] {
-			named[one.image], waiting = true, append(waiting, one)
+		if !isNamed[one.target] {
+			isNamed[one.target], all = true, append(all, one)
 		}
 	}
-	waiting = slices.DeleteFunc(waiting, func(one removal) bool { // a tag is removed with its image anyway
-		return one.image.ref.Tag != "" && named[imageByDigest(one.image.repo, one.Digest)]
-	})
-	for len(waiting) > 0 {
-		next := slices.IndexFunc(waiting, func(one removal) bool {
-			return one.image.ref.Tag != "" || planned.checkNoParentIndex(one.image.repo, one.outline) == nil
-		})
-		if next < 0 {
-			return nil, planned.checkNoParentIndex(waiting[0].image.repo, waiting[0].outline)
-		}
-		one := waiting[next]
-		planned[one.image] = true
-		if one.image.ref.Tag == "" {
-			if one.Manifests, err = r.findOrphanedManifests(ctx, one, named, planned); err != nil {
-				return nil, err
-			}
-		}
-		all, waiting = append(all, one), slices.Delete(waiting, next, next+1)
-	}
-	for n := range all {
-		all[n].survivors = planned.countSurvivors(all[n])
-	}
-	return all, nil
+	return slices.DeleteFunc(all, func(one removal) bool { // a tag is removed with its image anyway
+		return one.image.ref.Tag != "" && isNamed[admin.DeletionTarget{Repository: one.image.repo, Digest: one.Digest.String()}]
+	}), nil
 }
 
-// findOrphanedManifests returns the manifests that nothing needs once an index is deleted, and adds
-// them to planned. It skips manifests in named, which have their own removal.
-func (r *remote) findOrphanedManifests(ctx context.Context, index removal, named, planned removalSet) (orphans []digest.Digest, err error) {
-	for queue := slices.Clone(index.outline.Children); len(queue) > 0; queue = queue[1:] {
-		child := imageByDigest(index.image.repo, queue[0])
-		if named[child] || planned[child] {
-			continue
-		}
-		o, err := r.fetchOutline(ctx, child)
-		if err != nil {
-			return nil, err
-		}
-		if len(o.Tags) == 0 && planned.checkNoParentIndex(child.repo, o) == nil {
-			planned[child], orphans, queue = true, append(orphans, o.Digest), append(queue, o.Children...)
+// resolveSelection resolves an argument that selects from a repository: by tagPattern, or else by opts.
+func (r *remote) resolveSelection(ctx context.Context, arg, repo, tagPattern string, opts rmOptions) (removal, error) {
+	i, err := r.parseImageToChange(ctx, repo)
+	if err != nil {
+		return removal{}, err
+	}
+	if i.hasRef {
+		return removal{}, usageError{fmt.Errorf("%s must be a repository here, without a tag or a digest", repo)}
+	}
+	if tagPattern != "" {
+		if err := oci.CheckTagPattern(tagPattern); err != nil {
+			return removal{}, usageError{fmt.Errorf("%s: %w", arg, err)}
 		}
 	}
-	return orphans, nil
-}
-
-// countSurvivors returns how many other tags of an image, or child manifests of an index, are not in
-// the set.
-func (g removalSet) countSurvivors(one removal) (n int) {
-	if one.image.ref.Tag == "" {
-		for _, d := range one.outline.Children {
-			if !g[imageByDigest(one.image.repo, d)] {
-				n++
-			}
-		}
-		return n
+	one := removal{Image: arg, target: admin.DeletionTarget{Repository: i.repo, Tag: tagPattern, Untagged: opts.untagged, All: opts.all}}
+	if opts.hasOlderThan {
+		one.target.OlderThan = opts.olderThan.String()
 	}
-	for _, tag := range one.outline.Tags {
-		if !g[imageByTag(one.image.repo, tag)] {
-			n++
-		}
-	}
-	return n
+	return one, nil
 }
 
 // resolveRemoval resolves one NAME:TAG or NAME@DIGEST argument to the digest and tags that rm would
@@ -190,7 +203,7 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		return removal{}, err
 	}
 	if !i.hasRef {
-		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %s:latest; flotilla tags %s lists them", i.repo, i.repo, i.repo)}
+		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %s:latest; flotilla tags %s lists them, and --all deletes the repository", i.repo, i.repo, i.repo)}
 	}
 	o, err := r.fetchOutline(ctx, i)
 	if err != nil {
@@ -200,8 +213,10 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		return removal{}, fmt.Errorf("%s:%s is not %s; name either the tag or the digest", i.repo, i.tagWithDigest, shortDigest(o.Digest))
 	}
 	one := removal{Image: arg, Digest: o.Digest, Tags: append([]string{}, o.Tags...), image: imageByDigest(i.repo, o.Digest), outline: o}
+	one.target = admin.DeletionTarget{Repository: i.repo, Digest: o.Digest.String()}
 	if i.ref.Tag != "" {
 		one.image, one.Tags = imageByTag(i.repo, i.ref.Tag), []string{i.ref.Tag}
+		one.target = admin.DeletionTarget{Repository: i.repo, Tag: i.ref.Tag}
 	}
 	for _, tag := range one.Tags {
 		if slices.Contains(o.Immutable, tag) {
@@ -209,97 +224,6 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		}
 	}
 	return one, nil
-}
-
-// describe says what the removal would do, or will do if it is confirmed.
-func (one removal) describe(confirmed bool) string {
-	would := "would"
-	if confirmed {
-		would = "will"
-	}
-	bytes := ""
-	if one.outline.Size > 0 {
-		bytes = " (" + formatSize(one.outline.Size) + ")"
-	}
-	switch {
-	case one.image.ref.Tag == "":
-	case one.outline.Final:
-		return fmt.Sprintf("The tag %s %s be removed. It is mirrored, and cannot be put back: it returns only if the upstream still has it.", one.image, would)
-	case one.survivors > 0:
-		return fmt.Sprintf("The tag %s %s be removed. Its image keeps %s.", one.image, would, pluralize(one.survivors, "other tag"))
-	case len(one.outline.Indexes) > 0:
-		return fmt.Sprintf("The tag %s %s be removed. Its image stays part of an index.", one.image, would)
-	default:
-		return fmt.Sprintf("The tag %s %s be removed. Its image%s then has no tag; to delete it too: flotilla rm %s@%s", one.image, would, bytes, one.image.repo, one.Digest)
-	}
-	text := fmt.Sprintf("%s%s %s be deleted. It has no tags.", one.image, bytes, would)
-	if len(one.Tags) > 0 {
-		text = fmt.Sprintf("%s%s %s be deleted, with %s: %s", one.image, bytes, would, pluralize(len(one.Tags), "tag"), strings.Join(one.Tags, ", "))
-	}
-	if len(one.Manifests) > 0 {
-		text += fmt.Sprintf("\n  %s that only this index needs %s be deleted too.", pluralize(len(one.Manifests), "manifest"), would)
-	}
-	if one.survivors > 0 {
-		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", pluralize(one.survivors, "manifest"), would)
-	}
-	return text
-}
-
-// removeImages carries out the plan. It stops at the first error, and returns what was removed until
-// then.
-func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, error) {
-	done := []removal{}
-	for _, one := range all {
-		if err := r.removeImage(ctx, one.image); err != nil {
-			return done, fmt.Errorf("%s: %w", one.Image, err)
-		}
-		var err error
-		one.Manifests, err = r.removeOrphanedManifests(ctx, one.image.repo, one.Manifests)
-		if done = append(done, one); err != nil {
-			return done, err
-		}
-	}
-	return done, nil
-}
-
-// removeOrphanedManifests deletes the child manifests of a deleted index. It checks each again,
-// because a push may have started to use it while the prompt was shown.
-func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all []digest.Digest) (done []digest.Digest, err error) {
-	for n, d := range all {
-		o, err := r.fetchOutline(ctx, imageByDigest(repo, d))
-		if len(o.Tags) > 0 || len(o.Indexes) > 0 {
-			continue
-		}
-		if err == nil {
-			err = r.removeImage(ctx, imageByDigest(repo, d))
-		}
-		if err != nil && client.StatusCode(err) != http.StatusNotFound {
-			var rest []string
-			for _, d := range all[n:] {
-				rest = append(rest, repo+"@"+shortDigest(d))
-			}
-			return done, fmt.Errorf("%w; to delete the rest of the index: flotilla rm %s", err, strings.Join(rest, " "))
-		}
-		done = append(done, d)
-	}
-	return done, nil
-}
-
-func (r *remote) removeImage(ctx context.Context, i imageName) error {
-	return r.client().DeleteManifest(ctx, i.repo, i.ref.String())
-}
-
-func printRemoved(out io.Writer, done []removal) error {
-	for _, one := range done {
-		with := ""
-		if len(one.Manifests) > 0 {
-			with = ", with " + pluralize(len(one.Manifests), "manifest")
-		}
-		if _, err := fmt.Fprintf(out, "%s was removed%s\n", one.Image, with); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // confirmOnTerminal prompts for a yes. Without a terminal it returns errNotConfirmed.

@@ -131,7 +131,7 @@ func TestRemoveIndex(t *testing.T) {
 	r.answers(http.StatusNotFound, two, three, shared, named)
 }
 
-// TestRemoveSeveral: a tag may be named twice, and a failure does not hide what was removed.
+// TestRemoveSeveral: a tag may be named twice, and a refusal of one name removes nothing.
 func TestRemoveSeveral(t *testing.T) {
 	r := newRegistry(t)
 	r.push(indexOf("a"), "1", "2", "v1")
@@ -151,7 +151,10 @@ rules:
 	r.ok("policy apply -f p.yaml --secret-file " + r.secret)
 	r.ok("login --user ann --password-stdin")
 	r.no("rm --yes app:2 app:v1", "app:v1: tag v1 is immutable; no changes made")
-	r.no("rm --yes app:2 base:1", "app:2 was removed\nflotilla: base:1: ")
+	r.no("rm --yes app:*", "tag v1 of app is immutable")
+	r.no("rm --yes app:2 base:1", "may not delete")
+	r.no("rm --yes --all base", "may not delete")
+	r.ok("rm --yes app:2")
 }
 
 // TestFormsOfNames: commands take what other commands print, and what docker takes.
@@ -184,4 +187,39 @@ func TestFormsOfNames(t *testing.T) {
 		}
 		seen[prefix] = body
 	}
+}
+
+// TestRemoveMany: the forms that select many tags or images, and attachments.
+func TestRemoveMany(t *testing.T) {
+	r := newRegistry(t)
+	amd := r.push(indexOf("amd"))
+	old, release := r.push(indexOf("old", amd), "pr-1", "pr-2"), r.push(indexOf("release"), "v1")
+	oldSig := r.push(indexOf("old signature"), oci.ReferrersTag(digest.FromString(old))+".sig")
+	releaseSig := r.push(indexOf("signature"), oci.ReferrersTag(digest.FromString(release))+".sig")
+	r.no("rm app:pr-*", "add --yes")
+	r.no("rm --yes app:none-*", "no tag of app matches")
+	r.no("rm --yes --all app:v1", "without a tag")
+	r.no("rm --yes --older-than 1d app:v1", "needs --untagged")
+	r.ok("rm --dry-run --yes app:pr-*", "2 tags of app would be removed: pr-1, pr-2")
+	r.ok("rm --yes app:pr-*", "removed 2 tags")
+	r.ok("rm --untagged --older-than 1d app", "no untagged images", "1 untagged image would stay")
+	r.ok("rm --yes --untagged app", "1 untagged image of app", shortOf(old), "1 attachment", "deleted 1 untagged image")
+	r.answers(http.StatusNotFound, old, amd, oldSig)
+	r.ok("rm --yes --json app@"+shortOf(release), `"manifests":["`+digest.FromString(releaseSig).String())
+	r.push(indexOf("last"), "1")
+	r.ok("rm --yes --all app", "The repository app and its 1 image", "app was removed")
+	r.ok("images", "no images")
+}
+
+// TestRemoveDuringUpgrade: below feature level 7, tags and images are removed one by one.
+func TestRemoveDuringUpgrade(t *testing.T) {
+	r := newRegistry(t, "--feature-level", "6")
+	amd := r.push(indexOf("amd"))
+	index := r.push(indexOf("index", amd), "1", "2")
+	r.no("rm --yes app:1 app:*", "need all members of the mesh to run this release")
+	r.no("rm --yes app@"+shortOf(amd), "(tagged 1, 2)")
+	r.ok("rm --dry-run app:1", "would be removed")
+	r.ok("rm --yes app:1", "keeps 1 other tag", "app:1 was removed")
+	r.ok("rm --yes app@"+shortOf(index), "attachments stay", "1 manifest that only this index needs")
+	r.answers(http.StatusNotFound, index, amd)
 }

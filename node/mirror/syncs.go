@@ -83,6 +83,20 @@ func (m *Mirror) syncPlans() ([]*syncPlan, error) {
 	return m.syncCache.Get(m.settings.Version, func() ([]*syncPlan, error) { return m.loadSyncPlans(m.settings) })
 }
 
+// TagFilters returns functions that report, for the settings in from, whether a repository is mirrored,
+// and whether a sync may copy a tag of such a repository.
+func (m *Mirror) TagFilters(from settings.Reader) (isMirrored func(repo string) bool, isSynced func(repo, tag string) bool, err error) {
+	set, err := m.upstreams.LoadFrom(from)
+	if err != nil {
+		return nil, nil, err
+	}
+	plans, err := m.loadSyncPlans(from)
+	return func(repo string) bool { return set.Lookup(repo) != nil }, func(repo, tag string) bool {
+		name := oci.Components(repo)
+		return slices.ContainsFunc(plans, func(p *syncPlan) bool { return p.repos.Match(name) && p.tags.matches(tag) })
+	}, err
+}
+
 func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 	rows, err := outcomeTable().Rows(from)
 	if err != nil {

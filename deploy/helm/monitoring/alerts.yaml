@@ -247,6 +247,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot apply its configuration file.'
           description: flotilla status shows the line and the reason.
+      - alert: FlotillaRetentionHeld
+        expr: max by (job) (flotilla_retention_held_tags) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Retention waits for the confirmation of a mass deletion, and frees no space.
+          description: flotilla retention status lists the tags.
       - alert: FlotillaAuditLogFails
         expr: flotilla_audit_log_failing == 1
         for: 5m

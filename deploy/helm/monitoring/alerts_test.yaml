@@ -376,6 +376,7 @@ tests:
       - {series: 'flotilla_backup_last_timestamp_seconds{job="m", instance="a"}', values: '-800000x240'}
       - {series: 'flotilla_audit_log_failing{job="m", instance="a"}', values: '1x240'}
       - {series: 'flotilla_apply_failing{job="m", instance="a"}', values: '1x240'}
+      - {series: 'flotilla_retention_held_tags{job="m", instance="a"}', values: '412x240'}
       - {series: 'flotilla_auth_refused_total{job="m", instance="a", reason="password"}', values: '0+20x240'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -386,6 +387,7 @@ tests:
           - {labels: '{alertname="FlotillaCertificateExpires"}', value: 1}
           - {labels: '{alertname="FlotillaConfigurationNotApplied"}', value: 1}
           - {labels: '{alertname="FlotillaLoginsRefused"}', value: 1}
+          - {labels: '{alertname="FlotillaRetentionHeld"}', value: 1}
   - name: the text of an alert
     interval: 1m
     input_series:

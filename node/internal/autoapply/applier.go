@@ -381,7 +381,7 @@ func (a *Applier) commit(ctx context.Context, d settings.Document, next history,
 		}
 	}
 	// IfMatch stays empty: the revision line of an exported file is outdated once the file is applied.
-	changes, result, err := withHistory(d, next).Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor})
+	changes, result, err := withHistory(d, next).Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, IsUnattended: true})
 	if err != nil {
 		return err
 	}
@@ -437,7 +437,7 @@ func (a *Applier) resealOnce(ctx context.Context, d settings.Document, h history
 // updateDifference sets Status.Difference by a dry run. The changes go only to the log, because every account
 // may read the status.
 func (a *Applier) updateDifference(ctx context.Context, d settings.Document, isCurrent bool) error {
-	changes, _, err := d.Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, DryRun: true})
+	changes, _, err := d.Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, DryRun: true, IsUnattended: true})
 	if IsTemporary(err) {
 		return errors.Join(errNotCompared, err)
 	}

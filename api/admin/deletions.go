@@ -1,0 +1,60 @@
+package admin
+
+import "github.com/opencontainers/go-digest"
+
+// MaxListedNames limits the tags and manifests that a response names. Its counts include the rest.
+const MaxListedNames = 10_000
+
+// DeletionRequest is the request of POST /flotilla/v1/deletions.
+type DeletionRequest struct {
+	Targets []DeletionTarget `json:"targets"`
+	// Plan is Deletion.Plan of a preview. Without it, the request is a preview and changes nothing.
+	Plan string `json:"plan,omitempty"`
+	// InBatches allows a deletion that is too large for one transaction.
+	InBatches bool `json:"inBatches,omitempty"`
+}
+
+// DeletionTarget selects what is deleted from a repository, with exactly one of Tag, Digest, Untagged
+// and All.
+type DeletionTarget struct {
+	Repository string `json:"repository"`
+	Tag        string `json:"tag,omitempty"`      // a tag or a pattern; the images stay
+	Digest     string `json:"digest,omitempty"`   // an image, by its digest or the start of it
+	Untagged   bool   `json:"untagged,omitempty"` // the images without a tag
+	All        bool   `json:"all,omitempty"`      // the whole repository
+	// OlderThan, such as "7d", limits Untagged to the images that have had no tag for that long. If it
+	// is omitted, only those stay that were pushed by digest within the last hour.
+	OlderThan string `json:"olderThan,omitempty"`
+}
+
+// Deletion is the response of POST /flotilla/v1/deletions.
+type Deletion struct {
+	Plan         string           `json:"plan"`                 // changes with the tags and manifests that go
+	Results      []DeletionResult `json:"results"`              // one for each target
+	Transactions int              `json:"transactions"`         // more than one needs DeletionRequest.InBatches
+	Everywhere   bool             `json:"everywhere,omitempty"` // every live node has applied the deletion
+}
+
+// DeletionResult is what goes for one target. What several targets select counts for one of them.
+type DeletionResult struct {
+	Repository string          `json:"repository"`
+	Digest     digest.Digest   `json:"digest,omitempty"`    // the image of a target that is one tag or one digest
+	Tags       []string        `json:"tags,omitempty"`      // see MaxListedNames
+	Manifests  []digest.Digest `json:"manifests,omitempty"` // other than Digest; see MaxListedNames
+
+	TagCount    int `json:"tagCount"`
+	Images      int `json:"images"`      // manifests that are neither of the next two
+	Platforms   int `json:"platforms"`   // manifests that a deleted index lists
+	Attachments int `json:"attachments"` // signatures, SBOMs and other attached manifests
+	// Bytes counts the manifests, and the blobs that nothing else in the repository needs.
+	Bytes int64 `json:"bytes"`
+
+	// KeptTags counts the tags that stay on the image of a target that is one tag.
+	KeptTags int `json:"keptTags,omitempty"`
+	// KeptManifests counts the platforms and attachments that stay, because something else needs them.
+	KeptManifests int `json:"keptManifests,omitempty"`
+	// KeptRecent counts the untagged images that stay because of their age.
+	KeptRecent int `json:"keptRecent,omitempty"`
+	// Final reports that the tags cannot be put back, because the repository is mirrored.
+	Final bool `json:"final,omitempty"`
+}

@@ -1,0 +1,104 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	maxDeletionRequestSize = 1 << 20 // fits the names of the longest command line that xargs builds
+	maxAuditedNames        = 100
+	levelDeletions         = 7 // the feature level of metadata.Catalog.DeleteAll
+)
+
+// Deleter deletes many tags and images in one transaction.
+type Deleter interface {
+	// Delete returns a preview, or carries out the plan of one. It returns ErrOutdated if that plan
+	// would no longer delete the same.
+	Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
+}
+
+// authenticateAndDeleteMany is deleteMany for a client without an operator token.
+func (s *server) authenticateAndDeleteMany(w http.ResponseWriter, r *http.Request) error {
+	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Delete.String(), true); err != nil {
+		return s.addAuthChallenge(w, r, err)
+	}
+	return s.deleteMany(w, r)
+}
+
+// deleteMany handles POST /flotilla/v1/deletions. During an upgrade it responds like a node of an
+// earlier release, so that a client behind a load balancer gets the same answer from all.
+func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Deleter == nil || s.meshLevel() < levelDeletions {
+		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run this release, at feature level %d", levelDeletions)
+	}
+	body, err := readBodyUpTo(r, maxDeletionRequestSize)
+	if err != nil {
+		return err
+	}
+	var request admin.DeletionRequest
+	if err := json.Unmarshal(body, &request); err != nil || len(request.Targets) == 0 {
+		return oci.ErrUnsupported.Because("the request body must be JSON with at least one target").Wrap(err)
+	}
+	for i := range request.Targets {
+		if err := s.authorizeDeletion(w, r, &request.Targets[i]); err != nil {
+			return err
+		}
+	}
+	deletion, err := s.Admin.Deleter.Delete(contextWithActor(r), request)
+	if err != nil {
+		return err
+	}
+	for i, result := range deletion.Results {
+		deletion.Results[i].Final = result.TagCount > 0 && s.isMirrored(result.Repository) &&
+			(result.Digest == "" || !s.acceptsTagOn(r.Context(), result.Repository, result.Digest))
+	}
+	if request.Plan != "" && !deletion.Everywhere {
+		addWarningHeader(w, notEverywhereWarning)
+	}
+	sender := requestStateFrom(r)
+	sender.auditAttrs = append(sender.auditAttrs, describeDeletion(deletion, request.Plan == "")...)
+	return writeJSON(w, http.StatusOK, deletion)
+}
+
+// authorizeDeletion resolves the repository of t, and checks that the client may delete there. It must
+// also be allowed to list, because the response names tags.
+func (s *server) authorizeDeletion(w http.ResponseWriter, r *http.Request, t *admin.DeletionTarget) (err error) {
+	if t.Repository, err = s.resolveRepository(w, r, t.Repository); err != nil || requestStateFrom(r).isOperator {
+		return err
+	}
+	for _, act := range []auth.Action{auth.Delete, auth.List} {
+		if err := s.Auth.Allow(requestStateFrom(r).principal, t.Repository, act); err != nil {
+			return s.addAuthChallenge(w, r, err, requiredTokenScope(t.Repository, act))
+		}
+	}
+	return nil
+}
+
+// describeDeletion returns the fields for the audit log. The history has all names.
+func describeDeletion(d admin.Deletion, isPreview bool) []slog.Attr {
+	if isPreview {
+		return []slog.Attr{slog.Bool("preview", true)}
+	}
+	var names []string
+	tags, manifests := 0, 0
+	for _, result := range d.Results {
+		tags, manifests = tags+result.TagCount, manifests+result.Images+result.Platforms+result.Attachments
+		if result.Digest != "" && result.Images > 0 {
+			names = append(names, result.Repository+"@"+result.Digest.String())
+		}
+		for _, tag := range result.Tags {
+			names = append(names, result.Repository+":"+tag)
+		}
+		for _, m := range result.Manifests {
+			names = append(names, result.Repository+"@"+m.String())
+		}
+	}
+	return []slog.Attr{slog.Any("deleted", names[:min(len(names), maxAuditedNames)]), slog.Int("tagCount", tags), slog.Int("manifestCount", manifests)}
+}

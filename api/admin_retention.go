@@ -1,0 +1,67 @@
+package api
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Retention reports on the retention rules. The configuration document changes them.
+type Retention interface {
+	// RetentionStatus returns what the rules would remove now. It reads all tags.
+	RetentionStatus(ctx context.Context) (admin.RetentionStatus, error)
+	// ConfirmRetention allows a mass deletion, if the given number is that of the due tags.
+	ConfirmRetention(ctx context.Context, actor string, given admin.RetentionConfirmation) (admin.RetentionConfirmation, error)
+	// ExplainTags returns, by name, why tags of repo stay or go. The result is empty if no rule matches repo.
+	ExplainTags(repo string, tags []metadata.TagDetails) (map[string]*admin.TagRetention, error)
+}
+
+// requireRetention refuses a request if Admin.Retention is not set.
+func (s *server) requireRetention(h handler) handler {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		if s.Admin.Retention == nil {
+			return oci.ErrUnsupported
+		}
+		return h(w, r)
+	}
+}
+
+// getRetentionStatus handles GET /flotilla/v1/retention.
+func (s *server) getRetentionStatus(w http.ResponseWriter, r *http.Request) error {
+	status, err := s.Admin.Retention.RetentionStatus(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, status)
+}
+
+// confirmRetention handles POST /flotilla/v1/retention/confirm.
+func (s *server) confirmRetention(w http.ResponseWriter, r *http.Request) error {
+	var given admin.RetentionConfirmation
+	if err := decodeJSONBody(r, &given); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	confirmed, err := s.Admin.Retention.ConfirmRetention(r.Context(), state.accountName, given)
+	if err != nil {
+		return err
+	}
+	state.auditAttrs = append(state.auditAttrs, slog.Int("tagCount", confirmed.Tags))
+	return writeJSON(w, http.StatusOK, confirmed)
+}
+
+// explainTags returns, by name, why tags stay or go. After an error, a list is served without the reasons.
+func (s *server) explainTags(repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
+	if s.Admin.Retention == nil {
+		return nil
+	}
+	reasons, err := s.Admin.Retention.ExplainTags(repo, tags)
+	if err != nil {
+		s.Log.Warn("could not apply the retention rules to a list of tags", "repository", repo, "error", err)
+	}
+	return reasons
+}

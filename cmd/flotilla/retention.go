@@ -1,0 +1,120 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+func retentionCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "retention",
+		Short: "Show what the retention rules remove, and confirm a mass deletion",
+		Long: `Retention rules remove old tags. They are a section of the configuration document, which
+flotilla apply sets; flotilla tags shows why each tag stays.
+
+    retention:      # the first rule that matches a tag decides; other tags stay
+      - {repositories: ["**"], tags: ["v*", latest]}                        # keep all
+      - {repositories: ["team-a/**"], tags: ["pr-*"], newest: 5, for: 14d}  # keep both
+      - {repositories: ["**"], for: 90d, untagged: 7d}
+
+Deletions begin an hour after a change. If more than a tenth of all tags would go at
+once, nothing is deleted until their number is confirmed.`,
+		Args: noArguments,
+	}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	status := listCommand("Show the rules, and the tags that they would remove now", (*client.Client).RetentionStatus, printRetentionStatus)
+	status.Use = "status"
+	c.AddCommand(status, retentionConfirmCommand())
+	return c
+}
+
+func retentionConfirmCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "confirm NUMBER",
+		Short: "Let the rules remove the number of tags that flotilla retention status shows",
+		Args:  oneArgument("number of tags"),
+		RunE: func(c *cobra.Command, args []string) error {
+			tags, err := strconv.Atoi(args[0])
+			if err != nil || tags < 1 {
+				return usageError{fmt.Errorf("%.40q is not a number of tags; flotilla retention status shows it", args[0])}
+			}
+			confirmed, err := r.client().ConfirmRetention(c.Context(), tags)
+			if err != nil {
+				return err
+			}
+			return printResult(c, asJSON, confirmed, func(out io.Writer, confirmed admin.RetentionConfirmation) error {
+				_, err := fmt.Fprintf(out, "the retention rules may remove %s\n", pluralize(confirmed.Tags, "tag"))
+				return err
+			})
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+// maxPrintedDueTags limits the table of due tags.
+const maxPrintedDueTags = 50
+
+func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
+	if s.State == admin.RetentionOff {
+		_, err := fmt.Fprintln(out, "no retention rules: all tags stay")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "RULE\tMATCHES\tKEEPS\tTAGS\tDUE")
+	for i, r := range s.Rules {
+		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\n", i+1, r.Rule.Scope(), r.Rule.Effect(), r.Tags, r.Due)
+	}
+	if s.Due > 0 {
+		fmt.Fprintln(w, "\nDUE TAG\tRULE\tPINNED")
+		shown := s.DueTags[:min(len(s.DueTags), maxPrintedDueTags)]
+		for _, t := range shown {
+			pinned := "-"
+			if t.Pinned {
+				pinned = "yes"
+			}
+			fmt.Fprintf(w, "%s:%s\t%d\t%s\n", t.Repository, t.Tag, t.Rule, pinned)
+		}
+		if more := s.Due - len(shown); more > 0 {
+			fmt.Fprintf(w, "and %d more; --json lists up to %d\n", more, admin.MaxListedNames)
+		}
+	}
+	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, pluralize(s.Tags, "tag"), formatSize(s.Bytes))
+	switch {
+	case s.State == admin.RetentionHeld:
+		fmt.Fprintf(w, "Nothing is deleted until you run: flotilla retention confirm %d\n", s.Due)
+	case !s.Starts.IsZero():
+		fmt.Fprintf(w, "The rules have changed. Deletions begin at %s.\n", formatLocalTime(s.Starts))
+	case s.State == admin.RetentionWaiting:
+		fmt.Fprintln(w, "Deletions have not begun: they wait for an hour after a change, and for the leader's next pass.")
+	}
+	return w.Flush()
+}
+
+// retentionHeading returns the heading of the last column of a table of tags, with its tab. It is empty
+// unless a retention rule matches the repository.
+func retentionHeading(list admin.TagList) string {
+	if slices.ContainsFunc(list.Tags, func(t admin.TagInfo) bool { return t.Retention != nil }) {
+		return "\tRETENTION"
+	}
+	return ""
+}
+
+// retentionCell returns the cell below retentionHeading.
+func retentionCell(t admin.TagInfo) string {
+	if t.Retention == nil {
+		return ""
+	}
+	return "\t" + t.Retention.Reason
+}

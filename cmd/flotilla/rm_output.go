@@ -1,0 +1,138 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+)
+
+// maxPreviewedNames limits the tags or digests in one line of a preview.
+const maxPreviewedNames = 20
+
+// printPreview says what the removals would do, or will do if they are confirmed.
+func printPreview(c *cobra.Command, all []removal, isConfirmed bool) {
+	would := "would"
+	if isConfirmed {
+		would = "will"
+	}
+	for _, one := range all {
+		switch {
+		case one.image.ref.Tag != "":
+			fmt.Fprintln(c.ErrOrStderr(), one.describeTag(would))
+		case one.target.Tag != "":
+			fmt.Fprintln(c.ErrOrStderr(), one.describePattern(would))
+		default:
+			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeParts(would))
+		}
+	}
+}
+
+func (one removal) changesSomething() bool { return !one.target.Untagged || one.result.Images > 0 }
+
+// formatSizeSuffix returns " (SIZE)", or nothing for an unknown size.
+func formatSizeSuffix(bytes int64) string {
+	if bytes <= 0 {
+		return ""
+	}
+	return " (" + formatSize(bytes) + ")"
+}
+
+// listFirstNames joins the first of total names.
+func listFirstNames(names []string, total int) string {
+	names = names[:min(len(names), maxPreviewedNames)]
+	if more := total - len(names); more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+func (one removal) describeTag(would string) string {
+	text := fmt.Sprintf("The tag %s %s be removed. ", one.image, would)
+	switch {
+	case one.result.Final:
+		return text + "It is mirrored, and cannot be put back: it returns only if the upstream still has it."
+	case one.result.KeptTags > 0:
+		return text + fmt.Sprintf("Its image keeps %s.", pluralize(one.result.KeptTags, "other tag"))
+	case len(one.outline.Indexes) > 0:
+		return text + "Its image stays part of an index."
+	}
+	return text + fmt.Sprintf("Its image%s then has no tag; to delete it too: flotilla rm %s@%s", formatSizeSuffix(one.outline.Size), one.image.repo, one.Digest)
+}
+
+func (one removal) describePattern(would string) string {
+	result := one.result
+	text := fmt.Sprintf("%s of %s %s be removed: %s", pluralize(result.TagCount, "tag"), result.Repository, would, listFirstNames(one.Tags, result.TagCount))
+	if result.Final {
+		text += "\n  They are mirrored, and cannot be put back: they return only if the upstream still has them."
+	}
+	return text + "\n  The images stay; to delete those that then have no tag: flotilla rm --untagged " + result.Repository
+}
+
+func (one removal) describeImages(would string) string {
+	result, tags := one.result, ""
+	if result.TagCount > 0 {
+		tags = fmt.Sprintf(", with %s: %s", pluralize(result.TagCount, "tag"), listFirstNames(one.Tags, result.TagCount))
+	}
+	switch {
+	case one.target.All:
+		return fmt.Sprintf("The repository %s and its %s%s %s be deleted%s", result.Repository, pluralize(result.Images, "image"), formatSizeSuffix(result.Bytes), would, tags)
+	case !one.changesSomething():
+		return fmt.Sprintf("%s has no untagged images to delete.", result.Repository)
+	case one.target.Untagged:
+		var digests []string
+		for _, d := range one.Manifests[:min(len(one.Manifests), result.Images)] {
+			digests = append(digests, shortDigest(d))
+		}
+		return fmt.Sprintf("%s of %s%s %s be deleted: %s", pluralize(result.Images, "untagged image"), result.Repository, formatSizeSuffix(result.Bytes), would, listFirstNames(digests, result.Images))
+	case tags == "":
+		tags = ". It has no tags."
+	}
+	return fmt.Sprintf("%s%s %s be deleted%s", one.image, formatSizeSuffix(one.outline.Size), would, tags)
+}
+
+// describeParts returns the lines about what goes with the images, and what stays.
+func (one removal) describeParts(would string) (text string) {
+	result, owner, stays := one.result, "only these images need", " %s stay, because of --older-than."
+	if one.image.hasRef {
+		owner = "only this index needs"
+	}
+	if one.target.OlderThan == "" {
+		stays = " %s stay: pushed by digest in the last hour, so a push may be running. --older-than 0 includes such images."
+	}
+	if result.Platforms > 0 {
+		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", pluralize(result.Platforms, "manifest"), owner, would)
+	}
+	if result.Attachments > 0 {
+		text += fmt.Sprintf("\n  %s, such as signatures and SBOMs, %s be deleted too.", pluralize(result.Attachments, "attachment"), would)
+	}
+	if result.KeptManifests > 0 {
+		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", pluralize(result.KeptManifests, "manifest"), would)
+	}
+	if result.KeptRecent > 0 {
+		text += "\n  " + pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)
+	}
+	return text
+}
+
+func printRemoved(out io.Writer, done []removal) error {
+	for _, one := range done {
+		text := one.Image + " was removed"
+		switch {
+		case !one.changesSomething():
+			continue
+		case one.target.Untagged:
+			text = fmt.Sprintf("%s: deleted %s", one.Image, pluralize(one.result.Images, "untagged image"))
+		case one.target.All:
+		case !one.image.hasRef:
+			text = fmt.Sprintf("%s: removed %s", one.Image, pluralize(one.result.TagCount, "tag"))
+		case len(one.Manifests) > 0:
+			text += ", with " + pluralize(len(one.Manifests), "manifest")
+		}
+		if _, err := fmt.Fprintln(out, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}

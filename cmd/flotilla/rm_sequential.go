@@ -1,0 +1,170 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+// removeSequentially is rm for a mesh that cannot delete in one transaction, because a member runs an
+// earlier release. It takes only tags and digests, sends a request for each, and leaves attachments.
+func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOptions) error {
+	if i := slices.IndexFunc(all, func(one removal) bool { return !one.image.hasRef }); i >= 0 {
+		return fmt.Errorf("%s: patterns, --untagged and --all need all members of the mesh to run this release; no changes made", all[i].Image)
+	}
+	all, err := r.planRemovals(c.Context(), all)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(all, func(one removal) bool { return one.image.ref.Tag == "" }) {
+		fmt.Fprintln(c.ErrOrStderr(), "Signatures and other attachments stay, because not all members of the mesh run this release.")
+	}
+	if proceed, err := previewRemovals(c, all, opts); !proceed {
+		return err
+	}
+	done, err := r.removeImages(c.Context(), all)
+	return errors.Join(err, printResult(c, opts.asJSON, done, printRemoved))
+}
+
+// removalSet is the set of tags and manifests that the command removes.
+type removalSet map[imageName]bool
+
+// checkNoParentIndex returns an error if an index that is not in the set lists the manifest.
+func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error {
+	var names []string
+	for _, index := range o.Indexes {
+		if g[imageByDigest(repo, index.Digest)] {
+			continue
+		}
+		tags := "no tags"
+		if len(index.Tags) > 0 {
+			tags = "tagged " + strings.Join(index.Tags, ", ")
+		}
+		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, shortDigest(index.Digest), tags))
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, shortDigest(o.Digest), strings.Join(names, " and of "))
+}
+
+// planRemovals orders an index before its manifests, so a command that fails halfway leaves no broken
+// image.
+func (r *remote) planRemovals(ctx context.Context, waiting []removal) (all []removal, err error) {
+	named, planned := removalSet{}, removalSet{}
+	for _, one := range waiting {
+		named[one.image] = true
+	}
+	for len(waiting) > 0 {
+		next := slices.IndexFunc(waiting, func(one removal) bool {
+			return one.image.ref.Tag != "" || planned.checkNoParentIndex(one.image.repo, one.outline) == nil
+		})
+		if next < 0 {
+			return nil, planned.checkNoParentIndex(waiting[0].image.repo, waiting[0].outline)
+		}
+		one := waiting[next]
+		planned[one.image] = true
+		if one.image.ref.Tag == "" {
+			if one.Manifests, err = r.findOrphanedManifests(ctx, one, named, planned); err != nil {
+				return nil, err
+			}
+		}
+		all, waiting = append(all, one), slices.Delete(waiting, next, next+1)
+	}
+	for n := range all {
+		survivors := planned.countSurvivors(all[n])
+		all[n].result = admin.DeletionResult{TagCount: len(all[n].Tags), Platforms: len(all[n].Manifests), KeptTags: survivors, KeptManifests: survivors, Final: all[n].outline.Final}
+	}
+	return all, nil
+}
+
+// findOrphanedManifests returns the manifests that nothing needs once an index is deleted, and adds
+// them to planned. It skips manifests in named, which have their own removal.
+func (r *remote) findOrphanedManifests(ctx context.Context, index removal, named, planned removalSet) (orphans []digest.Digest, err error) {
+	for queue := slices.Clone(index.outline.Children); len(queue) > 0; queue = queue[1:] {
+		child := imageByDigest(index.image.repo, queue[0])
+		if named[child] || planned[child] {
+			continue
+		}
+		o, err := r.fetchOutline(ctx, child)
+		if err != nil {
+			return nil, err
+		}
+		if len(o.Tags) == 0 && planned.checkNoParentIndex(child.repo, o) == nil {
+			planned[child], orphans, queue = true, append(orphans, o.Digest), append(queue, o.Children...)
+		}
+	}
+	return orphans, nil
+}
+
+// countSurvivors returns how many other tags of an image, or child manifests of an index, are not in
+// the set.
+func (g removalSet) countSurvivors(one removal) (n int) {
+	if one.image.ref.Tag == "" {
+		for _, d := range one.outline.Children {
+			if !g[imageByDigest(one.image.repo, d)] {
+				n++
+			}
+		}
+		return n
+	}
+	for _, tag := range one.outline.Tags {
+		if !g[imageByTag(one.image.repo, tag)] {
+			n++
+		}
+	}
+	return n
+}
+
+// removeImages carries out the plan. It stops at the first error, and returns what was removed until
+// then.
+func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, error) {
+	done := []removal{}
+	for _, one := range all {
+		if err := r.removeImage(ctx, one.image); err != nil {
+			return done, fmt.Errorf("%s: %w", one.Image, err)
+		}
+		var err error
+		one.Manifests, err = r.removeOrphanedManifests(ctx, one.image.repo, one.Manifests)
+		if done = append(done, one); err != nil {
+			return done, err
+		}
+	}
+	return done, nil
+}
+
+// removeOrphanedManifests deletes the child manifests of a deleted index. It checks each again,
+// because a push may have started to use it while the prompt was shown.
+func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all []digest.Digest) (done []digest.Digest, err error) {
+	for n, d := range all {
+		o, err := r.fetchOutline(ctx, imageByDigest(repo, d))
+		if len(o.Tags) > 0 || len(o.Indexes) > 0 {
+			continue
+		}
+		if err == nil {
+			err = r.removeImage(ctx, imageByDigest(repo, d))
+		}
+		if err != nil && client.StatusCode(err) != http.StatusNotFound {
+			var rest []string
+			for _, d := range all[n:] {
+				rest = append(rest, repo+"@"+shortDigest(d))
+			}
+			return done, fmt.Errorf("%w; to delete the rest of the index: flotilla rm %s", err, strings.Join(rest, " "))
+		}
+		done = append(done, d)
+	}
+	return done, nil
+}
+
+func (r *remote) removeImage(ctx context.Context, i imageName) error {
+	return r.client().DeleteManifest(ctx, i.repo, i.ref.String())
+}

@@ -1,0 +1,203 @@
+package deletion
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// BatchSize is the number of tags and manifests in each entry of a deletion that need not be atomic.
+// Other writes wait for at most one such entry.
+const BatchSize = 500
+
+const (
+	maxConcurrentPlans = 2 // a plan for a large repository takes seconds, and tens of megabytes
+	maxCommitAttempts  = 3 // a conflict may only be a change of an unrelated setting
+)
+
+// Catalog is the part of metadata.Catalog that a Deleter uses.
+type Catalog interface {
+	SyncTime(ctx context.Context) (time.Time, error)
+	ViewTags(fn func(*metadata.TagView) error) error
+	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
+	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
+	DropUnneededIn(ctx context.Context, repo string) error
+}
+
+// TagFilter reports whether a tag has some property. It does not call the Catalog.
+type TagFilter = func(repo, tag string) bool
+
+// Deleter implements api.Deleter.
+type Deleter struct {
+	catalog       Catalog
+	immutableTags func() (TagFilter, error)
+	planSlots     chan struct{}
+}
+
+// New returns a Deleter. immutableTags returns a filter for the current access policy.
+func New(catalog Catalog, immutableTags func() (TagFilter, error)) *Deleter {
+	return &Deleter{catalog, immutableTags, make(chan struct{}, maxConcurrentPlans)}
+}
+
+// step deletes one tag or one manifest. The steps of a plan have an order in which no image is ever broken.
+type step struct {
+	repo     string
+	tag      metadata.TagDetails // zero for a manifest
+	manifest digest.Digest
+}
+
+// Delete previews a deletion, or carries out the one that request.Plan identifies. The caller has
+// checked the sender's rights.
+func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error) {
+	steps, results, err := d.makePlan(ctx, request.Targets)
+	if err != nil {
+		if request.Plan != "" && (errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)) {
+			err = errOutdated.Wrap(err)
+		}
+		return admin.Deletion{}, err
+	}
+	batchSize := metadata.MaxDeletedAtOnce
+	if len(steps) > batchSize {
+		batchSize = BatchSize
+	}
+	batches := slices.Collect(slices.Chunk(steps, batchSize))
+	deletion := admin.Deletion{Plan: hashSteps(steps), Results: results, Transactions: len(batches)}
+	switch {
+	case request.Plan == "":
+		return deletion, nil
+	case request.Plan != deletion.Plan:
+		return admin.Deletion{}, errOutdated
+	case len(batches) > 1 && !request.InBatches:
+		return admin.Deletion{}, oci.ErrTooManyTags.Because("%d tags and manifests do not fit into one transaction, which takes %d; select fewer, or allow batches", len(steps), metadata.MaxDeletedAtOnce)
+	}
+	if deletion.Everywhere, err = d.commitBatches(ctx, batches); err != nil {
+		return admin.Deletion{}, err
+	}
+	for _, target := range request.Targets {
+		if !target.All {
+			continue
+		}
+		if err := d.catalog.DropUnneededIn(ctx, target.Repository); err != nil { // the repository exists while it has a link
+			return admin.Deletion{}, oci.ErrUnavailable.Because("the tags and images are deleted, but %s is listed until its blobs expire, or the deletion is repeated", target.Repository).Wrap(err)
+		}
+	}
+	return deletion, nil
+}
+
+var errOutdated = oci.ErrOutdated.Because("the tags or images have changed since the preview, and nothing was deleted; try again")
+
+// makePlan resolves the targets in one view of the current metadata.
+func (d *Deleter) makePlan(ctx context.Context, targets []admin.DeletionTarget) (steps []step, results []admin.DeletionResult, err error) {
+	for _, target := range targets {
+		if err := checkTarget(target); err != nil {
+			return nil, nil, err
+		}
+	}
+	progress.Begin(ctx, "finding what to delete")
+	select {
+	case d.planSlots <- struct{}{}:
+		defer func() { <-d.planSlots }()
+	case <-ctx.Done():
+		return nil, nil, context.Cause(ctx)
+	}
+	now, err := d.catalog.SyncTime(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	isImmutable, err := d.immutableTags()
+	if err != nil {
+		return nil, nil, err
+	}
+	results = make([]admin.DeletionResult, len(targets))
+	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		steps, err = planTargets(ctx, view, isImmutable, now, targets, results)
+		return err
+	})
+	truncateLists(results)
+	return steps, results, err
+}
+
+// truncateLists keeps the first admin.MaxListedNames names of all results.
+func truncateLists(results []admin.DeletionResult) {
+	left := admin.MaxListedNames
+	for i := range results {
+		r := &results[i]
+		r.Tags = r.Tags[:min(len(r.Tags), left)]
+		r.Manifests = r.Manifests[:min(len(r.Manifests), left-len(r.Tags))]
+		left -= len(r.Tags) + len(r.Manifests)
+	}
+}
+
+// hashSteps omits the times of tags, because a repeated push changes nothing that a preview shows.
+func hashSteps(steps []step) string {
+	h := sha256.New()
+	for _, s := range steps {
+		fmt.Fprintln(h, s.repo, s.tag.Name, s.tag.Digest, s.manifest)
+	}
+	return hex.EncodeToString(h.Sum(nil)[:16])
+}
+
+func (d *Deleter) commitBatches(ctx context.Context, batches [][]step) (everywhere bool, err error) {
+	progress.Begin(ctx, "deleting")
+	everywhere = true
+	for i, batch := range batches {
+		for range maxCommitAttempts {
+			if everywhere, err = d.commitBatch(ctx, batch); !errors.Is(err, oci.ErrConflict) {
+				break
+			}
+		}
+		switch {
+		case err == nil:
+			progress.Set(ctx, int64(i+1), int64(len(batches)))
+		case i > 0:
+			return false, oci.ErrConflict.Because("the deletion stopped after %d of %d batches, and left no image broken; repeat it for the rest", i, len(batches)).Wrap(err)
+		case errors.Is(err, oci.ErrConflict):
+			return false, errOutdated
+		default:
+			return false, err
+		}
+	}
+	return everywhere, nil
+}
+
+// commitBatch deletes the steps in one transaction, under the access policy of that moment.
+func (d *Deleter) commitBatch(ctx context.Context, batch []step) (everywhere bool, err error) {
+	mark, err := d.catalog.MarkSettings(ctx)
+	if err != nil {
+		return false, err
+	}
+	isImmutable, err := d.immutableTags()
+	if err != nil {
+		return false, err
+	}
+	var deletions []metadata.Deletion
+	for _, s := range batch { // the steps of a repository are adjacent
+		if len(deletions) == 0 || deletions[len(deletions)-1].Repo != s.repo {
+			deletions = append(deletions, metadata.Deletion{Repo: s.repo})
+		}
+		switch last := &deletions[len(deletions)-1]; {
+		case s.manifest != "":
+			last.Manifests = append(last.Manifests, s.manifest)
+		case isImmutable(s.repo, s.tag.Name):
+			return false, errImmutable(s.repo, s.tag.Name)
+		default:
+			last.Tags = append(last.Tags, s.tag)
+		}
+	}
+	return d.catalog.DeleteAll(ctx, mark, deletions...)
+}
+
+func errImmutable(repo, tag string) error {
+	return oci.ErrDenied.Because("tag %s of %s is immutable; no changes made", tag, repo)
+}

@@ -1,0 +1,11 @@
+// Package deletion carries out flotilla rm: it previews and deletes tags, images with their platforms
+// and attachments, the untagged images of a repository, or all of it.
+//
+//	deleter.go  Deleter: the preview, and the transactions; begin here
+//	targets.go  what each target of a request selects
+//	graph.go    which manifests go with an image, and in which order
+//
+// A preview stores nothing. It returns a hash of the tags and manifests that would go, and the deletion
+// is refused unless a second plan has the same hash. Catalog.DeleteAll checks that plan once more when
+// its entry is applied, so a concurrent push never loses a manifest.
+package deletion

@@ -1,0 +1,167 @@
+package deletion
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// graph holds the manifests that may go from one repository: the selected ones, and all that they list
+// or that is attached to them.
+type graph struct {
+	view        *metadata.TagView
+	repo        string
+	isImmutable TagFilter
+
+	manifests    map[digest.Digest]*manifest
+	discovered   []digest.Digest          // the keys of manifests, in a repeatable order
+	subjectOfTag map[string]digest.Digest // the attachment tags of manifests
+	ignoredTags  map[string]bool          // tags that count as removed already
+}
+
+type manifest struct {
+	metadata.Relations
+	target int  // index of the target that it counts for
+	isRoot bool // a target selects it, so it goes whatever tags it has
+	isKept bool
+}
+
+func newGraph(view *metadata.TagView, repo string, isImmutable TagFilter) *graph {
+	return &graph{view: view, repo: repo, isImmutable: isImmutable, manifests: map[digest.Digest]*manifest{}, subjectOfTag: map[string]digest.Digest{}}
+}
+
+func (g *graph) addManifest(d digest.Digest, target int) *manifest {
+	if g.manifests[d] == nil {
+		g.manifests[d], g.discovered = &manifest{target: target}, append(g.discovered, d)
+	}
+	return g.manifests[d]
+}
+
+func (g *graph) isDeleted(d digest.Digest) bool {
+	m := g.manifests[d]
+	return m != nil && !m.isKept
+}
+
+// dependents returns the children and the attachments of m.
+func (m *manifest) dependents() []digest.Digest {
+	all := slices.Clone(m.Children)
+	for _, a := range m.Attached {
+		all = append(all, a.Digest)
+	}
+	return all
+}
+
+// resolve adds the dependents of the manifests, and then marks as kept whatever something that stays
+// needs. It starts from the assumption that all go, because two indexes may share a platform.
+func (g *graph) resolve(ctx context.Context) (err error) {
+	progress.Begin(ctx, "reading the images of "+g.repo)
+	for i := 0; i < len(g.discovered); i++ {
+		d := g.discovered[i]
+		m := g.manifests[d]
+		if m.Relations, err = g.view.Relations(g.repo, d); err != nil || ctx.Err() != nil {
+			return cmp.Or(err, context.Cause(ctx))
+		}
+		for _, a := range m.Attached {
+			if a.Tag != "" {
+				g.subjectOfTag[a.Tag] = d
+			}
+		}
+		for _, dependent := range m.dependents() {
+			g.addManifest(dependent, m.target)
+		}
+		progress.Set(ctx, int64(i+1), int64(len(g.discovered)))
+	}
+	for queue := slices.Clone(g.discovered); len(queue) > 0; queue = queue[1:] {
+		if m := g.manifests[queue[0]]; !m.isRoot && !m.isKept && g.isNeeded(m) {
+			m.isKept, queue = true, append(queue, m.dependents()...)
+		}
+	}
+	return nil
+}
+
+// isNeeded reports whether m has a tag, an index or a subject that stays.
+func (g *graph) isNeeded(m *manifest) bool {
+	return m.Subject != "" && !g.isDeleted(m.Subject) ||
+		slices.ContainsFunc(m.Parents, func(parent digest.Digest) bool { return !g.isDeleted(parent) }) ||
+		slices.ContainsFunc(m.Tags, func(tag metadata.TagDetails) bool { return !g.ignoredTags[tag.Name] && !g.goesWithImage(tag.Name) })
+}
+
+// goesWithImage reports whether tag is a mutable attachment tag of a deleted manifest.
+func (g *graph) goesWithImage(tag string) bool {
+	return g.isDeleted(g.subjectOfTag[tag]) && !g.isImmutable(g.repo, tag)
+}
+
+// manifestKind is the role of a manifest. Lower kinds are deleted first, so that an image that a
+// stopped deletion leaves still has its signatures.
+type manifestKind int
+
+const (
+	kindImage manifestKind = iota
+	kindPlatform
+	kindAttachment
+)
+
+func (m *manifest) classify() manifestKind {
+	switch {
+	case slices.ContainsFunc(m.Tags, func(tag metadata.TagDetails) bool { return oci.AttachedTo(tag.Name) == "" }):
+		return kindImage
+	case m.Subject != "" || len(m.Tags) > 0:
+		return kindAttachment
+	case len(m.Parents) > 0:
+		return kindPlatform
+	}
+	return kindImage
+}
+
+// listParentsFirst returns the deleted manifests by kind, but each after the indexes that list it.
+func (g *graph) listParentsFirst() (ordered []digest.Digest) {
+	isListed := map[digest.Digest]bool{}
+	var list func(digest.Digest)
+	list = func(d digest.Digest) {
+		if isListed[d] || !g.isDeleted(d) {
+			return
+		}
+		isListed[d] = true
+		for _, parent := range g.manifests[d].Parents {
+			list(parent)
+		}
+		ordered = append(ordered, d)
+	}
+	for kind := kindImage; kind <= kindAttachment; kind++ {
+		for _, d := range g.discovered {
+			if g.manifests[d].classify() == kind {
+				list(d)
+			}
+		}
+	}
+	return ordered
+}
+
+// MeasureUntagging returns the bytes that repo needs only because of tags: those of the images that
+// have no other tag, with their platforms and attachments.
+func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, tags []metadata.TagDetails) (bytes int64, err error) {
+	g := newGraph(view, repo, func(string, string) bool { return false })
+	g.ignoredTags = map[string]bool{}
+	for _, tag := range tags {
+		g.ignoredTags[tag.Name] = true
+		if exists, err := view.HasManifest(repo, tag.Digest); err != nil { // tags may be older than view
+			return 0, err
+		} else if exists {
+			g.addManifest(tag.Digest, 0)
+		}
+	}
+	if err := g.resolve(ctx); err != nil {
+		return 0, err
+	}
+	sizes, err := view.ExclusiveSizes(repo, g.listParentsFirst())
+	for _, size := range sizes {
+		bytes += size
+	}
+	return bytes, err
+}

@@ -1,0 +1,49 @@
+package fleet
+
+import (
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// TestSiteImages: the image that a site last reported stays after its tag has moved, also at a node that
+// has forgotten the site's list.
+func TestSiteImages(t *testing.T) {
+	m := newTestMesh(t, 0)
+	centre := m.nodes[0]
+	wantKept := func(repo string, d digest.Digest, untaggedSince time.Time, want bool) {
+		t.Helper()
+		isAtSite, err := centre.SiteImages(t.Context())
+		if m.must(err); isAtSite(repo, d, untaggedSince) != want {
+			t.Fatalf("%s@%s is kept: %v", repo, d, !want)
+		}
+	}
+	first := m.push("app", "latest", "first", "")
+	m.pin(admin.SitePin{Site: "*", Repo: "app"})
+	shop := m.addSite("shop", "**")
+	shop.update()
+	shop.reportComplete(0)
+	second := m.push("app", "latest", "second", "")
+	wantKept("app", first, time.Now(), true)
+	shop.update()
+	shop.reportComplete(0)
+	wantKept("app", first, time.Now(), false)
+	if isPinned, err := centre.PinnedTags(t.Context()); err != nil || !isPinned("app", "latest") || isPinned("other", "latest") {
+		t.Fatalf("the pinned tags are wrong: %v", err)
+	}
+
+	m.push("app", "latest", "third", "")
+	_, err := centre.syncEvaluation(t.Context())
+	m.must(err)
+	stored, err := centre.findSite("shop")
+	m.must(err)
+	stored.lists.mu.Lock()
+	stored.lists.recent = nil // as after a restart
+	stored.lists.mu.Unlock()
+	wantKept("app", second, time.Now(), true)
+	wantKept("other", second, time.Now(), false)
+	wantKept("app", first, time.Now().Add(-2*maxListLag), false)
+}

@@ -1,0 +1,26 @@
+// Package retention removes the tags that the retention rules do not keep, and tells the expiry of
+// untagged images how long each repository keeps them.
+//
+//	service.go   Service, its configuration, and its counters; begin here
+//	rules.go     the validation of rules, and which one matches
+//	decide.go    whether a tag stays, and why
+//	store.go     the rules and their progress, as settings of the mesh
+//	section.go   the rules in the configuration document
+//	survey.go    counts the due tags of all repositories
+//	pass.go      the leader's pass: the wait after a change, the guard, and the deletions
+//	status.go    what the rules would remove, its confirmation, and warnings
+//	explain.go   the reasons in lists of tags
+//	untagged.go  the rules for untagged images
+//
+// # Replicas agree
+//
+// Only the leader matches patterns and reads a clock. Its log entry names the tags, and what the choice
+// rests on: the state of the settings, each tag's digest and time, and for "newest" the tags of the
+// newer images. Every replica checks these when it applies the entry, and deletes all of it or nothing.
+//
+// # The guard
+//
+// In ordinary use, a tag goes minutes after it has become due. Many tags that have long been due point
+// to a mistake: a wrong rule, an old backup, a leap of all clocks, or a protection that has ended. The
+// pass then deletes nothing until an operator confirms their number. A burst of pushes never causes that.
+package retention

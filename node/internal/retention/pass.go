@@ -1,0 +1,174 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+// minOverdue is the number of overdue tags that never needs a confirmation after the first pass. A
+// small registry that was off for a weekend has some.
+const minOverdue = 10
+
+// errOvertaken ends a pass whose decisions a concurrent change has outdated. The next one follows soon.
+var errOvertaken = oci.ErrConflict.Because("the retention rules or the tags have changed meanwhile; try again")
+
+// RunIfDue runs a pass if this node leads, and the time has come or the rules have changed. Call it
+// about once a minute.
+func (s *Service) RunIfDue(ctx context.Context) {
+	s.schedule.Lock()
+	defer s.schedule.Unlock()
+	if s.cfg.Catalog.Status().State != "leader" || s.cfg.FeatureLevel() < levelRetention {
+		return
+	}
+	current, err := s.currentSnapshot()
+	if err == nil {
+		isIdle := len(current.rules) == 0 && !current.isPaused()
+		if isIdle || current.latestRevision == s.schedule.revision && time.Now().Before(s.schedule.next) {
+			return
+		}
+		s.schedule.revision = current.latestRevision
+		s.schedule.next = time.Now().Add(s.cfg.passInterval())
+		if wait := current.progress.Starts.Sub(s.cfg.Now()); wait > 0 && wait < s.cfg.passInterval() {
+			s.schedule.next = time.Now().Add(wait)
+		}
+		err = s.runPass(ctx)
+	}
+	if errors.Is(err, oci.ErrConflict) {
+		s.schedule.next = time.Time{}
+	} else if err != nil && ctx.Err() == nil {
+		s.failures.Add(1)
+		s.cfg.Log.Warn("could not apply the retention rules, will retry", "error", err)
+	}
+}
+
+// runPass updates the progress of the rules, and removes the due tags if that allows it. It returns
+// ErrConflict if concurrent changes have kept it from finishing.
+func (s *Service) runPass(ctx context.Context) error {
+	ctx = metadata.WithSingleZone(metadata.WithActor(ctx, metadata.RetentionActor)) // no client waits for a confirmation
+	now, err := s.cfg.Catalog.ConfirmedTime(ctx)
+	if err != nil {
+		return err
+	}
+	for range 2 { // the write that activates the rules outdates the first mark
+		mark, err := s.cfg.Catalog.MarkSettings(ctx)
+		if err != nil {
+			return err
+		}
+		current, err := s.currentSnapshot()
+		if err != nil || current.rulesRevision == 0 {
+			return err
+		}
+		next, repos, err := s.advanceProgress(ctx, current, now)
+		if err != nil {
+			return err
+		}
+		if next == current.progress && next.IsActive {
+			return s.removeDueTags(ctx, current, mark, repos, now)
+		}
+		if err := s.storeProgress(ctx, current, next); err != nil || !next.IsActive {
+			return err
+		}
+	}
+	return errOvertaken
+}
+
+// advanceProgress applies the wait and the guard. It also returns the repositories with due tags.
+func (s *Service) advanceProgress(ctx context.Context, current *snapshot, now time.Time) (next progressRecord, repos []string, err error) {
+	next = current.progress
+	// A later start than this was set by clocks that have been corrected since.
+	if latest := s.cfg.Now().Add(s.cfg.startDelay()); next.Starts.IsZero() || next.Starts.Sub(latest) > s.cfg.startDelay() {
+		next.Starts = latest.UTC()
+	}
+	overdueAt, tolerated := now.Add(-s.cfg.overdueAge()), minOverdue
+	if !next.IsSettled { // all that the change itself has made due counts
+		tolerated = 0
+		if changed := next.Starts.Add(-s.cfg.startDelay()); changed.After(overdueAt) {
+			overdueAt = changed
+		}
+	}
+	var all, due, overdue int
+	err = s.surveyMesh(ctx, current.policy, now, func(r repoSurvey) error {
+		if all += r.counted; len(r.due) > 0 {
+			repos, due, overdue = append(repos, r.repo), due+len(r.listDue()), overdue+r.countDueAt(overdueAt)
+		}
+		return nil
+	})
+	next.Held = 0
+	if unconfirmed := overdue - next.Confirmed; unconfirmed > tolerated && exceedsTenth(unconfirmed, all) {
+		next.Held = due
+	}
+	next.IsActive = next.Held == 0 && !now.Before(next.Starts)
+	return next, repos, err
+}
+
+func exceedsTenth(part, all int) bool { return 10*part > all }
+
+func (s *Service) storeProgress(ctx context.Context, current *snapshot, next progressRecord) error {
+	if next == current.progress {
+		return nil
+	}
+	_, err := settings.Update(ctx, s.cfg.Settings, metadata.RetentionActor, func(p *settings.Plan) error { return s.stageProgress(p, current, next) })
+	if err == nil && next.Held > 0 && current.progress.Held == 0 {
+		s.cfg.Log.Warn(describeHold(next.Held))
+	}
+	return err
+}
+
+// removeDueTags reads each repository again, and removes its due tags. A conflict in one repository
+// does not hold back the others.
+func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark metadata.SettingsMark, repos []string, now time.Time) error {
+	var conflict error
+	for _, repo := range repos {
+		r, err := s.surveyRepository(current.policy, repo, now)
+		if err == nil {
+			err = s.removeFromRepository(ctx, mark, r)
+		}
+		if errors.Is(err, oci.ErrConflict) {
+			conflict = err
+			if latest, err := s.cfg.Catalog.MarkSettings(ctx); err != nil || latest != mark {
+				return conflict
+			}
+		} else if err != nil {
+			return err
+		}
+	}
+	if conflict != nil {
+		return conflict
+	}
+	s.lastPass.Store(s.cfg.Now().Unix())
+	next := current.progress
+	next.IsSettled, next.Confirmed = true, 0
+	return s.storeProgress(ctx, current, next)
+}
+
+func (s *Service) removeFromRepository(ctx context.Context, mark metadata.SettingsMark, r repoSurvey) error {
+	imageTimes := map[digest.Digest]time.Time{}
+	for _, tag := range r.tags {
+		if tag.Set.After(imageTimes[tag.Digest]) {
+			imageTimes[tag.Digest] = tag.Set
+		}
+	}
+	for _, rule := range r.rules {
+		d := metadata.Deletion{Repo: r.repo}
+		if len(r.due[rule]) > 0 && rule.Newest > 0 { // the tags are due only while these images are newer than theirs
+			d.Kept, d.ImageTimes = r.rankings[rule].newest[:rule.Newest], imageTimes
+		}
+		for d.Tags = range slices.Chunk(r.due[rule], deletion.BatchSize) {
+			if _, err := s.cfg.Catalog.DeleteAll(ctx, mark, d); err != nil {
+				return err
+			}
+			s.removed.Add(uint64(len(d.Tags)))
+			s.cfg.Log.Info("retention removed tags", "repository", r.repo, "rule", rule.number, "tags", len(d.Tags))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,152 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// maxNamedTags limits the tags in one warning.
+const maxNamedTags = 10
+
+// Section returns the rules as a section of the configuration document. It must follow the sections
+// that Config.Protection reads.
+func (s *Service) Section() settings.Section { return section{s} }
+
+// section is not a settings.ListSection, because the order of rules matters.
+type section struct{ s *Service }
+
+// Export implements settings.Section.
+func (c section) Export(p *settings.Plan) (settings.Content, error) {
+	stored, rules, err := c.s.loadRules(p)
+	if err != nil || len(rules) == 0 {
+		return settings.Content{}, err
+	}
+	lines := rules.describe()
+	return settings.Content{Value: map[string][]admin.RetentionRule{field: stored.Value.Rules}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
+}
+
+// NewDraft implements settings.Section.
+func (c section) NewDraft() settings.Draft {
+	var given []admin.RetentionRule
+	return settings.Draft{
+		Fields: map[string]any{field: &given},
+		Stage: func(ctx context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+			return c.s.stageRules(ctx, p, src, given)
+		},
+	}
+}
+
+// CheckRules returns the mistakes in the rules of a document. linkAge is Config.LinkAge.
+func CheckRules(given []admin.RetentionRule, src *settings.Source, linkAge time.Duration) error {
+	_, err := checkRules(given, src, cmp.Or(linkAge, defaultLinkAge))
+	return err
+}
+
+func checkRules(given []admin.RetentionRule, src *settings.Source, linkAge time.Duration) (ruleList, error) {
+	rules, problems := compileRules(given, linkAge)
+	return rules, src.Reject(append(problems, findEmptyFields(given, src)...)...)
+}
+
+// stageRules replaces the rules. Rules that are unchanged keep their progress.
+func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *settings.Source, given []admin.RetentionRule) (lines []string, err error) {
+	rules, err := checkRules(given, src, s.cfg.LinkAge)
+	if err != nil {
+		return nil, err
+	}
+	_, stored, err := s.loadRules(p)
+	if lines = rules.describe(); err != nil || slices.Equal(lines, stored.describe()) {
+		return lines, err
+	}
+	if s.cfg.FeatureLevel() < levelRetention {
+		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run this release, at feature level %d", levelRetention))
+	}
+	record := rulesRecord{Rules: given}
+	// Nobody could answer for an unattended change, so the guard of the pass asks instead.
+	if s.cfg.Catalog != nil && len(rules) > 0 && !p.Options().IsUnattended {
+		if record.Confirmed, err = s.reviewChange(ctx, p, rules); err != nil {
+			return nil, err
+		}
+	}
+	p.Stage(settings.Change{Key: progressTable().Prefix + rowID})
+	return lines, rulesTable().Put(p, rowID, record)
+}
+
+// reviewChange tells the operator what new rules would remove, and returns the number of confirmed
+// deletions. It refuses a mass deletion that is not confirmed.
+func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, rules ruleList) (confirmed int, err error) {
+	protection, err := s.cfg.Protection(p)
+	if err != nil {
+		return 0, err
+	}
+	status, err := s.preview(ctx, policy{rules, protection})
+	if err != nil {
+		return 0, err
+	}
+	s.warnOfEffects(p, status)
+	if !exceedsTenth(status.Due, status.Tags) {
+		return 0, nil
+	}
+	const advice = "this is more than a tenth of all tags: check the rules with --dry-run, and confirm with --confirm-deletions %d"
+	switch options := p.Options(); {
+	case confirms(options.ConfirmedDeletions, status.Due):
+		return status.Due, nil
+	case options.DryRun:
+		p.Warnf("this is more than a tenth of all tags, and needs --confirm-deletions %d", status.Due)
+		return 0, nil
+	}
+	return 0, oci.ErrDenied.Because("nothing was applied: %s; "+advice, s.summarize(status), status.Due)
+}
+
+func (s *Service) summarize(status admin.RetentionStatus) string {
+	if status.Due == 0 {
+		return "the retention rules would remove none of the " + pluralize(status.Tags, "tag", "tags") + " now"
+	}
+	return fmt.Sprintf("the retention rules would remove %d of %s in %s, whose images hold up to %s", status.Due,
+		pluralize(status.Tags, "tag", "tags"), pluralize(status.Repositories, "repository", "repositories"), s.cfg.FormatSize(status.Bytes))
+}
+
+func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) {
+	for i, r := range status.Rules {
+		if r.Tags == 0 && r.Rule.Untagged == "" {
+			p.Warnf("retention rule %d decides about no tag now; check its patterns, and the rules before it", i+1)
+		}
+		if r.Rule.Untagged != "" && r.Rule.Untagged != forever {
+			p.Warnf("retention rule %d deletes images that have had no tag for %s, also those that clients pull by digest", i+1, r.Rule.Untagged)
+		}
+	}
+	p.Warnf("%s; deletions begin an hour after the change", s.summarize(status))
+	listed := min(status.Pinned, len(status.DueTags))
+	if status.Pinned > 0 {
+		p.Warnf("pinned tags would go: %s", nameTags(status.DueTags[:listed], status.Pinned))
+	}
+	if others := status.DueTags[listed:]; len(others) > 0 {
+		p.Warnf("tags that would go: %s", nameTags(others, status.Due-status.Pinned))
+	}
+}
+
+// nameTags lists the first of total tags.
+func nameTags(tags []admin.DueTag, total int) string {
+	var names []string
+	for _, t := range tags[:min(len(tags), maxNamedTags)] {
+		names = append(names, t.Repository+":"+t.Tag)
+	}
+	if more := total - len(names); more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+func pluralize(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, many)
+}

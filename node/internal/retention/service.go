@@ -1,0 +1,115 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// levelRetention is the feature level from which every member knows retention rules.
+const levelRetention = 7
+
+const defaultLinkAge = 24 * time.Hour
+
+// Catalog is the part of metadata.Catalog that a Service uses.
+type Catalog interface {
+	Status() metadata.Status
+	Cluster() metadata.Cluster
+	ViewTags(fn func(*metadata.TagView) error) error
+	ConfirmedTime(ctx context.Context) (time.Time, error)
+	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
+	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
+}
+
+// Protection tells which tags stay whatever the rules say. Its functions may call the Catalog.
+type Protection struct {
+	IsImmutable func(repo, tag string) bool
+	IsMirrored  func(repo string) bool
+	// IsSynced reports whether a sync or a pin would copy the tag from its upstream again.
+	IsSynced func(repo, tag string) bool
+	// IsListed reports whether a site list manages the tag, and HasListed whether it manages any of repo.
+	IsListed  func(repo, tag string) bool
+	HasListed func(repo string) bool
+}
+
+// Config connects a Service. All fields but LinkAge and Now are required.
+type Config struct {
+	Catalog      Catalog // nil in the dry run for a mesh that does not exist yet
+	Settings     settings.Store
+	FeatureLevel func() uint32
+	// Protection returns the protection under the given settings, which may be those of a plan.
+	Protection func(from settings.Reader) (Protection, error)
+	// PinnedTags returns a filter for the tags that a pin selects, for a zone or for sites.
+	PinnedTags func(ctx context.Context) (func(repo, tag string) bool, error)
+	// SiteImages returns a filter for the untagged images that a site may still have as current.
+	SiteImages func(ctx context.Context) (func(repo string, d digest.Digest, untaggedSince time.Time) bool, error)
+	FormatSize func(bytes int64) string
+	// LinkAge is metadata.Timing.LinkAge, a day if it is 0. The periods of this package are in proportion.
+	LinkAge time.Duration
+	Now     func() time.Time // the clock of the Catalog; nil means time.Now
+	Log     *slog.Logger
+}
+
+// startDelay returns the time from a change of the rules to their first deletion: an hour.
+func (c Config) startDelay() time.Duration { return c.LinkAge / 24 }
+
+// passInterval returns the time between two passes: ten minutes.
+func (c Config) passInterval() time.Duration { return c.startDelay() / 6 }
+
+// overdueAge returns how long a tag must have been due to count for the guard: a day.
+func (c Config) overdueAge() time.Duration { return c.LinkAge }
+
+// Service applies the retention rules. It is safe for concurrent use after Connect.
+type Service struct {
+	cfg      Config
+	snapshot settings.Cache[*snapshot]
+
+	previewSlot chan struct{} // lets one preview at a time read all tags
+	lastRanking atomic.Pointer[cachedRanking]
+
+	schedule struct {
+		sync.Mutex
+		next     time.Time
+		revision uint64 // snapshot.latestRevision before the last pass
+	}
+
+	removed, failures atomic.Uint64
+	lastPass          atomic.Int64
+}
+
+// New returns a Service that the Catalog can be configured with. Call Connect before any other method.
+func New() *Service { return &Service{previewSlot: make(chan struct{}, 1)} }
+
+// Connect sets the configuration.
+func (s *Service) Connect(cfg Config) {
+	cfg.LinkAge = cmp.Or(cfg.LinkAge, defaultLinkAge)
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	s.cfg = cfg
+}
+
+// Stats holds the figures for metrics.
+type Stats struct {
+	Removed  uint64 // tags that this node has removed as the leader
+	Failures uint64 // passes that ended with an error
+	LastPass int64  // Unix time of this node's last pass that left nothing due; 0 if there was none
+	Held     int    // due tags that wait for a confirmation
+}
+
+// Stats returns the current figures, and false if the mesh has no rules.
+func (s *Service) Stats() (stats Stats, hasRules bool) {
+	current, err := s.currentSnapshot()
+	if err != nil || len(current.rules) == 0 {
+		return stats, false
+	}
+	return Stats{Removed: s.removed.Load(), Failures: s.failures.Load(), LastPass: s.lastPass.Load(), Held: current.progress.Held}, true
+}

@@ -1,0 +1,135 @@
+package retention
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+// RetentionStatus implements api.Retention.
+func (s *Service) RetentionStatus(ctx context.Context) (admin.RetentionStatus, error) {
+	status, _, err := s.loadStatus(ctx)
+	return status, err
+}
+
+func (s *Service) loadStatus(ctx context.Context) (status admin.RetentionStatus, current *snapshot, err error) {
+	if err := s.cfg.Settings.Sync(ctx); err != nil {
+		return status, nil, err
+	}
+	if current, err = s.currentSnapshot(); err != nil || len(current.rules) == 0 {
+		return admin.RetentionStatus{State: admin.RetentionOff, Rules: []admin.RetentionRuleStatus{}}, current, err
+	}
+	status, err = s.preview(ctx, current.policy)
+	isWaiting := current.progress.Starts.After(s.cfg.Now())
+	if isWaiting {
+		status.Starts = current.progress.Starts
+	}
+	switch {
+	case current.progress.Held > 0:
+		status.State = admin.RetentionHeld
+	case current.progress.IsActive:
+		status.State = admin.RetentionActive
+	default:
+		status.State = admin.RetentionWaiting
+	}
+	return status, current, err
+}
+
+// preview returns what a policy would remove now, by this node's replica and clock.
+func (s *Service) preview(ctx context.Context, p policy) (status admin.RetentionStatus, err error) {
+	select {
+	case s.previewSlot <- struct{}{}:
+		defer func() { <-s.previewSlot }()
+	case <-ctx.Done():
+		return status, context.Cause(ctx)
+	}
+	isPinned, err := s.cfg.PinnedTags(ctx)
+	if err != nil {
+		return status, err
+	}
+	for _, r := range p.rules {
+		status.Rules = append(status.Rules, admin.RetentionRuleStatus{Rule: r.RetentionRule})
+	}
+	listed := map[bool][]admin.DueTag{} // by whether they are pinned
+	err = s.surveyMesh(ctx, p, s.cfg.Now(), func(r repoSurvey) error {
+		status.Tags += r.counted
+		for _, rule := range r.rules {
+			status.Rules[rule.number-1].Tags += r.decided[rule]
+			status.Rules[rule.number-1].Due += len(r.due[rule])
+			for _, tag := range r.due[rule] {
+				one := admin.DueTag{Repository: r.repo, Tag: tag.Name, Rule: rule.number, Pinned: isPinned(r.repo, tag.Name)}
+				if status.Due++; one.Pinned {
+					status.Pinned++
+				}
+				if len(listed[one.Pinned]) < admin.MaxListedNames {
+					listed[one.Pinned] = append(listed[one.Pinned], one)
+				}
+			}
+		}
+		return s.addDueBytes(ctx, &status, r)
+	})
+	status.DueTags = append(listed[true], listed[false]...)
+	status.DueTags = status.DueTags[:min(len(status.DueTags), admin.MaxListedNames)]
+	return status, err
+}
+
+func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus, r repoSurvey) error {
+	if len(r.due) == 0 {
+		return nil
+	}
+	status.Repositories++
+	return s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, r.listDue())
+		status.Bytes += bytes
+		return err
+	})
+}
+
+// confirms reports whether an operator's number matches that of the due tags. It may be off by a
+// twentieth, because more tags become due in a busy mesh while the operator reads.
+func confirms(given, due int) bool {
+	return given > 0 && max(given-due, due-given) <= due/20
+}
+
+// ConfirmRetention implements api.Retention. It does not shorten the wait after a change.
+func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admin.RetentionConfirmation) (admin.RetentionConfirmation, error) {
+	status, current, err := s.loadStatus(ctx)
+	switch {
+	case err != nil:
+		return given, err
+	case status.Due == 0:
+		return given, oci.ErrDenied.Because("the retention rules would remove no tags, so there is nothing to confirm")
+	case !confirms(given.Tags, status.Due):
+		return given, oci.ErrDenied.Because("%s, not %d; flotilla retention status lists them", s.summarize(status), given.Tags)
+	}
+	_, err = settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
+		latest, err := s.loadSnapshot(p) // the leader may have updated the progress during the preview
+		if err != nil {
+			return err
+		} else if latest.rulesRevision != current.rulesRevision {
+			return errOvertaken
+		}
+		next := latest.progress
+		next.Confirmed, next.Held = status.Due, 0
+		return progressTable().Put(p, rowID, next)
+	})
+	return admin.RetentionConfirmation{Tags: status.Due}, err
+}
+
+// Warnings returns the lines for the status of the mesh. They name no repositories.
+func (s *Service) Warnings() []string {
+	current, err := s.currentSnapshot()
+	if err != nil || current.progress.Held == 0 {
+		return nil
+	}
+	return []string{describeHold(current.progress.Held)}
+}
+
+func describeHold(tags int) string {
+	return fmt.Sprintf("retention deletes nothing until its removal of %s, more than a tenth of all, is confirmed: check it with flotilla retention status", pluralize(tags, "tag", "tags"))
+}

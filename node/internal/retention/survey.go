@@ -1,0 +1,98 @@
+package retention
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// repoSurvey is the decision about all tags of one repository, as of one log entry.
+type repoSurvey struct {
+	judge
+	tags    []metadata.TagDetails // by image and name
+	counted int                   // tags that are not those of attachments
+	decided map[*rule]int         // number of tags
+	due     map[*rule][]metadata.TagDetails
+}
+
+func (s *Service) readTags(repo string) (tags []metadata.TagDetails, err error) {
+	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		tags, err = view.TagsByImage(repo)
+		return err
+	})
+	return tags, err
+}
+
+func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repoSurvey, err error) {
+	r = repoSurvey{judge: p.newJudge(repo, now), decided: map[*rule]int{}, due: map[*rule][]metadata.TagDetails{}}
+	if r.tags, err = s.readTags(repo); err != nil {
+		return r, err
+	}
+	r.rankings = rankImages(r.rules, r.tags)
+	for _, tag := range r.tags {
+		if oci.AttachedTo(tag.Name) == "" {
+			r.counted++
+		}
+		v := r.decide(tag)
+		if v.rule != nil {
+			r.decided[v.rule]++
+		}
+		if v.reason == isDue {
+			r.due[v.rule] = append(r.due[v.rule], tag)
+		}
+	}
+	return r, nil
+}
+
+// surveyMesh calls fn for each repository. It holds the tags of only one in memory.
+func (s *Service) surveyMesh(ctx context.Context, p policy, now time.Time, fn func(repoSurvey) error) error {
+	var repos []string
+	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.EachRepository(func(repo string) error {
+			repos = append(repos, repo)
+			return ctx.Err()
+		})
+	}); err != nil {
+		return err
+	}
+	for _, repo := range repos {
+		progress.Begin(ctx, "applying the retention rules to "+repo)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		r, err := s.surveyRepository(p, repo, now)
+		if err == nil {
+			err = fn(r)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// listDue returns the due tags in the order of their rules.
+func (r repoSurvey) listDue() (due []metadata.TagDetails) {
+	for _, rule := range r.rules {
+		due = append(due, r.due[rule]...)
+	}
+	return due
+}
+
+// countDueAt returns how many of the due tags were due at an earlier time already, among the tags
+// that existed then.
+func (r repoSurvey) countDueAt(then time.Time) (n int) {
+	earlier := r.judge
+	earlier.now = then
+	earlier.rankings = rankImages(r.rules, slices.DeleteFunc(slices.Clone(r.tags), func(tag metadata.TagDetails) bool { return tag.Set.After(then) }))
+	for _, tag := range r.listDue() {
+		if !tag.Set.After(then) && earlier.decide(tag).reason == isDue {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,24 @@
+package node
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/flotilla-registry/flotilla/node/internal/retention"
+)
+
+// collectRetentionMetrics exports nothing in a mesh without retention rules.
+func collectRetentionMetrics(ch chan<- prometheus.Metric, service *retention.Service) {
+	stats, hasRules := service.Stats()
+	if !hasRules {
+		return
+	}
+	emit := func(kind prometheus.ValueType, name, help string, v float64) {
+		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_retention_"+name, help, nil, nil), kind, v)
+	}
+	emit(prometheus.CounterValue, "removed_tags_total", "Tags that this node has removed by the retention rules, as the leader. The sum over all nodes is that of the mesh.", float64(stats.Removed))
+	emit(prometheus.CounterValue, "failures_total", "Passes of the retention rules that failed on this node, as when the clocks of the voters differ.", float64(stats.Failures))
+	emit(prometheus.GaugeValue, "held_tags", "Tags whose removal by the retention rules waits for flotilla retention confirm. Every node knows all of them.", float64(stats.Held))
+	if stats.LastPass != 0 {
+		emit(prometheus.GaugeValue, "last_pass_timestamp_seconds", "Unix time of the last pass of the retention rules on this node that removed all due tags. The highest value of all nodes is that of the mesh.", float64(stats.LastPass))
+	}
+}

@@ -1,0 +1,55 @@
+package node
+
+import (
+	"context"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/retention"
+)
+
+func (n *Node) newDeleter() *deletion.Deleter {
+	return deletion.New(n.catalog, func() (deletion.TagFilter, error) { return auth.ImmutableTags(api.Settings(n.catalog)) })
+}
+
+// retentionConfig connects package retention to the other components. It uses only the catalog at once.
+func (n *Node) retentionConfig() retention.Config {
+	return retention.Config{
+		Catalog:      n.catalog,
+		Settings:     api.Settings(n.catalog),
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		Protection:   n.loadTagProtection,
+		PinnedTags:   n.loadPinnedTags,
+		SiteImages:   n.fleet.SiteImages,
+		FormatSize:   FormatSize,
+		LinkAge:      n.cfg.Unused,
+		Log:          n.log,
+	}
+}
+
+func (n *Node) loadTagProtection(from settings.Reader) (p retention.Protection, err error) {
+	if p.IsImmutable, err = auth.ImmutableTags(from); err != nil {
+		return p, err
+	}
+	isMirrored, isSynced, err := n.mirror.TagFilters(from)
+	p.IsMirrored, p.IsListed, p.HasListed = isMirrored, n.siteLedger.HasTag, n.siteLedger.HasRepository
+	p.IsSynced = func(repo, tag string) bool {
+		if !isMirrored(repo) {
+			return false
+		}
+		pinned, err := n.prefetch.PinnedTag(repo, tag)
+		followsUpstream := pinned.NeedsAllPlatforms || len(pinned.Platforms) > 0
+		return err != nil || followsUpstream || isSynced(repo, tag)
+	}
+	return p, err
+}
+
+func (n *Node) loadPinnedTags(ctx context.Context) (func(repo, tag string) bool, error) {
+	isPinnedForSites, err := n.fleet.PinnedTags(ctx)
+	return func(repo, tag string) bool {
+		isPinned, _ := n.prefetch.AnyZonePins(repo, []string{tag}) // a pin decides nothing here
+		return isPinned || isPinnedForSites(repo, tag)
+	}, err
+}
