@@ -17,6 +17,7 @@ upstreams: null # [{host: docker.io, credentialsFrom: NAME}]; that secret has th
 syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
 pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
 sitePins: null # [{site: "shop-*", repo: "pos/**", tag: stable, together: true}]
+retention: null # [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
 settings: null # {copies: 3, survive: zone}
 
 # Makes the mesh a site that follows a centre (docs/edge-site.md).

@@ -227,7 +227,7 @@ holds "GKE admits the critical pods" '^kind: ResourceQuota$'
 
 # The document replaces only the sections that the values set.
 understood "a mirror alone" --set 'upstreams[0].host=docker.io'
-lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|sitePins|settings):|expectLogin|--username'
+lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|sitePins|retention|settings):|expectLogin|--username'
 understood "a held feature level" -f "$work/manual.yaml" --set featureLevel=6
 lacks "gets no field of a higher one" expectLogin
 understood "a section that is emptied" --set-json 'pins=[]'
@@ -271,6 +271,7 @@ upstreams: [{host: upstream.test, url: "https://127.0.0.1:1", credentialsFrom: h
 syncs: [{repo: upstream.test/base, tags: ["3.*"], every: 6h}]
 pins: [{zone: default, repo: "team/*", tag: "v2.*"}]
 sitePins: [{site: "shop-*", labels: [ring=1], repo: "team/**", tag: stable, newest: 2, together: true}]
+retention: [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
 settings: {copies: 2}
 END
 render -f "$work/manual.yaml" -f "$work/sections.yaml"

@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
