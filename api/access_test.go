@@ -178,6 +178,11 @@ func TestWhoMayDoWhat(t *testing.T) {
 		{"a sync to run", "POST", "/flotilla/v1/syncs/run?repo=docker.io/a", 404, denied, denied, denied, login},
 		{"a sync to remove", "DELETE", "/flotilla/v1/syncs?repo=docker.io/a", 404, denied, denied, denied, login},
 		{"whether syncs are behind", "GET", "/flotilla/v1/syncs/status", ok, denied, denied, denied, login},
+		{"webhooks, which this node lacks", "GET", "/flotilla/v1/webhooks", 400, denied, denied, denied, login},
+		{"a webhook", "POST", "/flotilla/v1/webhooks", 400, denied, denied, denied, login},
+		{"a webhook to remove", "DELETE", "/flotilla/v1/webhooks?name=a", 400, denied, denied, denied, login},
+		{"a webhook to test", "POST", "/flotilla/v1/webhooks/test?name=a", 400, denied, denied, denied, login},
+		{"whether webhooks fail", "GET", "/flotilla/v1/webhooks/status", 400, denied, denied, denied, login},
 		{"where it is", "GET", "/flotilla/v1/where?repo=team-a/app&ref=latest", ok, ok, denied, denied, login},
 		{"where a public one is", "GET", "/flotilla/v1/where?repo=public/app&ref=latest", ok, ok, ok, ok, ok},
 		{"fetch it there", "POST", "/flotilla/v1/where?repo=team-a/app&ref=latest&zone=a", 400, 400, denied, denied, login}, // the test's node has no zones

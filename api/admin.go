@@ -89,6 +89,7 @@ type Admin struct {
 
 	Deleter   Deleter   // optional
 	Retention Retention // optional
+	Webhooks  Webhooks  // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

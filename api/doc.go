@@ -53,6 +53,7 @@
 //	admin_pins.go       pins
 //	admin_sites.go      sites, their tokens and their pins
 //	admin_syncs.go      syncs
+//	admin_webhooks.go   webhooks
 //	admin_upstreams.go  upstreams
 //	admin_registries.go the hosts for which clients use the mesh
 //	admin_takeover.go   taking an upstream over, and setting it offline
@@ -70,6 +71,7 @@
 //	page_sites.go       the list of sites, and the page of one
 //	page_space.go       space, quotas and untagged images
 //	page_retention.go   the retention rules, and the tags that they remove
+//	page_webhooks.go    the page of webhooks
 //
 // A handler validates its input with package oci before it reads or writes anything. It
 // returns an error instead of writing an error response.

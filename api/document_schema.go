@@ -25,6 +25,7 @@ type documentFields struct {
 	SitePins  []admin.SitePin       `yaml:"sitePins"`
 	Quotas    []admin.QuotaEntry    `yaml:"quotas"`
 	Retention []admin.RetentionRule `yaml:"retention"`
+	Webhooks  []admin.Webhook       `yaml:"webhooks"`
 	Accounts  []admin.UserEntry     `yaml:"accounts"`
 	Robots    []admin.RobotEntry    `yaml:"robots"`
 	Settings  admin.MeshSettings    `yaml:"settings"`
@@ -41,6 +42,7 @@ type EntryChecks struct {
 	Pin      func(admin.Pin) error
 	SitePin  func(admin.SitePin) error
 	Quota    func(admin.QuotaEntry) error
+	Webhook  func(admin.Webhook) error
 
 	Retention func([]admin.RetentionRule, *settings.Source) error // checks the whole section
 
@@ -82,6 +84,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "pins", d.Pins, checks.Pin),
 		checkEntries(src, "sitePins", d.SitePins, checks.SitePin),
 		checkEntries(src, "quotas", d.Quotas, checks.Quota),
+		checkEntries(src, "webhooks", d.Webhooks, checks.Webhook),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -206,6 +209,19 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"retention.for":          {Text: "Keep each tag for this long after it was set, such as 14d. Without newest and for, all tags stay."},
 	"retention.untagged":     {Text: "How long an image without a tag is kept: forever, or a duration such as 7d. Only in a rule without tags."},
 	"retention.mirrored":     {Text: "Also delete in mirrored repositories."},
+
+	"webhooks":              {Text: "All receivers that get an HTTP request when a tag changes."},
+	"webhooks.name":         {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"webhooks.url":          {Text: "The receiver's address. If omitted, or as exported with /*** for its path, the stored one is kept."},
+	"webhooks.secret":       {Text: "Key of the signature in X-Signature. If omitted, the stored secret is kept, unless url changes."},
+	"webhooks.secretHeader": {Text: "A header in which the secret itself is sent too, such as X-Webhook-Secret."},
+	"webhooks.ca":           {Text: "Certificates in PEM to trust in addition to the system's."},
+	"webhooks.repositories": {Text: "Repository patterns. The default is all repositories."},
+	"webhooks.tags":         {Text: "Tag patterns. The default is all tags but those of signatures and other attachments."},
+	"webhooks.events":       {Text: "The default is tagged.", Values: []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}},
+	"webhooks.format":       {Text: "The default is cloudevents.", Values: []string{admin.FormatCloudEvents, admin.FormatDistribution}},
+	"webhooks.registry":     {Text: "The host by which the receiver knows this registry. The default is --registry-name."},
+	"webhooks.zone":         {Text: "The zone that sends the requests. The default is the leader's."},
 
 	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},

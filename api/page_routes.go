@@ -52,6 +52,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/retention": {"GET": s.requireAdminUnlessOpen(s.requireRetention(s.serveRetentionPage))},
 		"/sites":     {"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitesPage))},
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
+		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.serveWebhooksPage))},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
 		"/logout":    {"POST": s.handleLogoutForm},

@@ -141,6 +141,12 @@ func (s *server) newRouter() http.Handler {
 		{"status", "/flotilla/v1/edge/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getEdgeStatus)}},
 		{"admin", "/flotilla/v1/syncs/run", methodHandlers{"POST": s.requireAdmin(s.runSync)}},
 		{"status", "/flotilla/v1/syncs/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getSyncStatus)}},
+		{"admin", "/flotilla/v1/webhooks", methodHandlers{
+			"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.listWebhooks)), "POST": s.requireAdmin(s.requireWebhooks(s.addWebhook)),
+			"DELETE": s.requireAdmin(s.requireWebhooks(s.removeWebhook)),
+		}},
+		{"admin", "/flotilla/v1/webhooks/test", methodHandlers{"POST": s.requireAdmin(s.requireWebhooks(s.testWebhook))}},
+		{"status", "/flotilla/v1/webhooks/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.getWebhookStatus))}},
 		{"admin", "/flotilla/v1/tokens", methodHandlers{"DELETE": s.requireAdmin(s.revokeTokens)}},
 	} {
 		route := m.NewRoute()

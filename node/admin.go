@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
+	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -156,6 +157,7 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
 	mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
 	mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
+	mux.HandleFunc("POST "+webhook.TestPath, n.webhooks.TestHandler(writePeerError))
 	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

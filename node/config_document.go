@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
+	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -40,6 +41,7 @@ func (c Config) checkDocument(document []byte) error {
 		SitePin:     fleet.CheckPin,
 		Quota:       c.quotasWithoutMesh().CheckEntry,
 		Retention:   c.checkRetentionRules,
+		Webhook:     func(w admin.Webhook) error { return webhook.Check(w, namePattern.MatchString) },
 		IsValidZone: namePattern.MatchString,
 		LinkAge:     c.Unused,
 	})
@@ -68,7 +70,8 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	centre.Connect(fleet.Config{FeatureLevel: c.announcedLevel, PatternResolver: m.PatternResolver, Log: log})
 	rules := retention.New()
 	rules.Connect(retention.Config{FeatureLevel: c.announcedLevel, LinkAge: c.Unused, Log: log})
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section(), rules.Section()))
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section(), rules.Section(),
+		webhook.SectionForDryRun(c.announcedLevel, namePattern.MatchString)))
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

@@ -19,6 +19,7 @@
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
 //	wiring_space.go           connects the packages quota and space
+//	wiring_webhooks.go        connects package webhook
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
 //	reload.go                 what a node does on SIGHUP
@@ -85,6 +86,7 @@
 //	metrics_retention.go      what the retention rules remove and hold back
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      problems in the settings of upstreams
+//	metrics_webhooks.go       progress of webhooks
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
 //	format_size.go            formats byte counts

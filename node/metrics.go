@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 )
 
 // metrics holds the registry behind /metrics. Requests are counted when they end; all other values
@@ -30,6 +31,7 @@ type metrics struct {
 
 	lastSyncs func() []SyncStatus
 	space     spaceCollector
+	webhooks  *webhook.Service
 }
 
 func newMetrics(n *Node) *metrics {
@@ -37,6 +39,7 @@ func newMetrics(n *Node) *metrics {
 	m := &metrics{
 		registry:     prometheus.NewRegistry(),
 		lastSyncs:    n.mirror.LastSyncs,
+		webhooks:     n.webhooks,
 		space:        spaceCollector{sampler: n.space, quotas: n.quotas},
 		startSeconds: n.latency.responses,
 		series:       map[requestLabels]requestSeries{},
@@ -104,14 +107,14 @@ func (m *metrics) findSeries(l requestLabels) requestSeries {
 	return series
 }
 
-// handler serves all metrics, including the names of syncs, repositories and quotas.
+// handler serves all metrics, including the names of syncs, repositories, quotas and webhooks.
 func (m *metrics) handler() http.Handler {
-	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}, m.space)
+	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}, m.space, webhookCollector{webhooks: m.webhooks})
 }
 
-// redactedHandler serves the metrics without the names of syncs, repositories and quotas.
+// redactedHandler serves the metrics without the names of syncs, repositories, quotas and webhooks.
 func (m *metrics) redactedHandler() http.Handler {
-	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true}, m.space.redacted())
+	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true}, webhookCollector{webhooks: m.webhooks, isRedacted: true}, m.space.redacted())
 }
 
 func (m *metrics) handlerWith(named ...prometheus.Collector) http.Handler {

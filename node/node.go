@@ -32,6 +32,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
 	"github.com/flotilla-registry/flotilla/node/internal/space"
+	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -71,6 +72,7 @@ type Node struct {
 	failover *failover.Service
 	quotas   *quota.Service
 	space    *space.Sampler
+	webhooks *webhook.Service
 
 	retention *retention.Service
 
@@ -241,6 +243,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.log)
+	n.webhooks = n.openWebhooks()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
 	n.metrics = newMetrics(n)
@@ -282,6 +285,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.site.Run(lifetime) })
 	n.running.Go(func() { n.fleet.Run(lifetime) })
+	n.running.Go(func() { n.webhooks.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
 	n.startBackgroundTasks(lifetime)
 	return nil
@@ -425,6 +429,9 @@ func (n *Node) stopComponents() {
 		}
 	case n.publicLn != nil:
 		_ = n.publicLn.Close()
+	}
+	if n.webhooks != nil {
+		n.webhooks.Stop()
 	}
 	n.closeMetricsPort()
 	n.cancel()

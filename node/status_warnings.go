@@ -61,6 +61,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(n.site.Warnings(ctx), "this site does not follow its centre as it should", web.More{Command: "flotilla edge status"}),
 		newWarnings(n.fleet.Warnings(), "", web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}),
 		newWarnings(n.retention.Warnings(), "", web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}),
+		newWarnings(n.webhooks.Warnings(ctx), "a webhook needs attention", web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}),
 		newWarnings(n.applier.Warnings(), "", seeStatus),
 		newWarnings(n.audit.warnings(), "the audit log needs attention", seeStatus),
 		newWarnings(clockSkewWarnings(s), "a clock is wrong", seeNodes),

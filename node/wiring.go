@@ -286,7 +286,7 @@ func (n *Node) servePeers() {
 // featureSections returns the sections of the configuration document that package api does not have.
 // checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
-	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section(), n.retention.Section())
+	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section(), n.retention.Section(), n.webhooks.Section())
 }
 
 func (n *Node) servePublic() (err error) {
@@ -322,6 +322,7 @@ func (n *Node) servePublic() (err error) {
 			Retention: n.retention,
 			Site:      n.site,
 			Quotas:    n.quotas,
+			Webhooks:  n.webhooks,
 			Sections:  n.featureSections(),
 		},
 		Auth:       n.auth,

@@ -119,7 +119,7 @@ func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
 // resealPasswords encrypts the upstreams' passwords, and the key that signs bundles, again with this
 // node's first secret. It retries until the mesh has a quorum or ctx ends.
 func (n *Node) resealPasswords(ctx context.Context) {
-	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil {
+	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil || n.webhooks.ResealSecrets(ctx) != nil {
 		select {
 		case <-ctx.Done():
 			return

@@ -23,6 +23,7 @@
 //	sites.go      sites that follow the mesh, their tokens and their pins
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams
+//	webhooks.go   webhooks and their progress
 //
 // A time.Duration is encoded as a number of nanoseconds. Released JSON field names
 // never change. A node of an older version omits the fields that it does not know.

@@ -23,6 +23,7 @@
 //	pins.go         pins
 //	sites.go        sites that follow the mesh, their tokens and their pins
 //	mirror.go       upstreams and syncs
+//	webhooks.go     webhooks
 //	access.go       accounts, tokens and the access policy
 //	storage.go      garbage collection and scrubbing
 //	backup.go       backup, and restore of a mesh or of one repository

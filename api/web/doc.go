@@ -7,6 +7,7 @@
 //	view_sites.go  the data of the pages about edge sites
 //	view_space.go  the data of the pages about space and quotas
 //	view_retention.go  the data of the page about retention
+//	view_hooks.go  the data of the page of webhooks
 //	zone_map.go    the diagram of zones and their traffic
 //	attachment.go  labels for signatures, SBOMs and other referrers
 //	format.go      formatting of sizes, counts and durations

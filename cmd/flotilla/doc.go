@@ -45,6 +45,7 @@
 //	where.go              where
 //	where_wait.go         where --zone, --wait and --fetch
 //	where_sites.go        where --site
+//	webhooks.go           webhook
 //	pins.go               pin
 //	pins_sites.go         pin --site
 //	edge.go               edge add, token, set, remove and resume

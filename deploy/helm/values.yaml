@@ -18,6 +18,7 @@ syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
 pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
 sitePins: null # [{site: "shop-*", repo: "pos/**", tag: stable, together: true}]
 retention: null # [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
+webhooks: null # [{name: flux, urlFrom: SECRET, secretFrom: SECRET}]; by default in the keys "url" and "token"
 settings: null # {copies: 3, survive: zone}
 
 # Makes the mesh a site that follows a centre (docs/edge-site.md).

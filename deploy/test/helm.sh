@@ -272,6 +272,7 @@ syncs: [{repo: upstream.test/base, tags: ["3.*"], every: 6h}]
 pins: [{zone: default, repo: "team/*", tag: "v2.*"}]
 sitePins: [{site: "shop-*", labels: [ring=1], repo: "team/**", tag: stable, newest: 2, together: true}]
 retention: [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
+webhooks: [{name: flux, url: "http://127.0.0.1:1/hook", secretFrom: receiver, repositories: [none]}]
 settings: {copies: 2}
 END
 render -f "$work/manual.yaml" -f "$work/sections.yaml"
@@ -288,6 +289,7 @@ answers() {
   equal "$(curl -s -o /dev/null -w '%{http_code}' "${login[@]}" -X "$2" "http://${public[1]}/v2/$3")" "$1"
 }
 check "the node knows all its settings" test "$(grep -c 'has no effect' "$work/node1.log")" = 0
+check "a webhook has its secret from the key token" test -s "$work/pod/etc/flotilla/config/secrets/receiver/token"
 check "the mesh is closed from the start" answers 401 POST team/app/blobs/uploads/
 check "the robot may push" answers 202 POST team/app/blobs/uploads/ ci ci-push/password
 check "the administrator too" answers 202 POST other/blobs/uploads/ admin flotilla-admin/password

@@ -152,7 +152,7 @@ see Attached to it
 miss missing
 END
 
-check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /retention /upstreams /access
+check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /retention /upstreams /webhooks /access
 
 say "web: an open page says when its node does not answer"
 check open -- <<END

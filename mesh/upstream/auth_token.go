@@ -313,7 +313,7 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 // tokenServerError converts a token server's response that is not 200 into an error.
 func (r *Registry) tokenServerError(resp *http.Response) error {
 	_, _, hasPassword := resp.Request.BasicAuth()
-	a := &statusError{status: resp.StatusCode, isTokenServer: true, isRefusal: isRefusalResponse(resp), retryAt: parseRetryAfter(resp.Header, time.Now())}
+	a := &statusError{status: resp.StatusCode, isTokenServer: true, isRefusal: isRefusalResponse(resp), retryAt: ParseRetryAfter(resp.Header, time.Now())}
 	a.isLoginRefused = a.isRefusal && a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
 	switch {
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():

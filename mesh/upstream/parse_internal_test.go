@@ -139,7 +139,7 @@ func TestRetryAfterHeader(t *testing.T) {
 		now.Add(time.Hour).Format(http.TimeFormat):  now.Add(time.Hour),
 		now.Add(-time.Hour).Format(http.TimeFormat): {},
 	} {
-		if got := parseRetryAfter(http.Header{"Retry-After": {s}}, now); !got.Equal(want) {
+		if got := ParseRetryAfter(http.Header{"Retry-After": {s}}, now); !got.Equal(want) {
 			t.Errorf("%q: got %v, want %v", s, got, want)
 		}
 	}
@@ -149,7 +149,7 @@ func TestRetryAfterDateWithWrongClock(t *testing.T) {
 	sent := time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
 	header := http.Header{"Date": {sent.Format(http.TimeFormat)}, "Retry-After": {sent.Add(time.Minute).Format(http.TimeFormat)}}
 	for _, now := range []time.Time{time.Unix(60, 0), sent, sent.AddDate(10, 0, 0)} {
-		if wait := parseRetryAfter(header, now).Sub(now); wait != time.Minute {
+		if wait := ParseRetryAfter(header, now).Sub(now); wait != time.Minute {
 			t.Errorf("at %v: would wait %v", now, wait)
 		}
 	}

@@ -76,7 +76,7 @@ func (b *budgetTracker) update(resp *http.Response, sentAt time.Time) {
 		b.Limit, _, _ = parseRateLimit(resp.Header.Get("RateLimit-Limit"))
 	}
 	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable && !isMeshVerdict(resp) {
-		b.extendWait(parseRetryAfter(resp.Header, now), now)
+		b.extendWait(ParseRetryAfter(resp.Header, now), now)
 	}
 }
 
@@ -105,9 +105,9 @@ func parseRateLimit(s string) (n int, window time.Duration, ok bool) {
 	return n, window, true
 }
 
-// parseRetryAfter returns the time that the Retry-After header names, or the zero time. A date is
+// ParseRetryAfter returns the time that the Retry-After header names, or the zero time. A date is
 // read relative to the response's own, because this machine's clock may be wrong.
-func parseRetryAfter(h http.Header, now time.Time) time.Time {
+func ParseRetryAfter(h http.Header, now time.Time) time.Time {
 	text := strings.TrimSpace(h.Get("Retry-After"))
 	if wait := parseSeconds(text); wait > 0 {
 		return now.Add(wait)

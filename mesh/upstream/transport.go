@@ -54,7 +54,7 @@ type guardedTransport struct {
 
 func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*guardedTransport, error) {
 	n := &guardedTransport{registryURL: registryURL, proxy: proxy}
-	config, err := newTLSConfig(ca)
+	config, err := NewTLSConfig(ca)
 	if err != nil {
 		return nil, err
 	}
@@ -76,8 +76,8 @@ func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*gua
 	return n, nil
 }
 
-// newTLSConfig returns a configuration that trusts ca in addition to the system's roots.
-func newTLSConfig(ca []byte) (*tls.Config, error) {
+// NewTLSConfig returns a configuration that trusts ca in addition to the system's roots.
+func NewTLSConfig(ca []byte) (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if len(ca) == 0 {
 		return config, nil
@@ -238,9 +238,27 @@ func (n *guardedTransport) allowsProxiedHost(host string) bool {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return n.allowsClass(classifyIP(ip))
 	}
+	return !endsInNumber(host)
+}
+
+// endsInNumber detects hosts such as 2130706433 or 0x7f.1, which some resolvers read as 127.0.0.1.
+func endsInNumber(host string) bool {
 	last := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]
 	_, err := strconv.ParseUint(strings.TrimSuffix(last, "."), 0, 64)
-	return err != nil // refuses forms such as 2130706433 or 0x7f.1, which some resolvers read as 127.0.0.1
+	return err == nil
+}
+
+// CheckHost is the address guard for other clients whose host an operator chooses. It refuses link-local
+// and cloud metadata addresses, and malformed ones. A name passes, so check its addresses when dialling.
+func CheckHost(host string) error {
+	ip, err := netip.ParseAddr(host)
+	switch {
+	case err != nil && endsInNumber(host):
+		return fmt.Errorf("%.80s is neither a host name nor an IP address", host)
+	case err == nil && (classifyIP(ip) == classLinkLocal || classifyIP(ip) == classMetadata):
+		return fmt.Errorf("%.80s is a link-local or cloud metadata address, which is not allowed", host)
+	}
+	return nil
 }
 
 // classifyHostPort returns the class of an "ip:port" address.

@@ -318,6 +318,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applySites(op.Sites)
 	case *wire.Command_Promote:
 		return t.applyPromote(op.Promote)
+	case *wire.Command_Cursor:
+		return t.applyCursor(op.Cursor)
 	case *wire.Command_Amend:
 		return t.applyAmend(op.Amend)
 	}

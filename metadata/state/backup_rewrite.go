@@ -120,14 +120,14 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 	default:
 		return nil
 	}
-	if key[0] == keySetting || key[0] == keySite {
+	if key[0] == keySetting || key[0] == keySite || key[0] == keyCursor {
 		return r.writeSetting(key, value)
 	}
 	r.writeRecord(key, value)
 	return nil
 }
 
-// writeSetting writes a setting or site record from the backup with a new revision. The old revision is an index in
+// writeSetting writes a setting, site record or cursor from the backup with a new revision. The old revision is an index in
 // another mesh's log, and could equal one that a client has read in this mesh.
 func (r *backupRewriter) writeSetting(key, value []byte) error {
 	s, err := decodeSetting(value)

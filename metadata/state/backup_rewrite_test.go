@@ -75,6 +75,7 @@ func TestEveryKindIsRestored(t *testing.T) {
 		r := newReplica(t)
 		r.must(command(0, first), once, command(0, changes(setTo("of", mesh))), command(0, imageOf(mesh, id, []string{"v1"}, id)))
 		r.must(command(0, &wire.Sites{Changes: []*wire.SiteChange{{Key: "site/" + mesh, Value: []byte(mesh)}}}))
+		r.must(command(0, &wire.Cursor{Key: mesh, Value: []byte(mesh)}))
 		r.must(command(0, &wire.Expire{Fence: int64(id[0])}))
 		return r
 	}
@@ -101,7 +102,7 @@ func TestEveryKindIsRestored(t *testing.T) {
 			right = got != "" && got != backup && got != ownWas
 		case fromBackup, fromBackupOrNow:
 			right = got == backup
-			if kind == keySite { // gets a new revision
+			if kind == keySite || kind == keyCursor { // gets a new revision
 				right = strings.Contains(got, "old") && !strings.Contains(got, "own") && got != backup
 			}
 		case fromMesh:

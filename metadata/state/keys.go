@@ -22,6 +22,7 @@ import (
 //	0x08 number                          changeRecord    history of tags and manifests (level 6)
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
+//	0x0f key                             settingRecord   cursors: how far each webhook has read the history (level 7)
 //	0x10 repo 00 'g' manifest tag        tagStamp        tags of a manifest; the value is empty below level 6
 //	0x10 repo 00 'l' blob                linkRecord      blobs of a repository
 //	0x10 repo 00 'm' manifest            manifestRecord  manifests of a repository
@@ -52,6 +53,7 @@ const (
 	keyChange       = 0x08
 	keyFence        = 0x09
 	keySite         = 0x0a
+	keyCursor       = 0x0f
 	keyRepo         = 0x10
 	keyDigest       = 0x20
 
@@ -78,6 +80,7 @@ var keyKinds = [256]keyKind{
 	keyChange:       {hasSuffix: true, restoreFrom: fromBackup},
 	keyFence:        {restoreFrom: fromMesh},
 	keySite:         {hasSuffix: true, restoreFrom: fromBackup},
+	keyCursor:       {hasSuffix: true, restoreFrom: fromBackup}, // with the history that they point into
 	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
 	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
 }
@@ -279,6 +282,7 @@ func referenceKey(d rawDigest, repo string, manifest rawDigest) []byte {
 func memberKey(id string) []byte   { return append([]byte{keyMember}, id...) }
 func receiptKey(id string) []byte  { return append([]byte{keyReceipt}, id...) }
 func siteKey(key string) []byte    { return append([]byte{keySite}, key...) }
+func cursorKey(key string) []byte  { return append([]byte{keyCursor}, key...) }
 func settingKey(key string) []byte { return append([]byte{keySetting}, key...) }
 
 // changeKey returns the key of a history record. The number is big-endian, so the newest record

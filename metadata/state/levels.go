@@ -65,7 +65,7 @@ func Needs(cmd *wire.Command) uint32 {
 		return LevelSettings
 	case *wire.Command_Tags, *wire.Command_Deletion, *wire.Command_Sites:
 		return LevelZones
-	case *wire.Command_Promote:
+	case *wire.Command_Promote, *wire.Command_Cursor:
 		return LevelZones
 	case *wire.Command_Amend:
 		return LevelOptional

@@ -200,6 +200,7 @@ func (s *State) History(ctx context.Context, before uint64, n int, match func(re
 			continue
 		}
 		if more = len(items) == n; !more {
+			one.tags = one.tags[:min(len(one.tags), maxTagsPerChange)]
 			items = append(items, one.toNameChange(number))
 		}
 	}

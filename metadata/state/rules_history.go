@@ -18,7 +18,7 @@ import (
 const (
 	// The newest minHistory records are always kept. Older ones are kept for historyTTL, up to
 	// maxHistory in total. A full history takes about 6 MB, or 130 MB if every name has the maximum
-	// length.
+	// length and no deleted manifest had more than maxTagsPerChange tags.
 	minHistory = 5_000
 	maxHistory = 50_000
 	historyTTL = int64(30 * 24 * time.Hour)
@@ -27,8 +27,11 @@ const (
 	// history may therefore exceed maxHistory by historyTrimBatch.
 	historyTrimBatch = 64
 
-	// maxTagsPerChange limits the tags listed in the record of a deleted manifest.
+	// maxTagsPerChange limits the tags that History lists for a deleted manifest, and below level 7
+	// those in its record. From level 7 on, the record has up to maxRecordedTags, because webhooks
+	// send an event for each.
 	maxTagsPerChange = 16
+	maxRecordedTags  = 1024
 )
 
 // newTagStamp returns the encoded stamp for a tag set by the current entry, or nil below level 6.
@@ -74,8 +77,12 @@ func (t *tx) recordManifestDeleted(repo string, d rawDigest) error {
 	if err != nil {
 		return err
 	}
+	limit := maxTagsPerChange
+	if t.level >= LevelZones {
+		limit = maxRecordedTags
+	}
 	return t.recordChange(changeRecord{
-		kind: ManifestDeleted, repo: repo, previous: d, tagCount: len(tags), tags: tags[:min(len(tags), maxTagsPerChange)],
+		kind: ManifestDeleted, repo: repo, previous: d, tagCount: len(tags), tags: tags[:min(len(tags), limit)],
 	})
 }
 

@@ -210,6 +210,9 @@ func TestHistoryIsBounded(t *testing.T) {
 	move(31*days, 40)
 	kept("too many on one day", maxHistory, maxHistory+historyTrimBatch)
 	newest := r.lastChange
+	if oldest, last, err := r.HistoryAfter(0, 1); err != nil || last != newest || len(oldest) != 1 || oldest[0].Number+maxHistory+historyTrimBatch <= newest {
+		t.Errorf("read forwards, the history is %+v to %d, %v", oldest, last, err)
+	}
 	if r.restart(); r.lastChange != newest {
 		t.Errorf("after a restart the newest change is %d, not %d", r.lastChange, newest)
 	}

@@ -189,6 +189,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Sites{Sites: op}
 	case *wire.Promote:
 		c.Op = &wire.Command_Promote{Promote: op}
+	case *wire.Cursor:
+		c.Op = &wire.Command_Cursor{Cursor: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}

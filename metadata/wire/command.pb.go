@@ -52,6 +52,7 @@ type Command struct {
 	//	*Command_Tags
 	//	*Command_Sites
 	//	*Command_Deletion
+	//	*Command_Cursor
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -275,6 +276,15 @@ func (x *Command) GetDeletion() *Deletion {
 	return nil
 }
 
+func (x *Command) GetCursor() *Cursor {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Cursor); ok {
+			return x.Cursor
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -347,6 +357,10 @@ type Command_Deletion struct {
 	Deletion *Deletion `protobuf:"bytes,80,opt,name=deletion,proto3,oneof"`
 }
 
+type Command_Cursor struct {
+	Cursor *Cursor `protobuf:"bytes,100,opt,name=cursor,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -380,6 +394,8 @@ func (*Command_Tags) isCommand_Op() {}
 func (*Command_Sites) isCommand_Op() {}
 
 func (*Command_Deletion) isCommand_Op() {}
+
+func (*Command_Cursor) isCommand_Op() {}
 
 // Link makes a blob part of a repository: pushed, or mounted from another.
 type Link struct {
@@ -2159,6 +2175,67 @@ func (x *SiteChange) GetRequires() string {
 	return ""
 }
 
+// Cursor writes or removes the record of how far a reader of the history has got (level 7).
+type Cursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3,oneof" json:"value,omitempty"`  // absent removes it
+	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"` // index of the entry that must have written it last; 0: it must be absent
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cursor) Reset() {
+	*x = Cursor{}
+	mi := &file_command_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cursor) ProtoMessage() {}
+
+func (x *Cursor) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
+func (*Cursor) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Cursor) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Cursor) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Cursor) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // Amend adds blobs to what stored manifests name. Members below level 5 did not
 // say which blobs a manifest names that may be absent. A manifest that was
 // deleted meanwhile stays deleted.
@@ -2172,7 +2249,7 @@ type Amend struct {
 
 func (x *Amend) Reset() {
 	*x = Amend{}
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2261,7 @@ func (x *Amend) String() string {
 func (*Amend) ProtoMessage() {}
 
 func (x *Amend) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2274,7 @@ func (x *Amend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amend.ProtoReflect.Descriptor instead.
 func (*Amend) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Amend) GetManifests() []*Amendment {
@@ -2225,7 +2302,7 @@ type Amendment struct {
 
 func (x *Amendment) Reset() {
 	*x = Amendment{}
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2314,7 @@ func (x *Amendment) String() string {
 func (*Amendment) ProtoMessage() {}
 
 func (x *Amendment) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2327,7 @@ func (x *Amendment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amendment.ProtoReflect.Descriptor instead.
 func (*Amendment) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28}
+	return file_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Amendment) GetRepo() string {
@@ -2278,7 +2355,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\x84\b\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\xb9\b\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -2304,7 +2381,8 @@ const file_command_proto_rawDesc = "" +
 	"\apromote\x18Z \x01(\v2\x1a.flotilla.metadata.PromoteH\x00R\apromote\x12-\n" +
 	"\x04tags\x18F \x01(\v2\x17.flotilla.metadata.TagsH\x00R\x04tags\x120\n" +
 	"\x05sites\x18< \x01(\v2\x18.flotilla.metadata.SitesH\x00R\x05sites\x129\n" +
-	"\bdeletion\x18P \x01(\v2\x1b.flotilla.metadata.DeletionH\x00R\bdeletionB\x04\n" +
+	"\bdeletion\x18P \x01(\v2\x1b.flotilla.metadata.DeletionH\x00R\bdeletion\x123\n" +
+	"\x06cursor\x18d \x01(\v2\x19.flotilla.metadata.CursorH\x00R\x06cursorB\x04\n" +
 	"\x02op\"\xad\x01\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
@@ -2457,7 +2535,12 @@ const file_command_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04H\x01R\brevision\x88\x01\x01\x12\x1a\n" +
 	"\brequires\x18\x04 \x01(\tR\brequiresB\b\n" +
 	"\x06_valueB\v\n" +
-	"\t_revision\"_\n" +
+	"\t_revision\"[\n" +
+	"\x06Cursor\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x19\n" +
+	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevisionB\b\n" +
+	"\x06_value\"_\n" +
 	"\x05Amend\x12:\n" +
 	"\tmanifests\x18\x01 \x03(\v2\x1c.flotilla.metadata.AmendmentR\tmanifests\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"M\n" +
@@ -2478,7 +2561,7 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),          // 0: flotilla.metadata.Command
 	(*Link)(nil),             // 1: flotilla.metadata.Link
@@ -2507,9 +2590,10 @@ var file_command_proto_goTypes = []any{
 	(*Setting)(nil),          // 24: flotilla.metadata.Setting
 	(*Sites)(nil),            // 25: flotilla.metadata.Sites
 	(*SiteChange)(nil),       // 26: flotilla.metadata.SiteChange
-	(*Amend)(nil),            // 27: flotilla.metadata.Amend
-	(*Amendment)(nil),        // 28: flotilla.metadata.Amendment
-	nil,                      // 29: flotilla.metadata.Manifest.AnnotationsEntry
+	(*Cursor)(nil),           // 27: flotilla.metadata.Cursor
+	(*Amend)(nil),            // 28: flotilla.metadata.Amend
+	(*Amendment)(nil),        // 29: flotilla.metadata.Amendment
+	nil,                      // 30: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	1,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
@@ -2524,32 +2608,33 @@ var file_command_proto_depIdxs = []int32{
 	21, // 9: flotilla.metadata.Command.policy:type_name -> flotilla.metadata.Policy
 	22, // 10: flotilla.metadata.Command.recover:type_name -> flotilla.metadata.Recover
 	23, // 11: flotilla.metadata.Command.settings:type_name -> flotilla.metadata.Settings
-	27, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
+	28, // 12: flotilla.metadata.Command.amend:type_name -> flotilla.metadata.Amend
 	6,  // 13: flotilla.metadata.Command.promote:type_name -> flotilla.metadata.Promote
 	4,  // 14: flotilla.metadata.Command.tags:type_name -> flotilla.metadata.Tags
 	25, // 15: flotilla.metadata.Command.sites:type_name -> flotilla.metadata.Sites
 	11, // 16: flotilla.metadata.Command.deletion:type_name -> flotilla.metadata.Deletion
-	29, // 17: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	5,  // 18: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	7,  // 19: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
-	8,  // 20: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
-	14, // 21: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
-	12, // 22: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
-	13, // 23: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
-	13, // 24: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
-	16, // 25: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	18, // 26: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	18, // 27: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	14, // 28: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
-	24, // 29: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	21, // 30: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	26, // 31: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
-	28, // 32: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	27, // 17: flotilla.metadata.Command.cursor:type_name -> flotilla.metadata.Cursor
+	30, // 18: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	5,  // 19: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	7,  // 20: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
+	8,  // 21: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
+	14, // 22: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
+	12, // 23: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
+	13, // 24: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
+	13, // 25: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
+	16, // 26: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	18, // 27: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	18, // 28: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	14, // 29: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
+	24, // 30: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	21, // 31: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	26, // 32: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	29, // 33: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -2575,6 +2660,7 @@ func file_command_proto_init() {
 		(*Command_Tags)(nil),
 		(*Command_Sites)(nil),
 		(*Command_Deletion)(nil),
+		(*Command_Cursor)(nil),
 	}
 	file_command_proto_msgTypes[3].OneofWrappers = []any{}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
@@ -2583,13 +2669,14 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[21].OneofWrappers = []any{}
 	file_command_proto_msgTypes[24].OneofWrappers = []any{}
 	file_command_proto_msgTypes[26].OneofWrappers = []any{}
+	file_command_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -143,6 +143,21 @@ groups:
         annotations:
           summary: The sync of {{ $labels.sync }} fails, is overdue, or has never been complete.
           description: '"flotilla sync status" shows which tags could not be copied, and why.'
+      - alert: FlotillaWebhookBehind
+        # The minimum ignores a node whose own metadata is stale.
+        expr: min by (job, webhook) (flotilla_webhook_oldest_pending_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The webhook {{ $labels.webhook }} has not delivered an event for {{ $value | humanizeDuration }}.
+          description: '"flotilla webhook status" shows why.'
+      - alert: FlotillaWebhookLostEvents
+        # The totals are replicated, and fall only with a restore or a removal. increase() would count that as a loss.
+        expr: max by (job, webhook) (delta(flotilla_webhook_skipped_events_total[1h]) + delta(flotilla_webhook_missed_events_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The webhook {{ $labels.webhook }} has given up events, so its receiver may not know the current tags.
+          description: '"flotilla webhook status" shows how many. The log of the sending node names the events that the receiver refused.'
       - alert: FlotillaUpstreamLoginRefused
         expr: max by (job, upstream) (flotilla_upstream_login_refused) == 1
         for: 15m

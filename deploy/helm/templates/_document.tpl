@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
@@ -41,10 +41,12 @@ would need a section that they leave to commands.
   {{- end -}}
 {{- end -}}
 {{- $defaultKeys := dict
-  "passwordFrom" "password" "secretFrom" "password" "usernameFrom" "username"
-  "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt"
+  "passwordFrom" "password" "usernameFrom" "username"
+  "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt" "urlFrom" "url"
 -}}
-{{- range $name := list "accounts" "robots" "upstreams" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "webhooks" -}}
+  {{- /* A Flux Receiver reads its secret from the key "token", so both can name the same Kubernetes secret. */ -}}
+  {{- $_ := set $defaultKeys "secretFrom" (eq $name "webhooks" | ternary "token" "password") -}}
   {{- range $entry := get $sections $name | default list -}}
     {{- range $field, $defaultKey := $defaultKeys -}}
       {{- with get $entry $field -}}

@@ -1,0 +1,86 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Webhooks manages the webhooks, which are a mesh-wide setting. Methods that take a name return
+// ErrNotFound if no webhook has it.
+type Webhooks interface {
+	// List returns all webhooks without their secrets, sorted by name.
+	List(ctx context.Context) (admin.WebhookList, error)
+	// Add adds a webhook, or replaces the settings of the one with the same name.
+	Add(ctx context.Context, actor string, w admin.Webhook) (admin.WebhookChange, error)
+	Remove(ctx context.Context, actor, name string) (admin.WebhookChange, error)
+	// Test sends a test event from the node that sends the webhook's events.
+	Test(ctx context.Context, actor, name string) (admin.WebhookTest, error)
+	Status(ctx context.Context) (admin.WebhooksStatus, error)
+}
+
+// requireWebhooks refuses the request if the server has no Admin.Webhooks.
+func (s *server) requireWebhooks(next handler) handler {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		if s.Admin.Webhooks == nil {
+			return oci.ErrUnsupported
+		}
+		return next(w, r)
+	}
+}
+
+// listWebhooks handles GET /flotilla/v1/webhooks.
+func (s *server) listWebhooks(w http.ResponseWriter, r *http.Request) error {
+	list, err := s.Admin.Webhooks.List(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// addWebhook handles POST /flotilla/v1/webhooks, whose body is an admin.Webhook.
+func (s *server) addWebhook(w http.ResponseWriter, r *http.Request) error {
+	var hook admin.Webhook
+	if err := decodeJSONBody(r, &hook); err != nil {
+		return err
+	}
+	result, err := s.Admin.Webhooks.Add(r.Context(), requestStateFrom(r).accountName, hook)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = hook.Name
+	return writeJSON(w, http.StatusCreated, result)
+}
+
+// removeWebhook handles DELETE /flotilla/v1/webhooks?name=.
+func (s *server) removeWebhook(w http.ResponseWriter, r *http.Request) error {
+	name := r.URL.Query().Get("name")
+	result, err := s.Admin.Webhooks.Remove(r.Context(), requestStateFrom(r).accountName, name)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = name
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// testWebhook handles POST /flotilla/v1/webhooks/test?name=.
+func (s *server) testWebhook(w http.ResponseWriter, r *http.Request) error {
+	name := r.URL.Query().Get("name")
+	result, err := s.Admin.Webhooks.Test(r.Context(), requestStateFrom(r).accountName, name)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = name
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// getWebhookStatus handles GET /flotilla/v1/webhooks/status.
+func (s *server) getWebhookStatus(w http.ResponseWriter, r *http.Request) error {
+	status, err := s.Admin.Webhooks.Status(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, status)
+}

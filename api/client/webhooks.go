@@ -1,0 +1,36 @@
+package client
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const webhooksPath = apiPrefix + "/webhooks"
+
+// Webhooks returns all webhooks, without their secrets and the paths of their URLs.
+func (c *Client) Webhooks(ctx context.Context) (admin.WebhookList, error) {
+	return callJSON[admin.WebhookList](ctx, c, request{method: http.MethodGet, path: webhooksPath, tokenOptional: true})
+}
+
+// AddWebhook adds a webhook, or replaces the settings of the one with the same name.
+func (c *Client) AddWebhook(ctx context.Context, w admin.Webhook) (admin.WebhookChange, error) {
+	return callJSON[admin.WebhookChange](ctx, c, request{method: http.MethodPost, path: webhooksPath, json: w})
+}
+
+// RemoveWebhook removes a webhook. Its pending events are not sent.
+func (c *Client) RemoveWebhook(ctx context.Context, name string) (admin.WebhookChange, error) {
+	return callJSON[admin.WebhookChange](ctx, c, request{method: http.MethodDelete, path: webhooksPath, query: url.Values{"name": {name}}})
+}
+
+// TestWebhook makes the mesh send a test event. A failure of the receiver is in the result, not the error.
+func (c *Client) TestWebhook(ctx context.Context, name string) (admin.WebhookTest, error) {
+	return callJSON[admin.WebhookTest](ctx, c, request{method: http.MethodPost, path: webhooksPath + "/test", query: url.Values{"name": {name}}})
+}
+
+// WebhookStatus returns the progress and the problems of all webhooks.
+func (c *Client) WebhookStatus(ctx context.Context) (admin.WebhooksStatus, error) {
+	return callJSON[admin.WebhooksStatus](ctx, c, request{method: http.MethodGet, path: webhooksPath + "/status", tokenOptional: true})
+}

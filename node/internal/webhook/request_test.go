@@ -1,0 +1,105 @@
+package webhook
+
+import (
+	"context"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func openTestEndpoint(t *testing.T, s *Service, w admin.Webhook) *endpoint {
+	p, err := s.openEndpoint(&hook{record: record{Webhook: w}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.close)
+	p.transport.Proxy = nil
+	return p
+}
+
+// TestLocalAddressesAreRefused uses a dialer that only pretends to resolve a name, and opens no socket.
+func TestLocalAddressesAreRefused(t *testing.T) {
+	for ip, isRefused := range map[string]bool{
+		"169.254.169.254": true, "169.254.1.1": true, "fe80::1%eth0": true, "::ffff:169.254.1.1": true, "64:ff9b::a9fe:101": true, "fd00:ec2::254": true,
+		"10.1.2.3": false, "127.0.0.1": false, "2001:db8::1": false,
+	} {
+		s := New(Config{})
+		s.dial = func(_ context.Context, _, _ string, check func(string) error) (net.Conn, error) {
+			if err := check(ip); err != nil {
+				return nil, err
+			}
+			return nil, errors.New("would connect")
+		}
+		got := openTestEndpoint(t, s, admin.Webhook{URL: "http://receiver.invalid/"}).post(t.Context(), nil, cloudEventsMediaType)
+		if strings.Contains(got.failure, "link-local") != isRefused || strings.Contains(got.failure, "would connect") == isRefused {
+			t.Errorf("%s: %s", ip, got.failure)
+		}
+	}
+}
+
+func TestDialerObeysItsCheck(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	_, err := dialChecked(t.Context(), "tcp", server.Listener.Addr().String(), func(ip string) error { return fmt.Errorf("refused %s", ip) })
+	if err == nil || !strings.Contains(err.Error(), "refused 127.0.0.1") {
+		t.Errorf("error %v", err)
+	}
+}
+
+// TestFailuresKeepTheURLSecret, also if the receiver repeats it.
+func TestFailuresKeepTheURLSecret(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice a closed connection
+		switch r.URL.Path {
+		case "/hang":
+			<-r.Context().Done()
+		case "/cut":
+			panic(http.ErrAbortHandler)
+		case "/redirect":
+			http.Redirect(w, r, "/moved?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
+		case "/echo":
+			if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+				fmt.Fprintf(conn, "POST %s HTTP/1.1\r\n\r\n", r.RequestURI)
+				conn.Close()
+			}
+		default:
+			http.Error(w, r.RequestURI, http.StatusForbidden)
+		}
+	}))
+	defer server.Close()
+	for path, want := range map[string]string{"/hang": "did not answer within", "/cut": "closed the connection", "/redirect": "not followed", "/echo": "not valid HTTP", "/": "403 Forbidden"} {
+		timeout := patience
+		if path == "/hang" {
+			timeout = 20 * time.Millisecond
+		}
+		p := openTestEndpoint(t, New(Config{Timing: Timing{RequestTimeout: timeout}}), admin.Webhook{URL: server.URL + path + "?token=hunter2"})
+		if got := p.post(t.Context(), []byte("{}"), cloudEventsMediaType); !strings.Contains(got.failure, want) || strings.Contains(got.failure, "hunter2") {
+			t.Errorf("%s: %s", path, got.failure)
+		}
+	}
+}
+
+func TestPrivateCA(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	defer server.Close()
+	s := New(Config{Timing: Timing{RequestTimeout: patience}})
+	if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL}).post(t.Context(), nil, cloudEventsMediaType); !strings.Contains(got.failure, "certificate") {
+		t.Errorf("without the CA: %+v", got)
+	}
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL, CA: string(ca)}).post(t.Context(), nil, cloudEventsMediaType); got.failure != "" {
+		t.Errorf("with the CA: %+v", got)
+	}
+}

@@ -1,0 +1,110 @@
+package webhook
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"net/url"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// redactedPath stands for the credentials, path and query of a URL. Many receivers have a token in one
+// of them, so they are treated like the secret.
+const redactedPath = "/***"
+
+var errUnreadable = errors.New("its URL or secret was encrypted with another secret of the mesh: add the webhook again with both")
+
+// urlSealContext and secretSealContext bind an encrypted value to its webhook and field.
+func urlSealContext(name string) string    { return "webhook URL " + name }
+func secretSealContext(name string) string { return "webhook secret " + name }
+
+// redactURL returns the part of a valid URL that may be shown.
+func redactURL(text string) string {
+	u, err := url.Parse(text)
+	if err != nil {
+		return redactedPath
+	}
+	origin := u.Scheme + "://" + u.Host
+	if text == origin || text == origin+"/" {
+		return text
+	}
+	return origin + redactedPath
+}
+
+// unseal returns the whole URL and the secret of a webhook, or errUnreadable.
+func (s *store) unseal(h *hook) (target, secret string, err error) {
+	target = h.URL
+	if h.SealedURL != nil {
+		target, _, err = s.cfg.Unseal(urlSealContext(h.Name), h.SealedURL)
+	}
+	if err == nil && h.SealedSecret != nil {
+		secret, _, err = s.cfg.Unseal(secretSealContext(h.Name), h.SealedSecret)
+	}
+	if err != nil {
+		return "", "", errUnreadable
+	}
+	return target, secret, nil
+}
+
+// dropStoredSecrets returns w without the URL and the secret that old has already. A document that
+// repeats them then changes nothing.
+func (s *store) dropStoredSecrets(w admin.Webhook, old *hook) admin.Webhook {
+	isEqual := func(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
+	target, secret, err := s.unseal(old)
+	if w.URL == "" || err == nil && isEqual(w.URL, target) {
+		w.URL = old.URL
+	}
+	if w.URL == old.URL && err == nil && isEqual(w.Secret, secret) {
+		w.Secret = ""
+	}
+	return w
+}
+
+// setAndSeal gives r the settings of the normalized webhook w. An omitted secret is kept unless the URL
+// changes, because it must not reach another receiver.
+func (s *store) setAndSeal(p *settings.Plan, r *record, w admin.Webhook) (err error) {
+	if w.URL != r.URL {
+		if r.SealedSecret != nil && w.Secret == "" {
+			p.Warnf("the stored secret of the webhook %s is dropped, because its URL changes: give the secret again", w.Name)
+		}
+		r.SealedURL, r.SealedSecret = nil, nil
+		if w.URL != redactURL(w.URL) {
+			r.SealedURL, err = s.cfg.Seal(urlSealContext(w.Name), w.URL)
+		}
+	}
+	if err == nil && w.Secret != "" {
+		r.SealedSecret, err = s.cfg.Seal(secretSealContext(w.Name), w.Secret)
+	}
+	r.Webhook = w
+	r.URL, r.Secret = redactURL(w.URL), ""
+	return err
+}
+
+// ResealSecrets encrypts each URL and secret that depends on this node's second secret with its first
+// one, so that the second can be retired. A node calls it once after each start.
+func (s *Service) ResealSecrets(ctx context.Context) error {
+	_, err := settings.Update(ctx, s.cfg.Settings, "", func(p *settings.Plan) error {
+		rows, err := s.store.table.Rows(p)
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			for use, sealed := range map[string]*[]byte{urlSealContext(row.ID): &row.Value.SealedURL, secretSealContext(row.ID): &row.Value.SealedSecret} {
+				text, isCurrentKey, err := s.cfg.Unseal(use, *sealed)
+				if err != nil || isCurrentKey { // there is none, or the status reports it
+					continue
+				}
+				if *sealed, err = s.cfg.Seal(use, text); err != nil {
+					return err
+				}
+				if err := s.store.table.Put(p, row.ID, row.Value); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	return err
+}

@@ -1,0 +1,309 @@
+package webhook
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
+)
+
+const (
+	maxRetryDelay = 5 * time.Minute
+	maxRetryAfter = time.Hour // a receiver cannot ask for a longer pause
+	maxRefusals   = 3         // of one event, before it is skipped
+
+	// maxUncommittedChanges is how many changes without events a sender passes before it commits. It is
+	// well below the 5,000 that the history always keeps, so that the next sender finds no gap.
+	maxUncommittedChanges = 1000
+
+	// batchDelay follows each read that reaches the end of the history, so that a busy mesh wakes a sender
+	// a few times a second instead of for every log entry.
+	batchDelay = 50 * time.Millisecond
+
+	finalCommitTimeout = 2 * time.Second
+)
+
+var (
+	errCursorLost = errors.New("another node or a restore has changed the cursor")
+	errHookEdited = errors.New("the webhook was changed or removed")
+	errDisabled   = errors.New("the webhook is disabled")
+)
+
+// sender delivers the events of one revision of a webhook. After an error it is discarded, and the next
+// one starts at the committed cursor.
+type sender struct {
+	*Service
+	hook     *hook
+	endpoint *endpoint
+	log      *slog.Logger
+
+	cursor      cursor
+	committed   cursor // the replicated cursor, which has revision
+	revision    uint64
+	committedAt time.Time // zero until this sender has claimed the cursor
+	confirmedAt time.Time // start of the last exchange that showed this sender to own the cursor
+
+	retryDelay time.Duration // the last back-off; 0 after a delivery
+	refusals   int           // of the event with refusedID
+	refusedID  string
+}
+
+// runSender delivers the events of h until ctx ends or an error occurs. Unless lifetime has ended too, it
+// then commits its progress, so that the next sender repeats less.
+func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) {
+	d := &sender{Service: s, hook: h, log: s.cfg.Log.With("webhook", h.Name)}
+	if d.committed, d.revision, err = s.loadCursor(h); err != nil {
+		return err
+	}
+	if d.cursor = d.committed; d.cursor.IsDisabled {
+		return errDisabled
+	}
+	if d.endpoint, err = s.openEndpoint(h); err != nil {
+		return err
+	}
+	defer d.endpoint.close()
+	for err == nil {
+		err = d.readAndDeliver(ctx)
+	}
+	if !errors.Is(err, errCursorLost) && lifetime.Err() == nil && d.hasNews() {
+		ctx, cancel := context.WithTimeout(lifetime, finalCommitTimeout)
+		defer cancel()
+		_ = d.commit(ctx) // a failure only causes duplicates
+	}
+	return err
+}
+
+// readAndDeliver handles one page of the history, up to the first failure. At the end of the history it
+// waits for the next log entry.
+func (d *sender) readAndDeliver(ctx context.Context) error {
+	applied := d.cfg.Catalog.Applied()
+	changes, newest, err := d.cfg.Catalog.HistoryAfter(d.cursor.Done, pageSize)
+	if err != nil {
+		return err
+	}
+	if newest < d.cursor.Done { // a restore has replaced the history
+		return errCursorLost
+	}
+	if err := d.checkCursor(); err != nil {
+		return err
+	}
+	if len(changes) > 0 {
+		d.countMissed(d.hook.skipTrimmed(&d.cursor, changes[0]))
+	}
+	for _, change := range changes {
+		if pause, err := d.deliverChange(ctx, change); err != nil {
+			return err
+		} else if pause > 0 { // the history is read again afterwards, because it may have been trimmed
+			return d.waitToRetry(ctx, pause)
+		}
+	}
+	if err := d.commitIfDue(ctx); err != nil {
+		return err
+	}
+	if d.cursor.Done == newest && backoff.Sleep(ctx, batchDelay) {
+		return d.waitForEntry(ctx, applied+1)
+	}
+	return ctx.Err()
+}
+
+// deliverChange sends the events of one change. pause is the time to wait before one of them is retried,
+// or 0 if the change is done.
+func (d *sender) deliverChange(ctx context.Context, change metadata.NameChange) (pause time.Duration, err error) {
+	events, unlisted := d.hook.eventsOf(change, d.cursor.Offset)
+	for _, e := range events {
+		if pause, err := d.deliverEvent(ctx, e); pause > 0 || err != nil {
+			return pause, err
+		}
+		d.cursor.Offset = e.index + 1
+	}
+	d.countMissed(int64(unlisted))
+	d.cursor.Done, d.cursor.Offset = change.Number, 0
+	return 0, nil
+}
+
+// deliverEvent makes one attempt. pause is 0 if the event was delivered or skipped.
+func (d *sender) deliverEvent(ctx context.Context, e event) (pause time.Duration, err error) {
+	if err := d.holdLease(ctx); err != nil {
+		return 0, err
+	}
+	body, mediaType, err := d.encodeEvent(d.hook, e, d.cursor.Unreported)
+	if err != nil {
+		return 0, err
+	}
+	switch o := d.endpoint.post(ctx, body, mediaType); {
+	case o.failure == "":
+		d.recordDelivery()
+		return 0, nil
+	case ctx.Err() != nil:
+		return 0, ctx.Err()
+	default:
+		return d.recordFailure(e, o)
+	}
+}
+
+func (d *sender) recordDelivery() {
+	c := &d.cursor
+	if c.Error != "" {
+		d.log.Info("a webhook delivers again")
+	}
+	c.Delivered++
+	c.LastDelivered, c.FailingSince, c.Error, c.Unreported = time.Now().UTC(), time.Time{}, "", 0
+	d.retryDelay = 0
+}
+
+// recordFailure decides whether e is retried after pause, or skipped, or disables the webhook.
+func (d *sender) recordFailure(e event, o outcome) (pause time.Duration, err error) {
+	c := &d.cursor
+	if c.Error == "" {
+		c.FailingSince = time.Now().UTC()
+		d.log.Warn("a webhook is failing", "url", d.hook.URL, "error", o.failure)
+	}
+	c.Failures, c.Error = c.Failures+1, o.failure
+	if o.status == http.StatusGone {
+		d.log.Warn("a webhook is disabled, because its receiver answered 410", "url", d.hook.URL)
+		c.IsDisabled = true
+		return 0, errDisabled
+	}
+	if id := e.id(); id != d.refusedID {
+		d.refusedID, d.refusals = id, 0
+	}
+	if o.isRefusal() {
+		d.refusals++
+	}
+	if d.refusals == maxRefusals {
+		d.log.Warn("a webhook skips an event", "id", d.refusedID, "repository", e.change.Repository, "tag", e.tag, "error", o.failure)
+		c.Skipped, c.Unreported, c.LastLoss = c.Skipped+1, c.Unreported+1, time.Now().UTC()
+		d.retryDelay = 0
+		return 0, nil
+	}
+	d.retryDelay = nextRetryDelay(d.retryDelay, d.cfg.Timing.FirstRetryDelay)
+	return max(d.retryDelay, min(o.retryAfter, maxRetryAfter)), nil
+}
+
+func nextRetryDelay(last, first time.Duration) time.Duration {
+	return min(max(2*last, first), maxRetryDelay)
+}
+
+func (d *sender) countMissed(n int64) {
+	if c := &d.cursor; n > 0 {
+		d.log.Warn("a webhook has missed changes that are not in the history", "changes", n)
+		c.Missed, c.Unreported, c.LastLoss = c.Missed+n, c.Unreported+n, time.Now().UTC()
+	}
+}
+
+// waitToRetry waits for pause. Meanwhile it commits the failure, and in a zone it keeps committing, which
+// tells the other nodes there that the sender works.
+func (d *sender) waitToRetry(ctx context.Context, pause time.Duration) error {
+	for end := time.Now().Add(pause); time.Now().Before(end); {
+		commit := d.commitIfDue
+		if d.hook.Zone != "" && time.Since(d.committedAt) >= d.cfg.Timing.StallTimeout/3 {
+			commit = d.commit
+		}
+		if err := commit(ctx); err != nil {
+			return err
+		}
+		if !backoff.Sleep(ctx, min(time.Until(end), d.cfg.Timing.CommitInterval/10)) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// waitForEntry waits until the log entry at index is applied, or a commit is due.
+func (d *sender) waitForEntry(ctx context.Context, index uint64) error {
+	timeout := time.Minute // a replica that is fetched anew starts again at a lower index
+	if d.hasNews() {
+		timeout = d.cfg.Timing.CommitInterval - time.Since(d.committedAt)
+	}
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := d.cfg.Catalog.WaitApplied(limited, index); limited.Err() == nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// holdLease returns nil if this sender may start a request now. The first call claims the cursor, so a
+// node that cannot commit sends nothing.
+func (d *sender) holdLease(ctx context.Context) (err error) {
+	if d.committedAt.IsZero() {
+		err = d.commit(ctx)
+	} else {
+		err = d.commitIfDue(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if began := time.Now(); began.Sub(d.confirmedAt) >= d.cfg.Timing.LeaseTTL {
+		if err := d.cfg.Catalog.Sync(ctx); err != nil {
+			return err
+		}
+		if err := d.checkCursor(); err != nil {
+			return err
+		}
+		d.confirmedAt = began
+	}
+	hooks, err := d.store.load()
+	if h := findHook(hooks, d.hook.Name); err == nil && (h == nil || h.revision != d.hook.revision) {
+		return errHookEdited
+	}
+	return err
+}
+
+// checkCursor returns errCursorLost if this node's replica has another cursor than the sender knows.
+func (d *sender) checkCursor() error {
+	stored, err := d.cfg.Catalog.Cursor(cursorPrefix + d.hook.ID)
+	if err == nil && stored.Revision != d.revision {
+		return errCursorLost
+	}
+	return err
+}
+
+// hasNews reports whether the cursor differs enough from the committed one to be worth a log entry.
+func (d *sender) hasNews() bool {
+	c, old := d.cursor, d.committed
+	return c.Delivered != old.Delivered || c.Failures != old.Failures || c.Missed != old.Missed || c.Done >= old.Done+maxUncommittedChanges
+}
+
+func (d *sender) commitIfDue(ctx context.Context) error {
+	if !d.hasNews() || time.Since(d.committedAt) < d.cfg.Timing.CommitInterval {
+		return nil
+	}
+	return d.commit(ctx)
+}
+
+// commit replicates the cursor with this node as its owner. If another node owned it, commit returns only
+// when that node's lease has expired.
+func (d *sender) commit(ctx context.Context) error {
+	formerOwner, began := d.committed.Owner, time.Now()
+	d.cursor.Owner = d.cfg.ID
+	value, err := json.Marshal(d.cursor)
+	if err != nil {
+		return err
+	}
+	key := cursorPrefix + d.hook.ID
+	if err := d.cfg.Catalog.SetCursor(ctx, key, value, d.revision); errors.Is(err, oci.ErrConflict) {
+		return errCursorLost
+	} else if err != nil {
+		return err
+	}
+	stored, err := d.cfg.Catalog.Cursor(key)
+	if err != nil {
+		return err
+	}
+	if !bytes.Equal(stored.Value, value) {
+		return errCursorLost
+	}
+	d.committed, d.revision, d.committedAt, d.confirmedAt = d.cursor, stored.Revision, time.Now(), began
+	if formerOwner != "" && formerOwner != d.cfg.ID && !backoff.Sleep(ctx, d.cfg.Timing.LeaseTTL) {
+		return ctx.Err()
+	}
+	return nil
+}

@@ -1,0 +1,288 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// webhookRecord is what .tools/webhookcheck reads.
+type webhookRecord struct {
+	Secret, Registry string
+	Expected         []webhookChange
+	Requests         map[string][]webhookRequest // the accepted ones, by format
+}
+
+type webhookChange struct{ Kind, Repository, Tag, Digest string }
+
+type webhookRequest struct {
+	Header http.Header
+	Body   []byte
+}
+
+// faultyReceiver serves the paths /cloudevents and /distribution. It fails some requests in each way.
+type faultyReceiver struct {
+	mu       sync.Mutex
+	accepted map[string][]webhookRequest
+	newest   map[string]uint64 // highest sequence number accepted
+	attempts map[string]int
+	faults   map[string]int
+	disorder []string
+	hangNext chan struct{} // if not nil, the next request for /cloudevents closes it and hangs
+}
+
+func (f *faultyReceiver) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return
+	}
+	switch f.receive(strings.TrimPrefix(r.URL.Path, "/"), webhookRequest{r.Header, body}) {
+	case "hang":
+		<-r.Context().Done()
+		panic(http.ErrAbortHandler)
+	case "cut":
+		panic(http.ErrAbortHandler)
+	case "500":
+		w.WriteHeader(http.StatusInternalServerError)
+	case "429":
+		w.Header().Set("Retry-After", "1")
+		w.WriteHeader(http.StatusTooManyRequests)
+	}
+}
+
+// receive accepts a request, or returns the fault with which to answer it.
+func (f *faultyReceiver) receive(format string, r webhookRequest) (fault string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.attempts[format]++
+	switch n := f.attempts[format]; {
+	case f.hangNext != nil && format == admin.FormatCloudEvents:
+		close(f.hangNext)
+		f.hangNext, fault = nil, "hang"
+	case n%3001 == 0: // until the sender's timeout
+		fault = "hang"
+	case n%499 == 7:
+		fault = "429"
+	case n%97 == 3, n%97 == 4:
+		fault = "500"
+	case n%211 == 11:
+		fault = "cut"
+	}
+	if fault != "" {
+		f.faults[fault]++
+		return fault
+	}
+	var event struct {
+		Data   struct{ Sequence uint64 }
+		Events []struct{ Sequence uint64 }
+	}
+	if err := json.Unmarshal(r.Body, &event); err == nil && len(event.Events) == 1 {
+		event.Data = event.Events[0]
+	}
+	if n := event.Data.Sequence; n == 0 || n > f.newest[format]+1 {
+		f.disorder = append(f.disorder, fmt.Sprintf("%s: event %d after %d", format, n, f.newest[format]))
+	}
+	f.newest[format] = max(f.newest[format], event.Data.Sequence)
+	f.accepted[format] = append(f.accepted[format], r)
+	return ""
+}
+
+// TestWebhookEventsSurviveFaults: every change arrives, in order, while leaders crash and the receiver
+// fails. One webhook is sent by the leader, and one by a node of a zone. make webhooks runs this with
+// 10,000 pushes.
+func TestWebhookEventsSurviveFaults(t *testing.T) {
+	t.Parallel()
+	pushes, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_WEBHOOK_PUSHES"), "40"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	receiver := &faultyReceiver{accepted: map[string][]webhookRequest{}, newest: map[string]uint64{}, attempts: map[string]int{}, faults: map[string]int{}}
+	server := httptest.NewServer(receiver)
+	t.Cleanup(server.Close)
+	c := newCluster(t, 3)
+	record := webhookRecord{Secret: "the secret of the receiver", Registry: "registry.example"}
+	for format, zone := range map[string]string{admin.FormatCloudEvents: "", admin.FormatDistribution: defaultZone} {
+		hook := admin.Webhook{
+			Name: format, URL: server.URL + "/" + format, Secret: record.Secret, Format: format, Zone: zone, Registry: record.Registry,
+			Events: []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted},
+		}
+		c.await("a webhook", func() error { _, err := c.webhookClient(0).AddWebhook(t.Context(), hook); return err })
+	}
+	base := newImage(64)
+	c.await("the first push", func() error { return c.tryPush(0, "app", "base", base) })
+
+	crashes := 1 + pushes/1000
+	for round := range crashes {
+		c.pushWhileLeaderCrashes(receiver, base, round*pushes/crashes, (round+1)*pushes/crashes)
+	}
+	for _, ref := range []string{"v0", variantOf(base, 1).digest.String()} {
+		c.await("a deletion", func() error { return c.tryManifest(0, http.MethodDelete, ref, nil, http.StatusNotFound) })
+	}
+
+	record.Expected = c.readChanges(0)
+	pushed := map[webhookChange]bool{}
+	for _, change := range record.Expected {
+		pushed[change] = true
+	}
+	for i := range pushes {
+		if want := (webhookChange{admin.EventTagged, "app", fmt.Sprint("v", i), variantOf(base, i).digest.String()}); !pushed[want] {
+			t.Fatalf("the history lacks %v", want)
+		}
+	}
+	c.awaitAllEvents(receiver, uint64(len(record.Expected)))
+	c.checkWebhookReports(server.URL)
+
+	receiver.mu.Lock()
+	defer receiver.mu.Unlock()
+	t.Logf("%d events, %d crashes of the leader, requests %v, faults %v", len(record.Expected), crashes, receiver.attempts, receiver.faults)
+	if len(receiver.disorder) > 0 || len(receiver.faults) != 4 {
+		t.Errorf("faults %v; out of order: %q", receiver.faults, receiver.disorder)
+	}
+	if path := os.Getenv("FLOTILLA_WEBHOOK_RECORD"); path != "" {
+		record.Requests = receiver.accepted
+		text, err := json.Marshal(record)
+		if err := errors.Join(err, os.WriteFile(path, text, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func (c *cluster) webhookClient(i int) *client.Client {
+	return client.New(client.Config{Server: c.url(i, ""), Token: func() (string, error) {
+		return OperatorToken(filepath.Join(c.dir, "n0", "mesh.secret"), time.Now())
+	}})
+}
+
+// variantOf returns an image with the blobs of base, and a digest of its own for each i.
+func variantOf(base image, i int) image {
+	manifest := fmt.Appendf(nil, `{"annotations":{"build":"%d"},%s`, i, base.manifest[1:])
+	return image{blobs: base.blobs, manifest: manifest, digest: digest.FromBytes(manifest)}
+}
+
+// tryManifest sends a request for a manifest of the repository app. It must get 2xx or alsoFine.
+func (c *cluster) tryManifest(i int, method, ref string, body []byte, alsoFine int) error {
+	a, err := c.try(i, method, "/v2/app/manifests/"+ref, body, "Content-Type", v1.MediaTypeImageManifest)
+	if err == nil && a.status/100 != 2 && a.status != alsoFine {
+		err = fmt.Errorf("%s %s: %d %s", method, ref, a.status, a.body)
+	}
+	return err
+}
+
+// pushWhileLeaderCrashes pushes the variants from first to before end at the followers. Midway, the leader
+// crashes while the receiver holds one of its requests. It is started again afterwards.
+func (c *cluster) pushWhileLeaderCrashes(receiver *faultyReceiver, base image, first, end int) {
+	const pushers = 4
+	leader := c.leader(0, 1, 2)
+	followers := c.others(leader)
+	ctx, cancel := context.WithCancel(c.t.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	push := func(first, end int) {
+		for p := range pushers {
+			running.Go(func() {
+				for i := first + p; i < end && ctx.Err() == nil; i += pushers {
+					for deadline := time.Now().Add(2 * patience); ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+						if err := c.tryManifest(followers[p%2], http.MethodPut, fmt.Sprint("v", i), variantOf(base, i).manifest, 0); err == nil {
+							break
+						} else if time.Now().After(deadline) {
+							c.t.Error(err)
+							cancel()
+						}
+					}
+				}
+			})
+		}
+	}
+	middle := (first + end) / 2
+	push(first, middle)
+	running.Wait()
+	hanging := make(chan struct{})
+	receiver.mu.Lock()
+	receiver.hangNext = hanging
+	receiver.mu.Unlock()
+	push(middle, end)
+	select {
+	case <-hanging:
+	case <-time.After(2 * patience):
+		c.t.Fatal("the leader sends nothing")
+	}
+	c.nodes[leader].crash()
+	running.Wait()
+	c.restart(leader)
+	c.awaitUp()
+	c.awaitVoters(3)
+}
+
+// readChanges returns the whole history at node i, oldest first.
+func (c *cluster) readChanges(i int) (all []webhookChange) {
+	catalog := c.nodes[i].catalog
+	c.await("a current replica", func() error { return catalog.Sync(c.t.Context()) })
+	changes, newest, err := catalog.HistoryAfter(0, 50_000)
+	if err != nil || uint64(len(changes)) != newest {
+		c.t.Fatalf("%d of %d changes: %v", len(changes), newest, err)
+	}
+	kinds := map[metadata.ChangeKind]string{metadata.TagSet: admin.EventTagged, metadata.TagRemoved: admin.EventUntagged, metadata.ManifestDeleted: admin.EventDeleted}
+	for _, change := range changes {
+		all = append(all, webhookChange{kinds[change.Kind], change.Repository, change.Tags[0], cmp.Or(change.Digest, change.Before).String()})
+	}
+	return all
+}
+
+// awaitAllEvents waits until both webhooks have delivered the event last. It fails only if they stop advancing.
+func (c *cluster) awaitAllEvents(receiver *faultyReceiver, last uint64) {
+	for _, format := range []string{admin.FormatCloudEvents, admin.FormatDistribution} {
+		for reached := uint64(0); reached < last; {
+			c.await(format, func() error {
+				receiver.mu.Lock()
+				defer receiver.mu.Unlock()
+				if receiver.newest[format] == reached {
+					return fmt.Errorf("it stays at event %d of %d", reached, last)
+				}
+				reached = receiver.newest[format]
+				return nil
+			})
+		}
+	}
+}
+
+// checkWebhookReports reads the status, the page and the metrics of the two webhooks once they are idle.
+func (c *cluster) checkWebhookReports(receiverURL string) {
+	c.await("webhooks that are current", func() error {
+		status, err := c.webhookClient(1).WebhookStatus(c.t.Context())
+		for _, s := range status.Webhooks {
+			if s.State != admin.WebhookCurrent || s.Problem != "" || s.Skipped+s.Missed > 0 || s.Delivered == 0 || s.URL != receiverURL+"/***" {
+				return fmt.Errorf("%+v", s)
+			}
+		}
+		return err
+	})
+	for path, want := range map[string]string{"/webhooks": receiverURL + "/***", "/metrics": `flotilla_webhook_pending_events{webhook="distribution"} 0`} {
+		c.await(path, func() error {
+			a, err := c.try(2, http.MethodGet, path, nil, "Accept", "text/html")
+			if err == nil && !strings.Contains(string(a.body), want) {
+				err = fmt.Errorf("it lacks %s: %s", want, a.body)
+			}
+			return err
+		})
+	}
+}

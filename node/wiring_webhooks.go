@@ -1,0 +1,33 @@
+package node
+
+import (
+	"net"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/node/internal/webhook"
+)
+
+// openWebhooks connects package webhook to the other components.
+func (n *Node) openWebhooks() *webhook.Service {
+	host, _, _ := net.SplitHostPort(n.peerAddr)
+	_, port, _ := net.SplitHostPort(n.Addr())
+	cfg := webhook.Config{
+		ID:            n.id(),
+		Catalog:       n.catalog,
+		Settings:      api.Settings(n.catalog),
+		Peers:         n.memberClient,
+		Alive:         n.members.Alive,
+		FeatureLevel:  func() uint32 { return api.MeshLevel(n.catalog) },
+		IsValidZone:   namePattern.MatchString,
+		Seal:          n.trust.Seal,
+		Unseal:        n.trust.Unseal,
+		RegistryName:  n.cfg.RegistryName,
+		PublicAddress: net.JoinHostPort(host, port),
+		Log:           n.log,
+	}
+	if n.cfg.Quick {
+		cfg.Timing = webhook.Timing{PollInterval: 100 * time.Millisecond, CommitInterval: time.Second, LeaseTTL: 500 * time.Millisecond, FirstRetryDelay: 50 * time.Millisecond}
+	}
+	return webhook.New(cfg)
+}
