@@ -120,9 +120,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 		return err
 	}
 	view.Total = total
-	if err := s.addRepositorySpace(&view, r); err != nil {
-		return err
-	}
+	s.addRepositorySpace(&view, r)
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
 	for _, tag := range tags.Items {
 		info, ok := known[tag.Digest]

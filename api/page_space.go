@@ -2,8 +2,10 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/gorilla/mux"
 
@@ -61,9 +63,16 @@ func (s *server) serveUntaggedPage(w http.ResponseWriter, r *http.Request) error
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// addRepositorySpace adds the summary of the space to the page of a repository.
-func (s *server) addRepositorySpace(view *web.Repository, r *http.Request) error {
-	space, err := s.Catalog.SpaceOf(r.Context(), view.Name)
-	view.Space = admin.RepositorySpace{Repository: view.Name, Space: admin.Space(space)}
-	return err
+// spaceSummaryTimeout keeps the scan of a very large repository from delaying its list of tags.
+const spaceSummaryTimeout = 500 * time.Millisecond
+
+// addRepositorySpace adds the summary of the space to the page of a repository. After an error, the
+// page has only the link to the details.
+func (s *server) addRepositorySpace(view *web.Repository, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), spaceSummaryTimeout)
+	defer cancel()
+	view.Space.Repository = view.Name
+	if space, err := s.Catalog.SpaceOf(ctx, view.Name); err == nil {
+		view.Space.Space = admin.Space(space)
+	}
 }
