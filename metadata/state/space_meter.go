@@ -59,7 +59,7 @@ func (m *Meter) count(ctx context.Context) error {
 	t := &m.state.space
 	return m.state.viewBetweenCommits(func() {
 		if m.bytes.Store(0); !m.isClosed {
-			t.meters = append(t.meters, m)
+			t.meters, t.shared = append(t.meters, m), sharedBlobs{} // removals were not followed for all repositories
 		}
 	}, func(r pebble.Reader) error {
 		err := eachRepository(r, func(repo string) error {
@@ -152,11 +152,38 @@ func parseCountedKey(key []byte) (repo, d []byte, isReference bool) {
 	return repo, key[1:end], true
 }
 
+// sharedBlobs holds some blobs that a manifest of their repository references. Successive images share
+// most layers, and a further reference to one of these needs no read.
+type sharedBlobs map[repoDigest]bool
+
+// maxSharedBlobs limits sharedBlobs, which is emptied when it is full.
+const maxSharedBlobs = 4096
+
+// observe updates the set for the state after a change. It reports whether the change only adds a
+// reference to a blob that was in the set.
+func (s sharedBlobs) observe(blob repoDigest, c digestChange) bool {
+	if c != (digestChange{addsReference: true}) {
+		delete(s, blob)
+		return false
+	}
+	if s[blob] {
+		return true
+	}
+	if len(s) == maxSharedBlobs {
+		clear(s)
+	}
+	s[blob] = true
+	return false
+}
+
 // addToMeters adds the growth of each repository between the states before and after a batch.
-func (c meteredChanges) addToMeters(before, after pebble.Reader) error {
+func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBlobs) error {
 	for repo, changes := range c {
 		var growth int64
 		for d, change := range changes.digests {
+			if shared.observe(repoDigest{repo, d}, change) {
+				continue
+			}
 			n, err := change.growth(before, after, repo, d)
 			if err != nil {
 				return err

@@ -26,6 +26,7 @@ type spaceTracker struct {
 	mu     sync.Mutex // guards the fields below, and is held across each commit
 	slots  map[string]*spaceSlot
 	meters []*Meter // those that follow the commits
+	shared sharedBlobs
 }
 
 // beginScan waits for other scans. The caller must not hold State.mu.
@@ -110,7 +111,7 @@ func (t *spaceTracker) follow(db *pebble.DB, b *pebble.Batch) bool {
 		case err != nil:
 			return false
 		case !ok:
-			return changes.addToMeters(db, b) == nil
+			return changes.addToMeters(db, b, t.shared) == nil
 		case len(key) == 0 || key[0] != keyRepo && key[0] != keyDigest:
 			continue
 		case kind == pebble.InternalKeyKindRangeDelete:
