@@ -3,7 +3,6 @@ package api
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"io"
 	"log/slog"
 	"net/http"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
-	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -59,9 +57,9 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 			list.More = true
 			break
 		}
-		image := admin.ImageSummary{Repository: one.Name, Tags: one.Tags}
+		image := admin.ImageSummary{Repository: one.Name, Tags: one.Tags, AttachmentTags: one.AttachmentTags}
 		if one.Tags > 0 {
-			info, n := s.summarizeImage(one.Name, one.Newest.Digest)
+			info, n := s.inspector.Summarize(r.Context(), one.Name, one.Newest.Digest)
 			tag := withTagDetails(r, info, one.Newest)
 			image.Newest = &tag
 			manifestsRead += n
@@ -97,7 +95,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 		info, ok := known[tag.Digest]
 		if !ok {
 			n := 0
-			info, n = s.summarizeImage(repo, tag.Digest)
+			info, n = s.inspector.Summarize(r.Context(), repo, tag.Digest)
 			known[tag.Digest] = info
 			manifestsRead += n
 		}
@@ -124,7 +122,7 @@ func (s *server) getImageOutline(w http.ResponseWriter, r *http.Request, repo, r
 	if err != nil {
 		return err
 	}
-	info, _ := s.summarizeImage(repo, o.Digest)
+	info, _ := s.inspector.Summarize(r.Context(), repo, o.Digest)
 	out := admin.ImageOutline{Digest: o.Digest, Size: info.Size, Tags: o.Tags, Children: o.Children, Immutable: s.immutableTags(repo, o.Tags)}
 	out.Final = !s.acceptsTagOn(r.Context(), repo, o.Digest)
 	for _, index := range o.Indexes {
@@ -227,70 +225,11 @@ func redactAccountForAnonymous(r *http.Request, account string) string {
 	return account
 }
 
-// manifestSummary decodes only the sizes and platforms of a manifest, because one list response
-// reads many manifests.
-type manifestSummary struct {
-	Config    descriptorSummary   `json:"config"`
-	Layers    []descriptorSummary `json:"layers"`
-	Manifests []descriptorSummary `json:"manifests"`
-}
-
-type descriptorSummary struct {
-	Digest   digest.Digest `json:"digest"`
-	Size     int64         `json:"size"`
-	Platform *v1.Platform  `json:"platform"`
-}
-
 // withTagDetails returns an image's info with the tag's name, time and account filled in.
 func withTagDetails(r *http.Request, info admin.TagInfo, tag metadata.TagDetails) admin.TagInfo {
 	info.Tag, info.Set, info.Account = tag.Name, tag.Set, redactAccountForAnonymous(r, tag.By)
+	info.AttachedTo = oci.AttachedTo(tag.Name)
 	return info
-}
-
-// summarizeImage computes the size and platforms of an image from the manifests stored inline in
-// this node's metadata. It also returns how many manifests it read.
-func (s *server) summarizeImage(repo string, d digest.Digest) (info admin.TagInfo, manifestsRead int) {
-	info.Digest = d
-	var top manifestSummary
-	size, ok := s.readManifestSummary(repo, d, &top)
-	if !ok {
-		return info, 1
-	}
-	sizes := map[digest.Digest]int64{d: size}
-	add := func(c manifestSummary) {
-		for _, part := range append(c.Layers, c.Config) {
-			sizes[part.Digest] = max(0, part.Size)
-		}
-	}
-	add(top)
-	children := top.Manifests[:min(len(top.Manifests), maxChildrenSummarized)]
-	for _, child := range children {
-		var c manifestSummary
-		if size, ok := s.readManifestSummary(repo, child.Digest, &c); ok {
-			sizes[child.Digest] = size
-			add(c)
-		}
-		if name := oci.PlatformName(child.Platform); name != "" && name != admin.AttestationPlatform && !slices.Contains(info.Platforms, name) {
-			info.Platforms = append(info.Platforms, name)
-		}
-	}
-	for _, size := range sizes {
-		info.Size += size
-	}
-	return info, 1 + len(children)
-}
-
-// maxChildrenSummarized limits how many children of an index count towards its size and platforms.
-const maxChildrenSummarized = 100
-
-// readManifestSummary decodes a manifest stored inline in this node's metadata into c, and returns
-// the manifest's own size.
-func (s *server) readManifestSummary(repo string, d digest.Digest, c *manifestSummary) (size int64, ok bool) {
-	m, err := s.Catalog.ManifestHere(repo, d)
-	if err != nil || m.Body == nil {
-		return 0, false
-	}
-	return m.Size, json.Unmarshal(m.Body, c) == nil
 }
 
 // setTags handles PUT /flotilla/v1/tags?repo=&ref=&tag=. It points the tags at the manifest that ref

@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -113,6 +114,12 @@ type Config struct {
 	// address, in logs and for rate limits.
 	TrustedProxies []netip.Prefix
 
+	// OpenLocal opens a blob only if this node's disk has it. If it is nil, descriptions of images omit
+	// configs that are too large to fetch from other nodes.
+	OpenLocal func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	// Inspect configures the descriptions of images.
+	Inspect inspect.Options
+
 	// Idle is how long a client may stall while it sends a request body or reads a response. Zero
 	// means one minute.
 	Idle time.Duration
@@ -137,6 +144,7 @@ type server struct {
 	largeManifestsByAccount concurrencyLimiter         // large manifests held in memory
 	crossOrigin             http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages                   *web.Pages
+	inspector               *inspect.Inspector
 
 	sitePolls, siteDownloads *siteLimiter
 }
@@ -173,6 +181,7 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)
+	s.inspector = inspect.New(imageStore{s}, cfg.Inspect)
 	var err error
 	if s.pages, err = web.New(); err != nil {
 		return nil, err

@@ -40,6 +40,7 @@
 //	document_settings.go its section with the settings of the mesh
 //	document_schema.go   its JSON Schema, and its checks without a mesh
 //	admin_images.go     lists of images and tags, the history, and retagging
+//	admin_inspect.go    the description of an image, and downloads of its files
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_tag_batch.go  setting several tags at once
@@ -65,7 +66,9 @@
 //
 //	page_routes.go      page routes, the home page, the pins page and error pages
 //	page_login.go       login and logout
-//	page_images.go      the pages of repositories and images
+//	page_lists.go       the lists of repositories and of tags, and their orders
+//	page_search.go      what the search field accepts
+//	page_images.go      the page of an image
 //	page_history.go     the activity page, and the forms that change tags or prefetch
 //	page_mesh.go        the access and upstreams pages
 //	page_sites.go       the list of sites, and the page of one

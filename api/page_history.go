@@ -77,7 +77,9 @@ func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
 		return nil
 	}
 	var images []ImageID
-	found, _ := s.Catalog.History(r.Context(), 0, rowsPerPage, func(repo string, _ []string) bool { return isVisible(repo) })
+	found, _ := s.Catalog.History(r.Context(), 0, rowsPerPage, func(repo string, tags []string) bool {
+		return (len(tags) == 0 || oci.AttachedTo(tags[0]) == "") && isVisible(repo) // a signature is not an image
+	})
 	for _, c := range found.Items {
 		if c.Kind != metadata.TagSet || len(shown) == maxRecentTags {
 			continue

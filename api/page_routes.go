@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 
 	"github.com/gorilla/mux"
@@ -39,7 +40,9 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	}
 	m.Path("/web/{file:[a-z.]+}").Handler(s.wrapEndpoint(webFileRoute, methodHandlers{"GET": s.serveStaticFile}))
 	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
-	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositoryPage)}))
+	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.withPrefixRedirect(s.requireAction(auth.List, s.serveRepositoryPage))}))
+	// A browser that saves a link does not ask for HTML.
+	m.Path("/download").MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.getImageFile)}))
 	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
 	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveUntaggedPage)}))
 	for path, on := range map[string]methodHandlers{
@@ -177,7 +180,9 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 		Frame:  s.newPageFrame(r, http.StatusText(status)),
 		Status: http.StatusText(status), Message: e.Message, Request: oci.RequestID(r.Context()),
 	}
-	if mux.Vars(r)["reference"] != "" {
+	if errors.Is(err, oci.ErrNameUnknown) {
+		failure.Search = path.Base(mux.Vars(r)["name"])
+	} else if mux.Vars(r)["reference"] != "" {
 		failure.Repository = mux.Vars(r)["name"]
 	}
 	var view web.View = failure

@@ -3,6 +3,8 @@ package metadata
 import (
 	"context"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -18,4 +20,11 @@ func (c *Catalog) Outline(ctx context.Context, repo, prefix string) (Outline, er
 	}
 	o, err := c.state.Outline(repo, prefix)
 	return o, wrapRead("manifest", err)
+}
+
+// ExpandDigestHere returns the digest of the manifest of repo that starts with prefix, from the local
+// replica. The prefix must be unambiguous.
+func (c *Catalog) ExpandDigestHere(repo, prefix string) (digest.Digest, error) {
+	d, err := c.state.ExpandDigest(repo, prefix)
+	return d, wrapRead("manifest", err)
 }

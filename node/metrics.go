@@ -29,6 +29,8 @@ type metrics struct {
 	seriesMu sync.RWMutex
 	series   map[requestLabels]requestSeries
 
+	inspectReads *prometheus.CounterVec
+
 	lastSyncs func() []SyncStatus
 	space     spaceCollector
 	webhooks  *webhook.Service
@@ -56,7 +58,11 @@ func newMetrics(n *Node) *metrics {
 		bytesOut: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "flotilla_http_sent_bytes_total", Help: "Bytes of response bodies sent to clients.",
 		}, route),
+		inspectReads: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "flotilla_inspect_reads_total", Help: "Attempts to read a config or a large manifest for flotilla inspect or the page of an image, by result: ok, absent, too_large, timeout or failed.",
+		}, []string{"result"}),
 	}
+	m.registry.MustRegister(m.inspectReads)
 	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n}, siteCollector{n.fleet},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
@@ -106,6 +112,8 @@ func (m *metrics) findSeries(l requestLabels) requestSeries {
 	m.series[l] = series
 	return series
 }
+
+func (m *metrics) observeInspectRead(result string) { m.inspectReads.WithLabelValues(result).Inc() }
 
 // handler serves all metrics, including the names of syncs, repositories, quotas and webhooks.
 func (m *metrics) handler() http.Handler {

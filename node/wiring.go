@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -338,6 +339,8 @@ func (n *Node) servePublic() (err error) {
 		RedactedMetrics:  n.metrics.redactedHandler(),
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
+		OpenLocal:        n.disk.Open,
+		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
 		Observe: func(s api.Served) {
 			n.shutdownDelay.observeRequest(s)
 			n.metrics.observe(s)

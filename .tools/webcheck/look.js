@@ -8,6 +8,21 @@ var controls = () => [...document.querySelectorAll('a[href], button, input, sele
   const wide = document.documentElement.scrollWidth
   if (wide > innerWidth) wrong.push(`is ${wide} pixels wide`)
 
+  for (const e of document.querySelectorAll('.top .name span, #account span')) {
+    if (e.scrollWidth > e.clientWidth + 1 || innerWidth > 1000 && e.offsetHeight > 30) wrong.push('cuts or wraps a name in its header: ' + e.textContent)
+  }
+
+  // A word of up to 12 letters must stay on one line. Longer names and digests may break anywhere.
+  const words = document.createTreeWalker(document.querySelector('main'), NodeFilter.SHOW_TEXT), range = new Range()
+  while (words.nextNode()) {
+    if (words.currentNode.parentElement.closest('.vh')) continue
+    for (const word of words.currentNode.data.matchAll(/(?<=^|\s)[A-Za-z]{2,12}(?=$|\s)/g)) {
+      range.setStart(words.currentNode, word.index)
+      range.setEnd(words.currentNode, word.index + word[0].length)
+      if (new Set([...range.getClientRects()].filter(r => r.width).map(r => r.top)).size > 1) wrong.push('breaks the word ' + word[0])
+    }
+  }
+
   for (const c of controls()) {
     const name = c.getAttribute('aria-label') || [...(c.labels || [])].map(l => l.textContent).join(' ') || c.textContent
     if (!name.trim()) wrong.push('has a control without a name: ' + c.outerHTML.slice(0, 120))

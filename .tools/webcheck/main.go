@@ -1,6 +1,6 @@
-// Command webcheck opens web pages in Chromium, at the widths of a desk and of a
-// telephone, in light and dark, and fails if one of them scrolls sideways, has text
-// of low contrast, a control without a name or out of reach of the Tab key, reports
+// Command webcheck opens web pages in Chromium, at the widths of a desk, a laptop and a
+// telephone, in light and dark, and fails if one of them scrolls sideways, cuts its header,
+// breaks a short word, has text of low contrast, a control without a name or out of reach of the Tab key, reports
 // an error, or asks another host for anything. It keeps a picture of each.
 //
 //	webcheck -out pictures [-login name:password] http://127.0.0.1:5000 / /images ...
@@ -131,8 +131,11 @@ func check(out, login string, scripts bool, base string, paths []string) (n int,
 	}
 	var errs []error
 	for _, path := range paths {
-		for _, width := range []int64{1280, 390} {
+		for _, width := range []int64{1280, 1150, 375} {
 			for _, theme := range []string{"light", "dark"} {
+				if width == 1150 && theme == "dark" { // this width is for the layout only
+					continue
+				}
 				name := fmt.Sprintf("page%s-%d-%s.png", strings.NewReplacer("/", "-", ":", "-", "?", "-", "@", "-").Replace(path), width, theme)
 				found, err := visit(ctx, base+path, width, theme, filepath.Join(out, name))
 				for _, what := range append(found, c.take()...) {

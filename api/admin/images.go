@@ -14,9 +14,12 @@ type ImageList struct {
 
 // ImageSummary describes a repository and its most recently set tag.
 type ImageSummary struct {
-	Repository string   `json:"repository"`
-	Tags       int      `json:"tags"`
-	Newest     *TagInfo `json:"newest,omitempty"` // nil if the repository has no tags
+	Repository string `json:"repository"`
+	Tags       int    `json:"tags"`
+	// Newest is nil if the repository has no tags. It is the tag of an attachment only if there is no other.
+	Newest *TagInfo `json:"newest,omitempty"`
+	// AttachmentTags is how many of Tags are named after a digest, such as sha256-HEX.sig.
+	AttachmentTags int `json:"attachmentTags,omitempty"`
 }
 
 // TagList is the response of GET /flotilla/v1/tags.
@@ -38,6 +41,12 @@ type TagInfo struct {
 	// push times, it is when that record began.
 	Set     time.Time `json:"set,omitzero"`
 	Account string    `json:"account,omitempty"` // who pushed the tag; empty if unknown, and hidden from anonymous clients
+
+	Kind string `json:"kind,omitempty"` // see ImageDetails.Kind; empty whenever Size is zero
+	// Signed reports that a signature is attached to the manifest. Nobody has verified it.
+	Signed bool `json:"signed,omitempty"`
+	// AttachedTo is the image that a tag such as sha256-HEX.sig is named after.
+	AttachedTo digest.Digest `json:"attachedTo,omitempty"`
 
 	Retention *TagRetention `json:"retention,omitempty"` // only in a TagList, if a retention rule matches the repository
 }

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
@@ -84,8 +85,8 @@ type Authority struct {
 
 	htpasswd        *htpasswdFile // nil if no htpasswd file is configured
 	passwords       *passwordChecker
-	verifiedTokens  *lru[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
-	unknownKeySyncs *rate.Limiter                       // limits the syncs that tokens with unknown keys can trigger
+	verifiedTokens  *lru.Cache[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
+	unknownKeySyncs *rate.Limiter                             // limits the syncs that tokens with unknown keys can trigger
 
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
@@ -121,7 +122,7 @@ func New(cfg Config) (*Authority, error) {
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
 		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
-		verifiedTokens:  newLRU[tokenCacheKey, *verifiedToken](maxCachedTokens),
+		verifiedTokens:  lru.New[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),
 

@@ -38,7 +38,6 @@
 //	rate_limits.go          per-account and per-address limits
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log
 //	login_stats.go          counters of refused logins
-//	lru.go                  a bounded cache
 //	compat.go               released names of types that moved to other packages
 //
 // The package fails closed: a setting that this version cannot parse, such as one written by a

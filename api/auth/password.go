@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -58,7 +59,7 @@ type passwordChecker struct {
 	dummyHashes [maxCost + 1][]byte // hashes of an unknown password, indexed by cost, for equalising timing
 
 	cacheKeySecret [32]byte // random per process
-	validLogins    *lru[[sha256.Size]byte, struct{}]
+	validLogins    *lru.Cache[[sha256.Size]byte, struct{}]
 
 	runSlots   chan struct{} // semaphore for running checks
 	queueSlots chan struct{} // semaphore for running and waiting checks
@@ -82,7 +83,7 @@ func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker
 	}
 	p := &passwordChecker{
 		cost: cost, cacheKeySecret: seed,
-		validLogins: newLRU[[sha256.Size]byte, struct{}](maxCachedLogins),
+		validLogins: lru.New[[sha256.Size]byte, struct{}](maxCachedLogins),
 		runSlots:    make(chan struct{}, parallel),
 		queueSlots:  make(chan struct{}, parallel*(1+maxQueuedChecksPerCPU)),
 		inFlight:    map[[sha256.Size]byte]*pendingCheck{},
@@ -134,13 +135,13 @@ func checkRobotSecret(secret string) error {
 // apply a document again.
 func (p *passwordChecker) isCurrentPassword(acc *account, name, password string) bool {
 	key := p.loginCacheKey(acc, name, password)
-	if _, ok := p.validLogins.get(key); ok {
+	if _, ok := p.validLogins.Get(key); ok {
 		return true
 	}
 	if bcrypt.CompareHashAndPassword(acc.hash, []byte(password)) != nil {
 		return false
 	}
-	p.validLogins.getOrAdd(key, struct{}{})
+	p.validLogins.GetOrAdd(key, struct{}{})
 	return true
 }
 
@@ -253,7 +254,7 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 	}
 	acc, _ := a.lookupAccount(s, name)
 	key := a.passwords.loginCacheKey(acc, name, password)
-	if _, ok := a.passwords.validLogins.get(key); !ok || acc == nil {
+	if _, ok := a.passwords.validLogins.Get(key); !ok || acc == nil {
 		if err := a.checkPasswordRateLimited(r, s, acc, password, key); err != nil {
 			return Principal{}, err
 		}
@@ -275,7 +276,7 @@ func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *
 	err := a.passwords.singleFlight(r.Context(), key, func() error {
 		err := a.passwords.compareInUniformTime(r.Context(), acc, password, a.highestBcryptCost(s))
 		if err == nil { // cache the result before an identical check can start
-			a.passwords.validLogins.getOrAdd(key, struct{}{})
+			a.passwords.validLogins.GetOrAdd(key, struct{}{})
 		}
 		return err
 	})

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -101,19 +102,19 @@ func rateLimitKeyForAddress(r *http.Request) string {
 
 // clientRateLimiter keeps one token bucket per client, for a bounded number of clients.
 type clientRateLimiter struct {
-	buckets *lru[string, *rate.Limiter]
+	buckets *lru.Cache[string, *rate.Limiter]
 }
 
 func newClientRateLimiter() *clientRateLimiter {
-	return &clientRateLimiter{newLRU[string, *rate.Limiter](maxTrackedClients)}
+	return &clientRateLimiter{lru.New[string, *rate.Limiter](maxTrackedClients)}
 }
 
 // limiterFor returns the client's token bucket, updated to the given rate and burst.
 func (s *clientRateLimiter) limiterFor(client string, perSecond float64, burst int, now time.Time) *rate.Limiter {
 	limit := rate.Limit(perSecond)
-	b, ok := s.buckets.get(client)
+	b, ok := s.buckets.Get(client)
 	if !ok {
-		b = s.buckets.getOrAdd(client, rate.NewLimiter(limit, burst))
+		b = s.buckets.GetOrAdd(client, rate.NewLimiter(limit, burst))
 	}
 	if b.Limit() != limit || b.Burst() != burst { // the access policy has changed the limit
 		b.SetLimitAt(now, limit)

@@ -130,7 +130,7 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 		return nil, oci.ErrUnavailable.Because("this node cannot check tokens now")
 	}
 	cacheKey := tokenCacheKey{sha256.Sum256([]byte(tokenType + " " + mesh + " " + token)), s.keys.revision}
-	if v, ok := a.verifiedTokens.get(cacheKey); ok {
+	if v, ok := a.verifiedTokens.Get(cacheKey); ok {
 		switch {
 		case now.Before(v.validFrom):
 			return nil, errTokenNotYetValid
@@ -156,7 +156,7 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 		return nil, oci.ErrUnauthorized.Because("invalid token").Wrap(err)
 	}
 	if len(token) <= maxCachedTokenLength {
-		a.verifiedTokens.getOrAdd(cacheKey, v)
+		a.verifiedTokens.GetOrAdd(cacheKey, v)
 	}
 	return v, nil
 }

@@ -16,6 +16,7 @@
 //	errors.go       error types
 //	mesh.go         status, members and settings of the mesh
 //	images.go       repositories, tags, history, and where an image is stored
+//	inspect.go      the description of an image, and its files
 //	deletions.go    deleting many tags and images, and the retention rules
 //	broken.go       images that cannot be pulled, and moving their tags back
 //	space.go        space, untagged images and quotas

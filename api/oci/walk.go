@@ -156,7 +156,7 @@ func (f WalkFilter) selectChildren(m Manifest, body []byte) (manifests []Visit, 
 		case attested != "" && (f.SkipAttestations || len(f.Platforms) > 0 && !selected[attested]):
 		case attested == "" && !selected[e.Digest]:
 			manifests = append(manifests, Visit{Descriptor: child, State: VisitOtherPlatform})
-		case isManifestType(e.MediaType):
+		case IsManifestType(e.MediaType):
 			manifests = append(manifests, Visit{Descriptor: child})
 		default:
 			blobs = append(blobs, child)
@@ -192,8 +192,8 @@ func readIndexEntries(body []byte) []Descriptor {
 	return entries
 }
 
-// isManifestType reports whether an index entry with this media type is a manifest. An entry
+// IsManifestType reports whether an index entry with this media type is a manifest. An entry
 // without a type counts as one.
-func isManifestType(mediaType string) bool {
+func IsManifestType(mediaType string) bool {
 	return slices.Contains([]string{"", TypeImage, TypeIndex, TypeDockerImage, TypeDockerList}, mediaType)
 }

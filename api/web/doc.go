@@ -9,7 +9,8 @@
 //	view_retention.go  the data of the page about retention
 //	view_hooks.go  the data of the page of webhooks
 //	zone_map.go    the diagram of zones and their traffic
-//	attachment.go  labels for signatures, SBOMs and other referrers
+//	view_image.go  the orders of lists, and the files and attachments of an image
+//	compat.go      released types that the pages no longer use
 //	format.go      formatting of sizes, counts and durations
 //	*.html         one template per page; frame.html is the shared layout
 //	style.css      styles, with all light and dark colours defined at the top

@@ -44,6 +44,8 @@ func TestLongListsHavePages(t *testing.T) {
 	}
 	b.get(html.UnescapeString(next[1])).want(200, "v000<").lacks("v001<", "Older tags")
 	b.get("/images/many?tag=07").want(200, "v070<", "11 with").lacks("v080<")
+	b.get("/images/many?sort=name").want(200, "v000<", "/images/many?sort=name&amp;skip=100").lacks("v100<")
+	b.get("/images/many?sort=name&skip=100").want(200, "v100<").lacks("v099<", "More tags")
 	b.get("/images/many?last=v099").want(400)
 }
 
@@ -51,7 +53,7 @@ func TestLongListsHavePages(t *testing.T) {
 func TestHostileText(t *testing.T) {
 	r := newRegistry(t, nil)
 	const evil = `\"'><script>alert(1)</script><img src=x onerror=alert(2)>`
-	d := r.pushImage("", "evil", "v1", fmt.Sprintf(`,"annotations":{"%s":"%s","long":"%s"}`, evil, evil, strings.Repeat("ü", 1000)))
+	d := r.pushImage("", "evil", "v1", fmt.Sprintf(`,"annotations":{"%s":"%s","long":"%s"}`, evil, evil, strings.Repeat("ü", 3000)))
 	r.pushImage("", "evil", "signature", fmt.Sprintf(`,"artifactType":"text/%s","subject":{"mediaType":%q,"digest":%q,"size":1}`, evil, imageType, d))
 	b := r.browser()
 	b.get("/images/evil:v1").want(200, "&lt;script&gt;alert(1)", "text/&#34;", "ü…").lacks("<script>alert", "<img", "\ufffd")

@@ -167,7 +167,14 @@ func (m Mesh) Zones() int {
 type Images struct {
 	Frame
 	Repositories []Listed
-	More         bool // another page follows
+	More         bool // another page by name follows
+
+	Order     Order
+	Next      string        // URL of the next page in any other order; empty on the last page
+	Searched  string        // the name, pattern or digest that was found in Query
+	IsPattern bool          // Searched is a pattern
+	IsDigest  bool          // Searched is a digest
+	Matches   []DigestMatch // where that digest is
 }
 
 // Listed is a row of the repository list, with the most recently set tag.
@@ -192,6 +199,8 @@ type Tag struct {
 	Platforms []string
 	Set       time.Time // when the tag was set; zero if unknown
 	By        string    // account that set the tag; empty if unknown or hidden from the client
+	Kind      string    // see admin.TagInfo.Kind
+	IsSigned  bool      // a signature is attached; nobody has verified it
 }
 
 // Repository is one page of a repository's tags.
@@ -200,11 +209,15 @@ type Repository struct {
 	Space  admin.RepositorySpace
 	Name   string
 	Filter string   // substring that the listed tags must contain
-	Tags   []Tag    // newest first
+	Tags   []Tag    // in the order of Order
 	Total  int      // number of tags that match Filter
 	More   string   // query string of the next page; empty on the last page
 	Gone   *Change  // the tag deletion that redirected to this page, if any
 	Undo   []Change // other tag deletions that can be undone, newest first
+
+	Order     Order
+	ShowsAll  bool // the tags of attachments are listed too
+	HasHidden bool // tags of attachments were left out
 
 	Reasons TagReasons // empty unless a retention rule matches the repository
 }
@@ -252,38 +265,32 @@ func (c Change) Tag() string {
 // Image is the page of one image, with its parts and the zones that hold them.
 type Image struct {
 	Frame
-	Name        string // repository name
-	Tag         string // empty if the image was requested by digest
-	Digest      string
-	Stale       string // maximum age of the data, set if the node cannot reach the mesh
-	Tags        []string
-	Set         time.Time // when the tag was set; zero if unknown
-	By          string    // see Tag.By
-	MayDelete   bool      // the client may delete the tag
-	DeleteRisk  string    // why a deleted tag could not be put back; the form then asks first
-	Size        int64     // total size of all parts in bytes
-	Platforms   []Platform
-	Annotations []Annotation
-	Places      []Place // one per zone
-	Parts       []Part
-	More        bool // Parts is incomplete
-	Attached    []Attachment
-	Happened    []Change // history of the tag, newest first
-	MayFetch    bool     // the client may prefetch the image to a zone
-	Fetching    string   // zone for which a prefetch was just requested, if any
-	Silent      []string // nodes that did not respond
+	Name       string // repository name
+	Tag        string // empty if the image was requested by digest
+	Digest     string
+	Stale      string // maximum age of the data, set if the node cannot reach the mesh
+	Tags       []string
+	Set        time.Time // when the tag was set; zero if unknown
+	By         string    // see Tag.By
+	MayDelete  bool      // the client may delete the tag
+	DeleteRisk string    // why a deleted tag could not be put back; the form then asks first
+	Places     []Place   // one per zone
+	Parts      []Part
+	More       bool     // Parts is incomplete
+	Happened   []Change // history of the tag, newest first
+	MayFetch   bool     // the client may prefetch the image to a zone
+	Fetching   string   // zone for which a prefetch was just requested, if any
+	Silent     []string // nodes that did not respond
 
 	Absent []string // platforms that the index lists and the mesh lacks
-}
 
-// Platform is the image for one platform of an index.
-type Platform struct {
-	Name string
-	Size int64 // size of the config and layers in bytes
-}
+	Details admin.ImageDetails
 
-// Annotation is one annotation of a manifest.
-type Annotation struct{ Key, Value string }
+	Size        int64        // Deprecated: pages show Details.Size.
+	Platforms   []Platform   // Deprecated: pages show Details.Platforms.
+	Annotations []Annotation // Deprecated: pages show Details.Annotations.
+	Attached    []Attachment // Deprecated: pages show Details.Attachments.
+}
 
 // Place reports how much of an image one zone holds.
 type Place struct {
@@ -418,6 +425,7 @@ type Failure struct {
 	Message    string
 	Request    string // request ID, for finding the request in the node's log
 	Repository string // repository of the requested image, if the request named one
+	Search     string // text to search for, if the repository does not exist
 }
 
 func (Home) templateName() string       { return "home" }

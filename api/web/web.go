@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 )
 
 //go:embed *.html style.css page.js icon.svg
@@ -56,6 +57,9 @@ func New() (*Pages, error) {
 		"span":  formatDuration,
 		"list":  formatList,
 		"short": shortDigest,
+		"text":  func(text string) string { return inspect.Escape(text, "\n\t") },
+		"kind":  inspect.KindLabel,
+		"args":  inspect.FormatArguments,
 
 		"siteClass": classOfSiteState,
 	}).ParseFS(embeddedFiles, "*.html")

@@ -36,6 +36,8 @@
 //	image_name.go         parsing of image references
 //	image_host.go         the check that a reference's host is this mesh
 //	images.go             images, tags, history and tag
+//	inspect.go            inspect, and downloads of attachments
+//	inspect_output.go     the text that inspect prints
 //	rm.go                 rm: its arguments, the preview and the deletion
 //	rm_output.go          the texts of rm
 //	rm_sequential.go      rm in a mesh with members of an earlier release

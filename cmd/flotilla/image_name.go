@@ -183,9 +183,16 @@ func (r *remote) explainMissingTag(ctx context.Context, err error, i imageName) 
 		return fmt.Errorf("no tag %s; %s has no tags", i.ref.Tag, i.repo)
 	}
 	const most = 8
-	names := make([]string, len(tags.Tags))
-	for n, t := range tags.Tags {
-		names[n] = t.Tag
+	var names, attachments []string
+	for _, t := range tags.Tags {
+		if oci.AttachedTo(t.Tag) == "" {
+			names = append(names, t.Tag)
+		} else {
+			attachments = append(attachments, t.Tag)
+		}
+	}
+	if len(names) == 0 {
+		names = attachments
 	}
 	there := strings.Join(names[:min(len(names), most)], ", ")
 	if more := len(names) - most; more > 0 {

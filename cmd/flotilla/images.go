@@ -17,22 +17,30 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 func imagesCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
+	var order listOrder
 	c := &cobra.Command{
 		Use:   "images [PATTERN]",
 		Short: "List the repositories, each with its newest tag",
 		Long: `List the repositories that you have permission to list. Each row shows the number of
-tags, and the most recently pushed tag with its size, platforms, time and account.
+tags, and the most recently pushed tag with its size, platforms, kind, time and account,
+and whether a signature is attached. Signatures are not verified, and their tags are
+not counted.
 PATTERN is a name or a pattern: * matches within a path component, ** matches any
 number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 		Example: `  flotilla images
-  flotilla images 'team/**'`,
+  flotilla images 'team/**' --sort pushed`,
 		Args: atMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
+			if err := order.check(); err != nil {
+				return err
+			}
 			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
 				return err
@@ -49,9 +57,11 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 			if len(all.Images) == 0 && len(args) > 0 && !asJSON {
 				return fmt.Errorf("no image matches %s", args[0])
 			}
+			applyOrder(order, all.Images, inspect.SortRepositories)
 			return printResult(c, asJSON, all, printImages)
 		},
 	}
+	order.addFlags(c, inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags)
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
@@ -96,28 +106,73 @@ func printImages(out io.Writer, list admin.ImageList) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "IMAGE\tTAGS\tNEWEST\tSIZE\tPLATFORMS\tPUSHED\tBY")
+	fmt.Fprintln(w, "IMAGE\tTAGS\tNEWEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY")
 	for _, i := range list.Images {
-		if i.Newest == nil {
-			fmt.Fprintf(w, "%s\t0\t-\t-\t-\t-\t-\n", i.Repository)
+		if i.Newest == nil || i.Tags == i.AttachmentTags {
+			fmt.Fprintf(w, "%s\t0\t-\t-\t-\t-\t-\t-\t-\n", i.Repository)
 			continue
 		}
 		t := *i.Newest
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", i.Repository, i.Tags, t.Tag, formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-"))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", i.Repository, i.Tags-i.AttachmentTags, t.Tag, formatImageSize(t), formatPlatforms(t),
+			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-"))
 	}
 	return w.Flush()
 }
 
 func formatPlatforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
 
+// formatKindAndSignature returns the cells for KIND and SIGNATURE. A signature is only called attached,
+// because nobody has verified it.
+func formatKindAndSignature(t admin.TagInfo) string {
+	if t.Signed {
+		return cmp.Or(t.Kind, "-") + "\tattached"
+	}
+	return cmp.Or(t.Kind, "-") + "\t-"
+}
+
+// listOrder holds the flags --sort and --reverse.
+type listOrder struct {
+	by        string
+	isReverse bool
+	allowed   []string
+}
+
+// addFlags adds the flags. The first of the allowed orders is the default.
+func (o *listOrder) addFlags(c *cobra.Command, allowed ...string) {
+	o.allowed = allowed
+	c.Flags().StringVar(&o.by, "sort", allowed[0], "order of the list: "+strings.Join(allowed, ", "))
+	c.Flags().BoolVar(&o.isReverse, "reverse", false, "reverse the order")
+}
+
+func (o *listOrder) check() error {
+	if !slices.Contains(o.allowed, o.by) {
+		return usageError{fmt.Errorf("--sort must be one of %s, not %q", strings.Join(o.allowed, ", "), o.by)}
+	}
+	return nil
+}
+
+func applyOrder[T any](o listOrder, rows []T, sort func([]T, string)) {
+	if sort(rows, o.by); o.isReverse {
+		slices.Reverse(rows)
+	}
+}
+
 func tagsCommand() *cobra.Command {
 	var r remote
-	var asJSON bool
+	var asJSON, showsAll bool
+	var order listOrder
 	c := &cobra.Command{
 		Use:   "tags IMAGE",
 		Short: "List the tags of a repository, newest first",
-		Args:  oneArgument("image"),
+		Long: `List the tags of a repository, newest first. SIGNATURE shows whether a signature is
+attached; it is not verified. The tags of signatures and attestations, such as
+sha256-HEX.sig, are listed only with --all or --json.`,
+		Example: `  flotilla tags team/app --sort size`,
+		Args:    oneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
+			if err := order.check(); err != nil {
+				return err
+			}
 			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err != nil {
 				return err
@@ -132,21 +187,37 @@ func tagsCommand() *cobra.Command {
 			if i.hasRef && len(all.Tags) == 0 {
 				return r.explainMissingTag(c.Context(), errNoTag, i)
 			}
+			if !asJSON && !showsAll && !i.hasRef {
+				all.Tags = hideAttachmentTags(c.ErrOrStderr(), all.Tags)
+			}
+			applyOrder(order, all.Tags, inspect.SortTags)
 			return printResult(c, asJSON, all, printTags)
 		},
 	}
+	order.addFlags(c, inspect.ByPushed, inspect.ByName, inspect.BySize)
+	c.Flags().BoolVar(&showsAll, "all", false, "also list the tags of signatures and attestations")
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
+}
+
+// hideAttachmentTags removes the tags that are named after a digest, and tells notes how many these are.
+func hideAttachmentTags(notes io.Writer, tags []admin.TagInfo) []admin.TagInfo {
+	kept := slices.DeleteFunc(tags, func(t admin.TagInfo) bool { return oci.AttachedTo(t.Tag) != "" })
+	if hidden := len(tags) - len(kept); hidden > 0 {
+		fmt.Fprintf(notes, "not listed without --all: %s of signatures and attestations\n", pluralize(hidden, "tag"))
+	}
+	return kept
 }
 
 var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UNKNOWN", Message: "there is no such tag"}
 
 func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tPUSHED\tBY"+retentionHeading(list))
+	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+retentionHeading(list))
 	for _, t := range list.Tags {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+retentionCell(t))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
+			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+retentionCell(t))
 	}
 	return w.Flush()
 }

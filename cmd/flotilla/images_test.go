@@ -106,6 +106,8 @@ func TestImageCommands(t *testing.T) {
 		t.Fatalf("after the undo: %+v %v", tags, err)
 	}
 
+	checkInspect(t, l, p.addr)
+
 	l.fails("add --yes", "", "rm", "team/app:1.9")
 	l.fails("specify a tag", "", "rm", "team/app", "--yes")
 	l.says([]string{"keeps 1 other tag", "team/app:1.9 was removed"}, "", "rm", "team/app:1.9", "--yes")

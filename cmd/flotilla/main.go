@@ -42,7 +42,7 @@ func rootCommand() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand(), scaleCommand()}},
-		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), historyCommand(), tagCommand(), rmCommand(), retentionCommand(), whereCommand(), brokenCommand(), pinCommand(), bundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
+		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), historyCommand(), tagCommand(), rmCommand(), retentionCommand(), whereCommand(), brokenCommand(), pinCommand(), bundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},

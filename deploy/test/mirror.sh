@@ -14,22 +14,6 @@ checks=(named path prefix all docker docker29 skopeo buildkit crane)
 declare -A needs=([docker29]=dockerd [buildkit]='buildkitd buildctl') # programs that take long to build, or do not build everywhere
 arch=$(go env GOARCH)
 
-# tool NAME: where install_tool puts a program.
-tool() { say "$cache/tools/${!1//[\/@]/_}/$1"; }
-
-# build_alone NAME: builds the program that versions.env names in a module of our own. "go install" refuses a module that excludes
-# versions of others, as BuildKit's does.
-build_alone() {
-  local module=$work/module.$1
-  [[ ! -x $(tool "$1") ]] || return 0
-  mkdir "$module"
-  (
-    cd "$module" || exit
-    export CGO_ENABLED=0 GOFLAGS=-buildvcs=false
-    go mod init alone && go get "${!1}" && go build -ldflags='-s -w' -o "$(tool "$1")" "${!1%@*}"
-  )
-}
-
 # outside installs the clients, then runs this script again where there is no way out.
 outside() {
   local tool check build

@@ -1,19 +1,27 @@
 #!/usr/bin/env bash
 # Uses the web pages of a mesh of three nodes in two zones with Chromium: the stories below, with and without scripts and
-# accounts; then each page at the widths of a desk and of a telephone, in light and dark. .tools/webcheck says what fails
-# a page. The pictures stay in .cache/web.
+# accounts, and the artifacts of web-artifacts.sh; then each page at the widths of a desk, a laptop and a telephone.
+# .tools/webcheck says what fails a page. The pictures stay in .cache/web. As root on Debian: what is missing is installed,
+# and everything else happens in a network namespace without a route to the outside.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-need chromium
-need skopeo
-need ss iproute2
-[[ -n ${FLOTILLA:-} ]] || build_all
-(cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+if [[ -z ${WEBCHECK:-} ]]; then
+  ((EUID == 0)) || die "run as root: the check makes a network of its own, and the clients are installed here"
+  for command in chromium skopeo jq runc ss/iproute2 script/bsdutils; do need "${command%/*}" "${command#*/}"; done
+  for command in cosign oras helm; do install_tool "$command"; done
+  for command in buildkitd buildctl; do build_alone "$command"; done
+  [[ -n ${FLOTILLA:-} ]] || build_all
+  (cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+  WEBCHECK=$work/webcheck unshare --net --mount "$0"
+  exit
+fi
+ip link set lo up
+isolate
 pictures=$cache/web
 rm -rf "$pictures"
-mkdir -p "$pictures"/{open,account,viewer,plain}
+mkdir -p "$pictures"/{open,account,viewer,plain,artifacts}
 
 # The ship stores only what is pulled there.
 printf 'zone: ship\nweight: 0\n' >"$work/ship.yaml"
@@ -37,7 +45,7 @@ check() {
   shift
   while [[ $1 != -- ]]; do flags+=("$1") && shift; done
   shift
-  "$work/webcheck" -out "$folder" "${flags[@]}" "http://${public[1]}" "$@"
+  "$WEBCHECK" -out "$folder" "${flags[@]}" "http://${public[1]}" "$@"
 }
 
 bash "$work/push" image team-a/api:v1
@@ -154,6 +162,9 @@ END
 
 check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /retention /upstreams /webhooks /access
 
+# shellcheck source=deploy/test/web-artifacts.sh
+source "$root/deploy/test/web-artifacts.sh"
+
 say "web: an open page says when its node does not answer"
 check open -- <<END
 open /images
@@ -230,6 +241,11 @@ see shop-2
 miss shop-1
 END
 check account -login 'ann:a password of ann' -- /sites /sites/shop-1 /sites/shop-2
+
+say "web: the header with all of its links, and long names of host and account"
+manage user add maximiliane.mustermann-operations --admin --password-stdin <<<'a password of max'
+"$WEBCHECK" -out "$pictures/account" -login 'maximiliane.mustermann-operations:a password of max' \
+  "http://registry.production.example.localhost:${public[1]##*:}" /images
 
 check open -- /login
 check account -login 'ann:a password of ann' -- / '/images?q=api' /images/team-a/api /images/team-a/api:v1 /activity /pins /upstreams '/access?who=bob&what=team-b/till'

@@ -5,9 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // maxSummaryTags is the number of scanned tags after which a page of summaries ends early.
@@ -134,7 +137,7 @@ func (s *State) Summaries(ctx context.Context, p Page, visible func(repo string)
 func summarizeRepo(ctx context.Context, it *pebble.Iterator, repo string, since int64) (s RepositorySummary, err error) {
 	s.Name = repo
 	prefix := repoKey(repo, kindManifestTag)
-	newest := int64(-1)
+	newest := int64(math.MinInt64)
 	var key, value []byte
 	for ok := it.SeekGE(prefix); ok && bytes.HasPrefix(it.Key(), prefix); ok = it.Next() {
 		v, err := it.ValueAndErr()
@@ -151,6 +154,10 @@ func summarizeRepo(ctx context.Context, it *pebble.Iterator, repo string, since 
 		n := rawDigestLen(rest)
 		if n == 0 {
 			return s, ErrRecord
+		}
+		if bytes.HasPrefix(rest[n:], []byte("sha")) && oci.AttachedTo(string(rest[n:])) != "" {
+			s.AttachmentTags++
+			at -= math.MaxInt64 // ranks it below every other tag, and keeps the order among attachments
 		}
 		if at > newest || at == newest && bytes.Compare(rest[n:], key[rawDigestLen(key):]) > 0 {
 			newest, key, value = at, append(key[:0], rest...), append(value[:0], v...)

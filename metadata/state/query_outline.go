@@ -58,6 +58,18 @@ func (s *State) Outline(repo, prefix string) (o Outline, err error) {
 	return o, err
 }
 
+// ExpandDigest returns the digest of the manifest of repo that starts with prefix. The prefix must be
+// unambiguous.
+func (s *State) ExpandDigest(repo, prefix string) (digest.Digest, error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return "", err
+	}
+	defer s.mu.RUnlock()
+	d, err := resolveDigestPrefix(db, repo, prefix)
+	return formatDigest([]byte(d)), err
+}
+
 // resolveDigestPrefix returns the manifest of repo whose digest starts with prefix. It fails unless
 // exactly one matches.
 func resolveDigestPrefix(r pebble.Reader, repo, prefix string) (rawDigest, error) {

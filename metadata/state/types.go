@@ -77,7 +77,9 @@ type Blob struct {
 type RepositorySummary struct {
 	Name   string
 	Tags   int
-	Newest TagDetails // most recently set tag; zero if there are no tags
+	Newest TagDetails // most recently set tag; an attachment's only if there is no other; zero if there are no tags
+
+	AttachmentTags int // how many of Tags are named after a digest, as cosign's are
 }
 
 // TagDetails describes a tag. A tag that predates the history counts as set when the history began.

@@ -1,0 +1,141 @@
+package api
+
+import (
+	"context"
+	"io"
+	"net/http"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// getImageDetails handles GET /flotilla/v1/inspect?repo=&ref=&platform=. It describes what the mesh
+// has, and does not ask the upstream of a mirrored repository.
+func (s *server) getImageDetails(w http.ResponseWriter, r *http.Request) error {
+	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
+	if err != nil {
+		return err
+	}
+	m, err := s.Catalog.Manifest(r.Context(), mux.Vars(r)["name"], ref)
+	if err != nil {
+		return err
+	}
+	details, err := s.describeImage(r, ref.Tag, m.Digest)
+	if err != nil {
+		return err
+	}
+	warnIfStale(w, m.Freshness)
+	return writeJSON(w, http.StatusOK, details)
+}
+
+// describeImage describes the manifest d of the request's repository, for its platform parameter.
+func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (admin.ImageDetails, error) {
+	repo := mux.Vars(r)["name"]
+	scheme, host := s.clientSchemeAndHost(r)
+	details, err := s.inspector.Describe(r.Context(), inspect.Query{
+		Repository: repo, Tag: tag, Digest: d, Platform: r.URL.Query().Get("platform"), Host: host, IsPlainHTTP: scheme == "http",
+	})
+	details.Mirrored = s.isMirrored(repo)
+	return details, err
+}
+
+// getImageFile handles GET /flotilla/v1/inspect/file and GET /download, with ?repo=&ref=&digest=&view=.
+// It sends a layer of the manifest ref, or that manifest itself. The content comes from whoever may
+// push, so a browser must never render it on this origin: it is a download, or with view plain text.
+func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
+	vars := mux.Vars(r)
+	parent, err := oci.ParseDigest(vars["reference"])
+	if err != nil {
+		return err
+	}
+	d, err := oci.ParseDigest(r.URL.Query().Get("digest"))
+	if err != nil {
+		return err
+	}
+	m, err := s.Catalog.Manifest(r.Context(), vars["name"], oci.Reference{Digest: parent})
+	if err != nil {
+		return err
+	}
+	file, send := admin.ImageFile{Digest: d, MediaType: m.MediaType}, s.getManifest
+	if d != parent {
+		if file, err = s.inspector.FindFile(r.Context(), vars["name"], parent, d); err != nil {
+			return err
+		}
+		vars["digest"], send = d.String(), s.getBlob
+	}
+	asText := r.URL.Query().Has("view") && inspect.IsText(file)
+	return send(&downloadWriter{w, inspect.DownloadName(vars["name"], file), asText}, r)
+}
+
+// downloadWriter replaces the headers of the registry API by ones that are safe for browsers. Errors
+// are written past it, so an error page is not saved as the file.
+type downloadWriter struct {
+	http.ResponseWriter
+	name   string // needs no quoting
+	asText bool
+}
+
+// WriteHeader implements http.ResponseWriter. The handlers that it wraps call it before they write.
+func (w *downloadWriter) WriteHeader(status int) {
+	contentType, disposition := "application/octet-stream", "attachment"
+	if w.asText {
+		contentType, disposition = "text/plain; charset=utf-8", "inline"
+	}
+	h := w.Header()
+	h.Del("Location")
+	h.Set("Content-Type", contentType)
+	h.Set("Content-Disposition", disposition+`; filename="`+w.name+`"`)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Content-Security-Policy", "sandbox; default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'") // browsers style plain text inline
+	h.Set("Cache-Control", "no-store")
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Unwrap lets http.ResponseController reach the connection.
+func (w *downloadWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// imageStore implements inspect.Store.
+type imageStore struct{ s *server }
+
+func (i imageStore) Manifest(repo string, d digest.Digest) (mediaType string, size int64, body []byte, err error) {
+	m, err := i.s.Catalog.ManifestHere(repo, d)
+	return m.MediaType, m.Size, m.Body, err
+}
+
+func (i imageStore) Attachments(repo string, d digest.Digest) ([]digest.Digest, error) {
+	return i.s.Catalog.Attachments(repo, d)
+}
+
+func (i imageStore) Tagged(repo, tag string) digest.Digest {
+	details, _ := i.s.Catalog.TagHere(repo, tag)
+	return details.Digest
+}
+
+func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, declared int64) (int64, bool) {
+	if link, err := i.s.Catalog.BlobHere(repo, d); err == nil {
+		declared = link.Size
+	}
+	return declared, i.s.repoHasBlobLocally(ctx, repo, d)
+}
+
+// Open uses Blobs even for a mirrored blob, because only Mirror.Open starts a download from an upstream.
+// Blobs.Open downloads a blob to its end, so it is not used where only a manifest states the size.
+func (i imageStore) Open(ctx context.Context, repo string, d digest.Digest, localOnly bool) (content io.ReadCloser, err error) {
+	_, unlinked := i.s.Catalog.BlobHere(repo, d)
+	uncached, hasUncached := i.s.Blobs.(uncachedOpener)
+	switch {
+	case localOnly && i.s.OpenLocal == nil:
+		err = oci.ErrBlobUnknown
+	case localOnly:
+		content, _, err = i.s.OpenLocal(ctx, d)
+	case unlinked != nil && hasUncached && i.s.isMirrored(repo):
+		content, _, err = uncached.OpenUncached(ctx, d)
+	default:
+		content, _, err = i.s.Blobs.Open(ctx, d)
+	}
+	return content, err
+}

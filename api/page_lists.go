@@ -1,0 +1,257 @@
+package api
+
+import (
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// The metadata has one order for each list. A page in another order sorts the first maxSortedRows rows
+// in memory, and fewer by size if that takes more than maxSortedManifests.
+const (
+	maxSortedRows      = 10_000
+	maxSortedManifests = 30_000
+)
+
+// parseListOrder reads the parameters sort and skip. The first of orders is the default, which has its
+// own parameters for further pages. Links to other orders keep the parameters in kept.
+func parseListOrder(r *http.Request, kept url.Values, orders ...string) (order web.Order, skip int, err error) {
+	q := r.URL.Query()
+	order = web.Order{By: orders[0], Path: r.URL.Path, Query: kept}
+	if by := q.Get("sort"); by != "" {
+		if order.By = by; !slices.Contains(orders, by) {
+			return order, 0, oci.ErrUnsupported.Because("sort must be one of %s", strings.Join(orders, ", "))
+		}
+	}
+	if text := q.Get("skip"); text != "" {
+		if skip, err = strconv.Atoi(text); err != nil || skip < 0 || skip > maxSortedRows {
+			return order, 0, oci.ErrUnsupported.Because("skip must be a number up to %d", maxSortedRows)
+		}
+	}
+	return order, skip, nil
+}
+
+// cutSortedPage returns the rows of one page, and the URL of the next page or "".
+func cutSortedPage[T any](rows []T, order web.Order, skip int) (page []T, next string) {
+	page = rows[min(skip, len(rows)):min(skip+rowsPerPage, len(rows))]
+	if skip+rowsPerPage < len(rows) {
+		next = order.URL(order.By) + "&skip=" + strconv.Itoa(skip+rowsPerPage)
+	}
+	return page, next
+}
+
+// summaryCache summarizes each image of one request once, because many tags may point to it.
+type summaryCache struct {
+	inspector     *inspect.Inspector
+	known         map[ImageID]admin.TagInfo
+	manifestsRead int
+}
+
+func (s *server) newSummaryCache() *summaryCache {
+	return &summaryCache{inspector: s.inspector, known: map[ImageID]admin.TagInfo{}}
+}
+
+// fill adds the size, platforms, kind and signature mark to a tag.
+func (c *summaryCache) fill(r *http.Request, repo string, tag *admin.TagInfo) {
+	id := ImageID{repo, tag.Digest}
+	info, ok := c.known[id]
+	if !ok {
+		n := 0
+		info, n = c.inspector.Summarize(r.Context(), repo, tag.Digest)
+		c.known[id], c.manifestsRead = info, c.manifestsRead+n
+	}
+	tag.Size, tag.Platforms, tag.Kind, tag.Signed = info.Size, info.Platforms, info.Kind, info.Signed
+}
+
+// toTagInfo returns what the metadata knows of a tag without reading a manifest.
+func toTagInfo(r *http.Request, tag metadata.TagDetails) admin.TagInfo {
+	return withTagDetails(r, admin.TagInfo{Digest: tag.Digest}, tag)
+}
+
+func toTagView(t admin.TagInfo) web.Tag {
+	return web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.Platforms, Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
+}
+
+// serveImagesPage handles GET /images?q=&last=&sort=&skip=. It lists the repositories that match q. If q
+// names one image, it redirects there.
+func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
+	view := web.Images{Frame: s.newPageFrame(r, "Images")}
+	view.Here, view.Query = "/images", truncateForLog(strings.TrimSpace(r.URL.Query().Get("q")))
+	q := s.parseSearchQuery(r, view.Query)
+	if q.ref != "" {
+		return redirectSeeOther(w, "/images/"+q.name+q.ref)
+	}
+	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
+	if err != nil {
+		return err
+	}
+	if q.digest != "" {
+		if view.Matches, err = s.findDigest(r, q.digest, isVisible); err != nil {
+			return err
+		}
+	}
+	if len(view.Matches) == 1 && view.Matches[0].Digest != "" {
+		return redirectSeeOther(w, "/images/"+view.Matches[0].Repository+"@"+view.Matches[0].Digest)
+	}
+	view.Searched, view.IsPattern, view.IsDigest = q.name, strings.Contains(q.name, "*"), q.digest == q.name && q.name != ""
+	matches := q.matchesName()
+	if err := s.addRepositoryRows(&view, r, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
+		return err
+	}
+	if view.Order.By == inspect.ByName && q.digest == "" { // the others read too much to repeat
+		view.Every = localRefreshSeconds
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// addRepositoryRows adds one page of the repositories that match, in the requested order.
+func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func(repo string) bool) error {
+	p, err := parsePageParams(r, oci.CheckName)
+	if err != nil {
+		return err
+	}
+	skip := 0
+	if view.Order, skip, err = parseListOrder(r, nonEmptyValues("q", view.Query), inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags); err != nil {
+		return err
+	}
+	isSorted := view.Order.By != inspect.ByName
+	if p.N = rowsPerPage; isSorted {
+		p = metadata.Page{N: maxSortedRows}
+	}
+	repos, err := s.Catalog.Summaries(r.Context(), p, match)
+	if err != nil {
+		return err
+	}
+	var rows []admin.ImageSummary
+	summaries := s.newSummaryCache()
+	for _, one := range repos.Items {
+		if summaries.manifestsRead > maxSortedManifests {
+			repos.More = true
+			break
+		}
+		newest := toTagInfo(r, one.Newest)
+		if one.Tags > 0 && view.Order.By == inspect.BySize {
+			summaries.fill(r, one.Name, &newest)
+		}
+		rows = append(rows, admin.ImageSummary{Repository: one.Name, Tags: one.Tags, AttachmentTags: one.AttachmentTags, Newest: &newest})
+	}
+	if view.More = repos.More && !isSorted; isSorted {
+		if repos.More {
+			view.Order.Limit = len(rows)
+		}
+		inspect.SortRepositories(rows, view.Order.By)
+		rows, view.Next = cutSortedPage(rows, view.Order, skip)
+	}
+	for _, one := range rows {
+		row := web.Listed{Name: one.Repository, Tags: one.Tags - one.AttachmentTags}
+		if row.Tags > 0 {
+			summaries.fill(r, one.Repository, one.Newest)
+			row.Newest = toTagView(*one.Newest)
+		}
+		view.Repositories = append(view.Repositories, row)
+	}
+	return nil
+}
+
+// nonEmptyValues returns the query parameters for pairs of names and values, without the empty ones.
+func nonEmptyValues(pairs ...string) url.Values {
+	values := url.Values{}
+	for pair := range slices.Chunk(pairs, 2) {
+		if pair[1] != "" {
+			values.Set(pair[0], pair[1])
+		}
+	}
+	return values
+}
+
+// serveRepositoryPage handles GET /images/NAME?tag=&all=&set=&last=&sort=&skip=. It lists the tags that
+// contain tag, newest first unless sort is set. last and set are the name and time of the last tag on the
+// previous page. The tags of attachments are listed only with all.
+func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) error {
+	repo, q := mux.Vars(r)["name"], r.URL.Query()
+	view := web.Repository{Frame: s.newPageFrame(r, repo), Name: repo, Filter: truncateForLog(strings.TrimSpace(q.Get("tag"))), ShowsAll: q.Get("all") != ""}
+	view.Here = "/images"
+	if err := s.addTagRows(&view, r); err != nil {
+		return err
+	}
+	view.Reasons = s.explainTagRows(view)
+	s.addRepositorySpace(&view, r)
+	if view.Order.By == inspect.ByPushed { // the other orders read too much to repeat
+		view.Every = localRefreshSeconds
+	}
+	if !q.Has("last") && !q.Has("skip") && view.Filter == "" { // only on the unfiltered first page, because it scans the whole history
+		if err := s.addDeletedTags(&view, r); err != nil {
+			return err
+		}
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// addTagRows adds one page of the tags that match the view's filter, in the requested order.
+func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
+	q, skip := r.URL.Query(), 0
+	if view.Order, skip, err = parseListOrder(r, nonEmptyValues("tag", view.Filter, "all", truncateForLog(q.Get("all"))), inspect.ByPushed, inspect.ByName, inspect.BySize); err != nil {
+		return err
+	}
+	after, n, isSorted := metadata.TagDetails{Name: q.Get("last")}, rowsPerPage, view.Order.By != inspect.ByPushed
+	if isSorted {
+		after, n = metadata.TagDetails{}, maxSortedRows-1 // NewestTags reads one more, within the same limit
+	} else if after.Name != "" {
+		at, err := strconv.ParseInt(q.Get("set"), 10, 64)
+		if err != nil {
+			return oci.ErrUnsupported.Because("set must be a time in nanoseconds")
+		}
+		after.Set = time.Unix(0, at)
+	}
+	filter := strings.ToLower(view.Filter)
+	tags, total, err := s.Catalog.NewestTags(r.Context(), view.Name, after, n, func(tag string) bool {
+		if filter != "" && !strings.Contains(strings.ToLower(tag), filter) {
+			return false
+		}
+		isHidden := !view.ShowsAll && oci.AttachedTo(tag) != ""
+		view.HasHidden = view.HasHidden || isHidden
+		return !isHidden
+	})
+	if err != nil {
+		return err
+	}
+	view.Total = total
+	var rows []admin.TagInfo
+	summaries := s.newSummaryCache()
+	for _, tag := range tags.Items {
+		row := toTagInfo(r, tag)
+		if view.Order.By == inspect.BySize {
+			if summaries.manifestsRead > maxSortedManifests {
+				break
+			}
+			summaries.fill(r, view.Name, &row)
+		}
+		rows = append(rows, row)
+	}
+	if isSorted {
+		if len(rows) < total {
+			view.Order.Limit = len(rows)
+		}
+		inspect.SortTags(rows, view.Order.By)
+		rows, view.More = cutSortedPage(rows, view.Order, skip)
+	} else if tags.More {
+		end := rows[len(rows)-1]
+		view.More = "/images/" + view.Name + "?" + nonEmptyValues("last", end.Tag, "set", strconv.FormatInt(end.Set.UnixNano(), 10), "tag", view.Filter, "all", view.Order.Query.Get("all")).Encode()
+	}
+	for _, row := range rows {
+		summaries.fill(r, view.Name, &row)
+		view.Tags = append(view.Tags, toTagView(row))
+	}
+	return nil
+}

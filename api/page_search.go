@@ -1,0 +1,202 @@
+package api
+
+import (
+	"errors"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxSearchedRepositories limits the search for a digest without a repository.
+const maxSearchedRepositories = 10_000
+
+// digestPrefix matches a digest, or as few of its digits as the commands accept.
+var digestPrefix = regexp.MustCompile(`^(sha256:[0-9a-f]{4,64}|sha512:[0-9a-f]{4,128})$`)
+
+// searchQuery is the text of the search field, taken apart.
+type searchQuery struct {
+	name   string // a repository, a part of a name, or a pattern; in lower case and without this registry's host
+	ref    string // ":TAG" or "@DIGEST" after a valid name, or ""; the digest may be short
+	digest string // a digest or its prefix, if the text may be one without a repository
+}
+
+// parseSearchQuery accepts a part of a name, a pattern, a reference, a digest, or a command or a line of
+// output that contains one. Any other text is a part of a name.
+func (s *server) parseSearchQuery(r *http.Request, text string) (q searchQuery) {
+	text = extractImageReference(text)
+	lower := strings.ToLower(strings.TrimPrefix(text, "@"))
+	if strings.HasPrefix(lower, "sha256:") || strings.HasPrefix(lower, "sha512:") {
+		return searchQuery{name: lower, digest: lower}
+	}
+	if len(lower) >= 12 && digestPrefix.MatchString("sha256:"+lower) { // as the pages print it
+		return searchQuery{name: lower, digest: "sha256:" + lower}
+	}
+	name, sum, _ := strings.Cut(text, "@")
+	if colon := strings.LastIndexByte(name, ':'); colon > strings.LastIndexByte(name, '/') {
+		if oci.CheckTag(name[colon+1:]) == nil {
+			q.ref = name[colon:]
+		}
+		name = name[:colon]
+	}
+	if digestPrefix.MatchString(sum) {
+		q.ref = "@" + sum
+	}
+	if q.name = s.trimRegistryHost(r, strings.ToLower(name)); oci.CheckName(q.name) != nil {
+		q.ref = ""
+	}
+	return q
+}
+
+// extractImageReference returns the word of pasted text that looks most like a reference, without a URL
+// scheme or quotes. It appends the --version of a helm command as the tag.
+func extractImageReference(text string) (reference string) {
+	words, best, version := strings.Fields(text), -1, ""
+	for i, word := range words {
+		if flag, value, ok := strings.Cut(word, "="); ok && flag == "--version" {
+			version = value
+		} else if i > 0 && words[i-1] == "--version" {
+			version = word
+			continue
+		}
+		if _, value, ok := strings.Cut(word, "ref="); ok { // BuildKit's type=registry,ref=NAME
+			word, _, _ = strings.Cut(value, ",")
+		}
+		if strings.HasPrefix(word, "--") || i > 0 && words[i-1] == "--platform" {
+			continue
+		}
+		word = strings.Trim(word, "\"'`(),.…")
+		if _, rest, ok := strings.Cut(word, "://"); ok {
+			word = rest
+		}
+		if rank := rankReference(word); rank > best || rank == 0 && best == 0 { // a command ends with its image
+			reference, best = word, rank
+		}
+	}
+	if version = strings.Trim(version, `"'`); version != "" {
+		reference += ":" + strings.ReplaceAll(version, "+", "_")
+	}
+	return reference
+}
+
+// rankReference returns a higher number the more word looks like a reference. A time of day, as in the
+// rows of the commands' tables, does not look like one.
+func rankReference(word string) int {
+	switch {
+	case strings.Trim(word, "0123456789:") == "" && strings.Contains(word, ":"), word == "":
+		return -1
+	case strings.ContainsAny(word, ":@") && !strings.HasSuffix(word, ":"):
+		return 2
+	case strings.Contains(word, "/"):
+		return 1
+	}
+	return 0
+}
+
+// trimRegistryHost removes a host from the start of name. A mesh has host names that it does not know,
+// and repositories may be named like hosts, so the repositories that exist decide.
+func (s *server) trimRegistryHost(r *http.Request, name string) string {
+	host, rest, found := strings.Cut(name, "/")
+	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {
+		return name
+	}
+	if mirrored := strings.ReplaceAll(host, ":", "_") + "/" + rest; s.isKnownRepository(r, mirrored) { // repository names write a port as _PORT
+		return mirrored
+	}
+	_, own := s.clientSchemeAndHost(r)
+	if strings.Contains(host, ":") || strings.EqualFold(host, own) || s.checkHostIsSelf(r, host) == nil || s.isKnownRepository(r, rest) {
+		return rest
+	}
+	return name
+}
+
+// isKnownRepository reports whether name resolves to a repository that exists, and that the sender may
+// pull from or list.
+func (s *server) isKnownRepository(r *http.Request, name string) bool {
+	if oci.CheckName(name) != nil {
+		return false
+	}
+	if repo, ok := s.Mirror.Resolve("", name); ok {
+		name = repo
+	}
+	if principal := requestStateFrom(r).principal; s.Auth.Allow(principal, name, auth.Pull) != nil && s.Auth.Allow(principal, name, auth.List) != nil {
+		return false
+	}
+	_, err := s.Catalog.Tags(r.Context(), name, metadata.Page{N: 1})
+	return err == nil
+}
+
+// matchesName returns a filter for the repositories that contain the name, or that match it as a pattern.
+func (q searchQuery) matchesName() func(repo string) bool {
+	if pattern, err := oci.ParsePattern(q.name); err == nil && strings.Contains(q.name, "*") {
+		return func(repo string) bool { return pattern.Match(oci.Components(repo)) }
+	}
+	return func(repo string) bool { return strings.Contains(repo, q.name) }
+}
+
+// findDigest returns the visible repositories that have a manifest with the digest prefix, or a blob with
+// that whole digest.
+func (s *server) findDigest(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
+	repos, err := s.Catalog.Repositories(r.Context(), metadata.Page{N: maxSearchedRepositories}, isVisible)
+	if err != nil {
+		return nil, err
+	}
+	var linking []string
+	if d, err := oci.ParseDigest(prefix); err == nil {
+		if linking, err = s.Catalog.Linking(d, "", maxSearchedRepositories); err != nil {
+			return nil, err
+		}
+	}
+	for _, repo := range repos.Items {
+		if d, err := s.Catalog.ExpandDigestHere(repo, prefix); err == nil {
+			found = append(found, web.DigestMatch{Repository: repo, Digest: d.String()})
+		} else if _, isLinked := slices.BinarySearch(linking, repo); isLinked {
+			found = append(found, web.DigestMatch{Repository: repo})
+		}
+		if len(found) == rowsPerPage {
+			break
+		}
+	}
+	return found, nil
+}
+
+// expandShortDigest returns the manifest of the request's repository that prefix stands for. That
+// reveals digests, so it needs the permission to list.
+func (s *server) expandShortDigest(w http.ResponseWriter, r *http.Request, prefix string) (digest.Digest, error) {
+	repo := mux.Vars(r)["name"]
+	if err := s.Auth.Allow(requestStateFrom(r).principal, repo, auth.List); err != nil {
+		return "", s.addAuthChallenge(w, r, err)
+	}
+	return s.Catalog.ExpandDigestHere(repo, prefix)
+}
+
+// withPrefixRedirect sends a request for a repository that does not exist to the repositories below its
+// name, if the sender may see any. A refusal is treated alike, because a rule for team/* does not cover
+// team.
+func (s *server) withPrefixRedirect(h handler) handler {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		err := h(w, r)
+		if !errors.Is(err, oci.ErrNameUnknown) && !errors.Is(err, oci.ErrDenied) {
+			return err
+		}
+		isVisible, denied := s.Auth.Catalog(requestStateFrom(r).principal)
+		if denied != nil {
+			return err
+		}
+		prefix := mux.Vars(r)["name"] + "/"
+		below, _ := s.Catalog.Repositories(r.Context(), metadata.Page{N: 1}, func(repo string) bool { return strings.HasPrefix(repo, prefix) && isVisible(repo) })
+		if len(below.Items) == 0 {
+			return err
+		}
+		return redirectSeeOther(w, "/images?"+url.Values{"q": {prefix + "**"}}.Encode())
+	}
+}

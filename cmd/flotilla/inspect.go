@@ -1,0 +1,132 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+)
+
+func inspectCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	var platform, download string
+	c := &cobra.Command{
+		Use:   "inspect IMAGE",
+		Short: "Show what an image is, how it was built, and what is attached to it",
+		Long: `Show the kind, size and pull command of an image or another artifact; its platforms,
+build date, entrypoint, labels and layer commands; and the signatures, SBOMs and
+attestations that are attached to it. Signatures are not verified.
+
+The command shows what the mesh has, and asks no upstream. If a config does not arrive
+from another node within two seconds, a warning says so and the rest is shown.`,
+		Example: `  flotilla inspect team/app:1.4
+  flotilla inspect team/app:1.4 --platform linux/arm64
+  flotilla inspect team/app:1.4 --download sha256:9c56cc51b374 > sbom.json`,
+		Args: oneArgument("image"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if download != "" && asJSON {
+				return usageError{errors.New("--download writes the file itself, so it cannot be combined with --json")}
+			}
+			if download != "" && !digestPrefix.MatchString(download) {
+				return usageError{fmt.Errorf("--download needs a digest that flotilla inspect prints, not %.160q", download)}
+			}
+			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
+			if err == nil {
+				i, err = r.expandShortDigest(c.Context(), i)
+			}
+			if err != nil {
+				return err
+			}
+			details, err := r.client().Inspect(c.Context(), i.repo, i.ref.String(), platform)
+			switch {
+			case err != nil:
+				return r.explainMissingTag(c.Context(), err, i)
+			case download != "":
+				return r.downloadFile(c.Context(), c.OutOrStdout(), details, download)
+			case asJSON:
+				return printEscapedJSON(c.OutOrStdout(), details)
+			}
+			for _, warning := range details.Warnings {
+				fmt.Fprintln(c.ErrOrStderr(), "warning:", inspect.Escape(warning, ""))
+			}
+			return printImageDetails(c.OutOrStdout(), details)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	c.Flags().StringVar(&platform, "platform", "", "the platform to show, such as linux/arm64 or windows/amd64:10.0.20348 (default linux/amd64, or the first)")
+	c.Flags().StringVar(&download, "download", "", "write the attachment or file with this digest to standard output")
+	return c
+}
+
+// findFile returns the file of details whose digest starts with prefix, and the manifest that has it.
+func findFile(details admin.ImageDetails, prefix string) (manifest, file digest.Digest, err error) {
+	wanted, found := imageName{}, map[digest.Digest]bool{}
+	wanted.ref.Digest = digest.Digest(prefix)
+	consider := func(parent, d digest.Digest) {
+		if wanted.matchesDigest(d) {
+			manifest, file, found[d] = parent, d, true
+		}
+	}
+	for _, f := range details.Files {
+		consider(details.Selected, f.Digest)
+	}
+	for _, a := range details.Attachments {
+		consider(a.Digest, a.Digest)
+		for _, f := range a.Files {
+			consider(a.Digest, f.Digest)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", "", fmt.Errorf("the image has no attachment or file %s; flotilla inspect lists them", prefix)
+	case 1:
+		return manifest, file, file.Validate()
+	}
+	return "", "", usageError{fmt.Errorf("several digests begin with %s; give more digits", prefix)}
+}
+
+// downloadFile writes a file of the image to out, and verifies its digest. A terminal gets control
+// characters as escape sequences.
+func (r *remote) downloadFile(ctx context.Context, out io.Writer, details admin.ImageDetails, prefix string) error {
+	manifest, file, err := findFile(details, prefix)
+	if err != nil {
+		return err
+	}
+	body, err := r.client().OpenFile(ctx, details.Repository, manifest, file)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	verifier := file.Verifier()
+	if f, ok := out.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		err = copyEscaped(out, io.TeeReader(body, verifier))
+	} else {
+		_, err = io.Copy(out, io.TeeReader(body, verifier))
+	}
+	if err == nil && !verifier.Verified() {
+		err = fmt.Errorf("the content that arrived does not have the digest %s", file)
+	}
+	return err
+}
+
+// copyEscaped copies text, and escapes what a terminal would interpret, apart from line ends and tabs.
+func copyEscaped(out io.Writer, in io.Reader) error {
+	runes, w := bufio.NewScanner(in), bufio.NewWriter(out)
+	for runes.Split(bufio.ScanRunes); runes.Scan(); {
+		if _, err := w.WriteString(inspect.Escape(runes.Text(), "\n\t")); err != nil {
+			return err
+		}
+	}
+	return errors.Join(runes.Err(), w.Flush())
+}

@@ -1,0 +1,146 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"unicode"
+	"unicode/utf16"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+)
+
+// printEscapedJSON prints v as JSON. Unlike encoding/json, it also escapes the control characters above
+// ASCII, which terminals interpret too.
+func printEscapedJSON(out io.Writer, v any) error {
+	encoded, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	var b strings.Builder
+	for _, r := range string(encoded) {
+		if unicode.IsGraphic(r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
+		}
+	}
+	_, err = fmt.Fprintln(out, b.String())
+	return err
+}
+
+// escapedTable writes aligned rows. It escapes every cell, because the texts come from an image.
+type escapedTable struct{ *tabwriter.Writer }
+
+func (t escapedTable) addRow(cells ...string) {
+	for i, cell := range cells {
+		cells[i] = inspect.Escape(cell, "")
+	}
+	fmt.Fprintln(t, strings.Join(cells, "\t"))
+}
+
+// addField writes a row for each value that is not empty, and the name in the first.
+func (t escapedTable) addField(name string, values ...string) {
+	for _, value := range values {
+		if value != "" {
+			t.addRow(name, value)
+			name = ""
+		}
+	}
+}
+
+// startSection ends the columns above, and writes the headings of a table.
+func (t escapedTable) startSection(headings ...string) {
+	fmt.Fprintln(t)
+	t.addRow(headings...)
+}
+
+func printImageDetails(out io.Writer, d admin.ImageDetails) error {
+	t := escapedTable{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
+	addImageFields(t, d)
+	if len(d.Platforms) > 0 {
+		t.startSection("PLATFORM", "DIGEST", "SIZE")
+	}
+	for _, p := range d.Platforms {
+		size := formatSize(p.Size)
+		if p.Missing {
+			size = "not in the mesh"
+		}
+		t.addRow(cmp.Or(p.Name(), "-"), shortDigest(p.Digest), size)
+	}
+	if len(d.Layers) > 0 {
+		t.startSection("LAYER", "SIZE", "COMMAND")
+	}
+	for _, layer := range d.Layers {
+		size := "-"
+		if layer.Digest != "" {
+			size = formatSize(layer.Size)
+		}
+		t.addRow(shortDigest(layer.Digest), size, cmp.Or(strings.Join(strings.Fields(layer.Command), " "), "-"))
+	}
+	if len(d.Files) > 0 {
+		t.startSection("FILE", "SIZE", "TYPE", "NAME")
+	}
+	for _, f := range d.Files {
+		t.addRow(shortDigest(f.Digest), formatSize(f.Size), cmp.Or(f.PredicateType, f.MediaType), cmp.Or(f.Name, "-"))
+	}
+	if len(d.Attachments) > 0 {
+		t.startSection("ATTACHED", "DIGEST", "SIZE", "FOR", "FORM", "NAME OR TYPE")
+	}
+	for _, a := range d.Attachments {
+		for _, f := range inspect.ListDownloads(a) {
+			t.addRow(f.Kind, shortDigest(f.Digest), formatSize(f.Size), cmp.Or(inspect.DescribeSubject(d, a), "all"), inspect.DescribeForm(a), inspect.DescribeFile(a, f))
+		}
+	}
+	if d.Mirrored {
+		t.startSection("The upstream may have attachments that the mesh has not fetched.")
+	}
+	return t.Flush()
+}
+
+func addImageFields(t escapedTable, d admin.ImageDetails) {
+	t.addField("Name:", strings.TrimSuffix(d.Repository+":"+d.Tag, ":"))
+	t.addField("Digest:", d.Digest.String())
+	t.addField("Kind:", inspect.KindLabel(d.Kind))
+	t.addField("Type:", d.ArtifactType)
+	if d.Size > 0 {
+		t.addField("Size:", formatSize(d.Size))
+	}
+	if d.Signed {
+		t.addField("Signature:", "attached, not verified")
+	} else {
+		t.addField("Signature:", "none attached")
+	}
+	t.addField("Attached to:", d.AttachedTo.String())
+	t.addField("Pull:", d.PullCommand)
+	t.addField("Annotations:", formatPairs(d.Annotations)...)
+	t.addField("Platform:", d.SelectedPlatform())
+	if !d.Created.IsZero() {
+		t.addField("Built:", formatLocalTime(d.Created))
+	}
+	if c := d.Config; c != nil {
+		t.addField("Entrypoint:", inspect.FormatArguments(c.Entrypoint))
+		t.addField("Command:", inspect.FormatArguments(c.Command))
+		t.addField("User:", c.User)
+		t.addField("Directory:", c.WorkingDir)
+		t.addField("Ports:", strings.Join(c.Ports, ", "))
+		t.addField("Environment:", c.Env...)
+		t.addField("Labels:", formatPairs(c.Labels)...)
+	}
+}
+
+// formatPairs returns KEY=VALUE for each entry, sorted by key.
+func formatPairs(m map[string]string) (pairs []string) {
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		pairs = append(pairs, key+"="+m[key])
+	}
+	return pairs
+}
