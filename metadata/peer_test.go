@@ -46,7 +46,7 @@ func TestPeerHandler(t *testing.T) {
 		{"a proposal at a follower", "POST", "propose", follower, command(1, same), 503, errNotLeader.Kind},
 		{"of a later version", "POST", "propose", leader, command(2, same), 400, oci.ErrUnsupported.Kind},
 		{"of nothing", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = nil }), 400, oci.ErrUnsupported.Kind},
-		{"of an operation from the future", "POST", "propose", leader, append(command(1, func(c *wire.Command) { c.Op = nil }), 0xa2, 0x06, 0x00), 400, oci.ErrUnsupported.Kind},
+		{"of an operation from the future", "POST", "propose", leader, append(command(1, func(c *wire.Command) { c.Op = nil }), 0x82, 0x7d, 0x00), 400, oci.ErrUnsupported.Kind},
 		{"a new epoch", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = &wire.Command_Recover{Recover: &wire.Recover{Epoch: 2}} }), 400, oci.ErrUnsupported.Kind},
 		{"a burial of nobody", "POST", "propose", leader, command(1, func(c *wire.Command) { c.Op = newMemberCommand(Member{}, nil).Op; c.GetMember().Removed = true }), 200, ""},
 		{"a backup", "POST", "restore", leader, []byte("what?"), 400, oci.ErrDenied.Kind},
