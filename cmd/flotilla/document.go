@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
@@ -207,21 +208,29 @@ func printDocumentAsJSON(out io.Writer, text []byte, allSections bool) (err erro
 }
 
 func schemaCommand() *cobra.Command {
+	var isOpenAPI bool
 	c := &cobra.Command{
 		Use:   "schema",
 		Short: "Print the JSON Schema of the configuration document, for editors",
 		Long: `Print the JSON Schema of the configuration document. Editors use it to complete and check
 the document. Save it beside the document, and add this comment to the document:
 
-  # yaml-language-server: $schema=mesh.schema.json`,
+  # yaml-language-server: $schema=mesh.schema.json
+
+With --openapi, print the OpenAPI description of the admin API instead.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			schema, err := api.DocumentSchema()
+			describe := api.DocumentSchema
+			if isOpenAPI {
+				describe = openapi.Document
+			}
+			schema, err := describe()
 			if err == nil {
 				_, err = c.OutOrStdout().Write(schema)
 			}
 			return err
 		},
 	}
+	c.Flags().BoolVar(&isOpenAPI, "openapi", false, "print the OpenAPI description of the admin API")
 	c.Flags().Bool("json", false, "no effect: the schema is always JSON")
 	return c
 }

@@ -81,7 +81,9 @@ func TestPublishedSchemaIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if printed := newLaptop(t, build(t)).says([]string{"secretFrom"}, "", "schema"); printed != string(published) {
+	l := newLaptop(t, build(t))
+	l.says([]string{`"openapi": "3.1.0"`}, "", "schema", "--openapi")
+	if printed := l.says([]string{"secretFrom"}, "", "schema"); printed != string(published) {
 		t.Error("the schema is outdated: go run ./cmd/flotilla schema > deploy/mesh.schema.json")
 	}
 }

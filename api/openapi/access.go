@@ -1,0 +1,50 @@
+package openapi
+
+// access says who may call an operation. Its value is a sentence for the operation's description.
+type access string
+
+const (
+	forAdmins           access = "Needs an administrator."
+	forAdminsUnlessOpen access = "Needs an administrator, unless the mesh has no accounts."
+	forAccounts         access = "Needs an account, unless the mesh has none."
+	forAccountsThatPull access = "Needs an account that may pull from the repository, unless the mesh has no accounts."
+	forPullers          access = "Needs the right to pull from the repository."
+	forListers          access = "Needs the right to list the repository."
+	forPushers          access = "Needs the right to push to the repository."
+	forDeleters         access = "Needs the right to delete in the repository."
+	forRightsByBody     access = "Needs rights in each repository that the body names."
+	forListersOfAny     access = "Shows only the repositories that the client may list."
+	forAnyone           access = "Needs no account, but may show more with one."
+	forSites            access = "Needs the credential of a site."
+	forEnrolmentTokens  access = "The token in the body is the only credential."
+)
+
+// describeSecurity returns the alternative credentials. The empty one stands for a mesh without
+// accounts, and for what the policy allows anonymous clients.
+func (a access) describeSecurity() []object {
+	scheme := func(name string) object { return object{name: []string{}} }
+	password, certificate, token, operator := scheme("password"), scheme("clientCertificate"), scheme("registryToken"), scheme("operatorToken")
+	switch a {
+	case forAdmins:
+		return []object{password, certificate, operator}
+	case forAdminsUnlessOpen:
+		return []object{password, certificate, operator, {}}
+	case forAnyone:
+		return []object{password, certificate, token, {}}
+	case forSites:
+		return []object{scheme("site")}
+	case forEnrolmentTokens:
+		return []object{}
+	}
+	return []object{password, certificate, token, operator, {}}
+}
+
+func describeSecuritySchemes() object {
+	return object{
+		"password":          object{"type": "http", "scheme": "basic", "description": "The name of an account, and its password or secret."},
+		"clientCertificate": object{"type": "mutualTLS", "description": "A certificate that names an account, if the node accepts client certificates."},
+		"registryToken":     object{"type": "http", "scheme": "bearer", "description": "A token from /token. Its scopes must cover the request."},
+		"operatorToken":     object{"type": "http", "scheme": "bearer", "description": "The token that the flotilla commands derive from the mesh's secret."},
+		"site":              object{"type": "http", "scheme": "basic", "description": "The user _site, with the password NAME:SECRET."},
+	}
+}

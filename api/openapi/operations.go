@@ -1,0 +1,266 @@
+package openapi
+
+import (
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// group is a set of operations with one OpenAPI tag.
+type group struct {
+	tag, description string
+	operations       []operation
+}
+
+func listGroups() []group {
+	return []group{
+		{"mesh", "Status, members and settings of the mesh.", listMeshOperations()},
+		{"images", "Repositories, tags and images.", listImageOperations()},
+		{"placement", "Which nodes hold an image, and pins.", listPlacementOperations()},
+		{"storage", "Space, its limits, and garbage collection.", listStorageOperations()},
+		{"access", "Accounts, and the configuration document.", listAccessOperations()},
+		{"mirror", "Upstreams and syncs.", listMirrorOperations()},
+		{"sites", "The sites that follow this mesh.", listSiteOperations()},
+		{"edge", "What a site asks of its centre, and its own status.", listEdgeOperations()},
+		{"backup", "Backup and restore.", listBackupOperations()},
+		{"bundles", "Images for meshes without a link.", listBundleOperations()},
+		{"webhooks", "Requests for changes of tags.", listWebhookOperations()},
+	}
+}
+
+type (
+	params      = []parameter
+	emptyObject = struct{}
+)
+
+func repoParam() parameter { return textParam("repo", "The name of the repository.").asRequired() }
+func refParam() parameter  { return textParam("ref", "A tag or a digest.").asRequired() }
+
+func repoPatternParam() parameter {
+	return textParam("repo", "A repository pattern, such as team/**. The default is all.")
+}
+
+func pageSizeParam() parameter {
+	return numberParam("n", "The most entries to return. The node has a limit of its own.")
+}
+
+func lastParam(entry string) parameter {
+	return textParam("last", "The last "+entry+" of the previous page, if that had more set.")
+}
+
+func afterParam() parameter { return textParam("after", "The field next of the previous page.") }
+
+func tarBody(description string) rawBody {
+	return rawBody{mediaTypes: []string{"application/x-tar"}, description: description}
+}
+
+func listMeshOperations() []operation {
+	return []operation{
+		{"GET /status", "getStatus", forAccounts, "Get the members, health and traffic of the mesh", nil, nil, 200, admin.Status{}},
+		{"DELETE /members/{member}", "removeMember", forAdmins, "Remove a dead node", nil, nil, 202, emptyObject{}},
+		{"PUT /members/{member}/drain", "drainMember", forAdmins, "Start to drain a node", nil, nil, 202, emptyObject{}},
+		{"DELETE /members/{member}/drain", "cancelDrain", forAdmins, "Cancel a drain", nil, nil, 202, emptyObject{}},
+		{"PUT /settings/copies", "setCopies", forAdmins, "Set how many copies the mesh keeps of each blob",
+			params{numberParam("value", "The number of copies.").asRequired()}, nil, 202, emptyObject{}},
+		{"PUT /settings/survive", "setSurvivalGoal", forAdmins, "Set the loss that a confirmed push must survive",
+			params{textParam("value", "The loss.").withValues(admin.SurviveNode, admin.SurviveZone).asRequired()}, nil, 202, emptyObject{}},
+		{"PUT /settings/main-zone", "setMainZone", forAdmins, "Set the zone that should lead",
+			params{textParam("value", "The name of the zone.").asRequired()}, nil, 202, emptyObject{}},
+		{"DELETE /settings/main-zone", "clearMainZone", forAdmins, "Let any zone lead", nil, nil, 202, emptyObject{}},
+		{"POST /scrub", "startScrub", forAdmins, "Start a check of this node's blobs for damage", nil, nil, 202, emptyObject{}},
+		{"GET /statehash", "getStateHash", forAdmins, "Get a hash of this node's metadata", nil, nil, 200, admin.StateHash{}},
+	}
+}
+
+func listImageOperations() []operation {
+	return []operation{
+		{"GET /images", "listRepositories", forListersOfAny, "List repositories, each with its newest tag",
+			params{repoPatternParam(), pageSizeParam(), lastParam("repository")}, nil, 200, admin.ImageList{}},
+		{"GET /history", "listHistory", forListersOfAny, "List changes of tags, newest first", params{
+			repoPatternParam(), textParam("tag", "Only changes of this tag."), pageSizeParam(),
+			numberParam("before", "The last number of the previous page, if that had more set."),
+		}, nil, 200, admin.HistoryList{}},
+		{"GET /tags", "listTags", forListers, "List the tags of a repository, or those of one image", params{
+			repoParam(), textParam("ref", "A tag, a digest or its start. The response is then an ImageOutline."), pageSizeParam(), lastParam("tag"),
+		}, nil, 200, anyOf{admin.TagList{}, admin.ImageOutline{}}},
+		{"PUT /tags", "setTags", forPushers, "Set tags to an image of the repository",
+			params{repoParam(), refParam(), listParam("tag", "The tags to set.").asRequired()}, nil, 200, admin.Tagged{}},
+		{"DELETE /tags", "deleteReference", forDeleters, "Remove a tag, or by its digest an image with all its tags", params{repoParam(), refParam()}, nil, 202, nil},
+		{"POST /tags/batch", "setTagBatch", forRightsByBody, "Set several tags, all or none; needs push", nil, admin.TagBatch{}, 200, admin.TagBatch{}},
+		{"POST /tags/promote", "promoteImage", forRightsByBody, "Copy an image with its attachments to another repository; needs pull and push",
+			nil, admin.Promotion{}, 200, admin.Promoted{}},
+		{"POST /deletions", "deleteMany", forRightsByBody, "Preview a deletion, or carry out the plan of a preview; needs delete and list",
+			nil, admin.DeletionRequest{}, 200, admin.Deletion{}},
+		{"GET /inspect", "inspectImage", forPullers, "Describe an image or artifact, with its attachments",
+			params{repoParam(), refParam(), textParam("platform", "The entry of an index to describe, such as linux/arm64.")}, nil, 200, admin.ImageDetails{}},
+		{"GET /inspect/file", "getImageFile", forPullers, "Download a file of an attachment or artifact", params{
+			repoParam(), textParam("ref", "The digest of the manifest.").asRequired(),
+			textParam("digest", "The digest of the file, or that of the manifest to get the manifest.").asRequired(),
+			switchParam("view", "Send a text file as text/plain."),
+		}, nil, 200, rawBody{mediaTypes: []string{"application/octet-stream", "text/plain"}, description: "The file."}},
+		{"GET /broken", "listBrokenImages", forAdmins, "List the images that cannot be pulled", params{repoPatternParam(), afterParam()}, nil, 200, admin.BrokenList{}},
+		{"POST /broken/rollback", "rollBackTag", forAdmins, "Move a tag from a broken image to a complete one", nil, admin.Rollback{}, 200, admin.Rollback{}},
+	}
+}
+
+func listPlacementOperations() []operation {
+	platform := textParam("platform", "Leave out other platforms than this one, such as linux/arm64.")
+	return []operation{
+		{"GET /where", "locateImage", forPullers, "Show which nodes hold an image",
+			params{repoParam(), refParam(), platform, textParam("zone", "Report the progress of this zone only.")}, nil, 200, admin.Whereabouts{}},
+		{"POST /where", "prefetchImage", forAccountsThatPull, "Start to copy the missing parts of an image to a zone",
+			params{repoParam(), refParam(), platform, textParam("zone", "The zone that needs the image.").asRequired()}, nil, 202, emptyObject{}},
+		{"GET /pins", "listPins", forAdminsUnlessOpen, "List the pins", nil, nil, 200, admin.PinList{}},
+		{"POST /pins", "addPin", forAdmins, "Add or change a pin", nil, admin.Pin{}, 201, admin.PinChange{}},
+		{"DELETE /pins", "removePin", forAdmins, "Remove a pin", params{
+			textParam("zone", "The pin's zone.").asRequired(), textParam("repo", "The pin's repository pattern.").asRequired(), textParam("tag", "The pin's tag pattern."),
+		}, nil, 200, admin.PinChange{}},
+		{"GET /pins/status", "getPinStatus", forAdminsUnlessOpen, "Show whether the pins are complete", nil, nil, 200, admin.PinsStatus{}},
+	}
+}
+
+func listStorageOperations() []operation {
+	return []operation{
+		{"GET /space", "listSpace", forListersOfAny, "List the space and the quotas of repositories",
+			params{repoPatternParam(), pageSizeParam(), lastParam("repository")}, nil, 200, admin.SpaceList{}},
+		{"GET /space/untagged", "listUntaggedImages", forListers, "List the untagged images of a repository, newest first",
+			params{repoParam(), pageSizeParam(), lastParam("digest")}, nil, 200, admin.UntaggedList{}},
+		{"GET /quotas", "listQuotas", forAdminsUnlessOpen, "List the quotas with their usage", nil, nil, 200, admin.QuotaList{}},
+		{"PUT /quotas", "setQuota", forAdmins, "Add or change a quota", nil, admin.Quota{}, 200, admin.QuotaChange{}},
+		{"DELETE /quotas", "removeQuota", forAdmins, "Remove a quota", params{listParam("repo", "All patterns of the quota.").asRequired()}, nil, 200, admin.QuotaChange{}},
+		{"GET /retention", "getRetentionStatus", forAdminsUnlessOpen, "Show the retention rules, and what they would remove now", nil, nil, 200, admin.RetentionStatus{}},
+		{"POST /retention/confirm", "confirmRetention", forAdmins, "Confirm a mass deletion by the number of its tags",
+			nil, admin.RetentionConfirmation{}, 200, admin.RetentionConfirmation{}},
+		{"GET /gc", "listGarbage", forAdmins, "List unused data", params{pageSizeParam()}, nil, 200, admin.Garbage{}},
+		{"POST /gc", "collectGarbage", forAdmins, "Delete unused data now", params{
+			switchParam("deleted", "Also delete the blobs of recently deleted images, and respond with Dropped."),
+		}, nil, 202, anyOf{admin.Dropped{}, emptyObject{}}},
+		{"PUT /gc/untagged", "setUntaggedRetention", forAdmins, "Set how long images without a tag are kept",
+			params{textParam("after", "A duration such as 720h, or 0 for forever.").asRequired()}, nil, 202, emptyObject{}},
+	}
+}
+
+func listAccessOperations() []operation {
+	const document = "The configuration document. flotilla schema prints its JSON Schema."
+	return []operation{
+		{"GET /accounts", "listAccounts", forAdmins, "List the accounts", nil, nil, 200, admin.AccountList{}},
+		{"POST /accounts", "addAccount", forAdmins, "Add a user or a robot", nil, admin.NewAccount{}, 201, admin.MadeAccount{}},
+		{"DELETE /accounts/{account}", "removeAccount", forAdmins, "Remove an account",
+			params{switchParam("last", "Allow the removal of the last account, which opens the mesh to everyone.")}, nil, 200, admin.Done{}},
+		{"POST /accounts/{account}/secret", "rotateAccountSecret", forAdmins, "Set a new password or secret", nil, admin.NewSecret{}, 200, admin.MadeAccount{}},
+		{"PUT /accounts/{account}/admin", "promoteAccount", forAdmins, "Make an account an administrator", nil, nil, 200, admin.MadeAccount{}},
+		{"DELETE /accounts/{account}/admin", "demoteAccount", forAdmins, "Make an administrator an ordinary account", nil, nil, 200, admin.MadeAccount{}},
+		{"DELETE /tokens", "revokeTokens", forAdmins, "Revoke all issued tokens and sessions", nil, nil, 200, admin.Done{}},
+		{"GET /policy", "getConfiguration", forAdmins, "Get the configuration document; its revision is the ETag",
+			params{switchParam("all", "Include all sections, not only the access policy and the upstreams.")},
+			nil, 200, rawBody{mediaTypes: []string{"application/yaml"}, description: document}},
+		{"PUT /policy", "applyConfiguration", forAdmins, "Apply a configuration document, which has no references such as passwordFrom", params{
+			switchParam("dry-run", "Only show the changes."),
+			numberParam("confirm-deletions", "The number of tags that new retention rules may remove."),
+			headerParam("If-Match", "The ETag of the document that was edited. If it is outdated, the response is 412."),
+		}, rawBody{mediaTypes: []string{"application/yaml", "application/json"}, description: document}, 200, admin.Applied{}},
+	}
+}
+
+func listMirrorOperations() []operation {
+	host := textParam("host", "The upstream's host, such as docker.io.").asRequired()
+	repo := textParam("repo", "The sync's repository or pattern.").asRequired()
+	return []operation{
+		{"GET /registries", "listRegistries", forAnyone, "List the hosts for which clients use the mesh", nil, nil, 200, admin.RegistryList{}},
+		{"GET /upstreams", "listUpstreams", forAdminsUnlessOpen, "List the upstreams with their state", nil, nil, 200, admin.UpstreamList{}},
+		{"POST /upstreams", "addUpstream", forAdmins, "Add or change an upstream", nil, admin.Upstream{}, 201, admin.UpstreamChange{}},
+		{"DELETE /upstreams", "removeUpstream", forAdmins, "Remove an upstream", params{host}, nil, 200, admin.UpstreamChange{}},
+		{"PUT /upstreams/offline", "setUpstreamOffline", forAdmins, "Set an upstream offline", params{host}, nil, 200, admin.UpstreamChange{}},
+		{"DELETE /upstreams/offline", "setUpstreamOnline", forAdmins, "Set an upstream online", params{host}, nil, 200, admin.UpstreamChange{}},
+		{"PUT /upstreams/takeover", "takeOverUpstream", forAdmins, "Take a registry over",
+			params{host, switchParam("force", "Do not check that its syncs have copied everything.")}, nil, 200, admin.UpstreamChange{}},
+		{"DELETE /upstreams/takeover", "undoTakeOver", forAdmins, "Undo a take-over", params{host}, nil, 200, admin.UpstreamChange{}},
+		{"GET /syncs", "listSyncs", forAdminsUnlessOpen, "List the syncs", nil, nil, 200, admin.SyncList{}},
+		{"POST /syncs", "addSync", forAdmins, "Add or change a sync, and start a run", nil, admin.Sync{}, 201, admin.SyncChange{}},
+		{"DELETE /syncs", "removeSync", forAdmins, "Remove a sync", params{repo}, nil, 200, admin.SyncChange{}},
+		{"POST /syncs/run", "runSync", forAdmins, "Start a run now", params{repo}, nil, 202, emptyObject{}},
+		{"GET /syncs/status", "getSyncStatus", forAdminsUnlessOpen, "Show the progress of the syncs", nil, nil, 200, admin.SyncsStatus{}},
+	}
+}
+
+func listSiteOperations() []operation {
+	site := textParam("site", "A pattern of site names, such as shop-*.")
+	labels := listParam("label", "Labels such as ring=1. A site must have all of them.")
+	return []operation{
+		{"GET /sites", "listSites", forAdmins, "List sites, and count them by state",
+			params{site, labels, listParam("state", "Only sites in one of these states."), pageSizeParam(), afterParam()}, nil, 200, admin.SiteList{}},
+		{"POST /sites", "addSite", forAdmins, "Add a site, and get its enrolment token", nil, admin.NewSite{}, 201, admin.EnrolmentToken{}},
+		{"PATCH /sites", "editSites", forAdmins, "Change labels, rights or settings of sites", params{site.asRequired(), labels}, admin.SiteEdit{}, 200, admin.SitesChanged{}},
+		{"GET /sites/{site}", "getSite", forAdmins, "Get a site with its pins, list and last report", nil, nil, 200, admin.SiteDetails{}},
+		{"DELETE /sites/{site}", "removeSite", forAdmins, "Remove a site", nil, nil, 200, admin.SitesChanged{}},
+		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
+		{"GET /site-where", "locateImageAtSites", forAdmins, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
+		{"GET /site-tokens", "listSiteTokens", forAdmins, "List the reusable enrolment tokens", nil, nil, 200, admin.SiteTokenList{}},
+		{"POST /site-tokens", "addSiteToken", forAdmins, "Add a reusable enrolment token", nil, admin.NewSiteToken{}, 201, admin.EnrolmentToken{}},
+		{"DELETE /site-tokens/{token}", "removeSiteToken", forAdmins, "Remove a reusable enrolment token", nil, nil, 200, admin.SitesChanged{}},
+		{"GET /site-pins", "listSitePins", forAdmins, "List the pins for sites", nil, nil, 200, admin.SitePinList{}},
+		{"POST /site-pins", "addSitePin", forAdmins, "Add or change a pin for sites", nil, admin.SitePin{}, 201, admin.PinChange{}},
+		{"DELETE /site-pins", "removeSitePin", forAdmins, "Remove a pin for sites", params{
+			site.asRequired(), labels, textParam("repo", "The pin's repository pattern.").asRequired(), textParam("tag", "The pin's tag pattern."),
+		}, nil, 200, admin.PinChange{}},
+	}
+}
+
+func listEdgeOperations() []operation {
+	return []operation{
+		{"POST /edge/enrol", "enrolSite", forEnrolmentTokens, "Register the hash of a site's secret", nil, sitelist.EnrolRequest{}, 200, sitelist.EnrolResponse{}},
+		{"GET /edge/list", "pollSiteList", forSites, "Wait for a change of the site's list", params{
+			textParam(sitelist.HaveParameter, "The hash of the newest list that the site has."),
+			textParam(sitelist.WaitParameter, "How long to wait, such as 50s."),
+		}, nil, 200, orNoContent{sitelist.List{}}},
+		{"PUT /edge/report", "putSiteReport", forSites, "Report the site's state", nil, sitelist.Report{}, 204, nil},
+		{"GET /edge/status", "getEdgeStatus", forAdminsUnlessOpen, "Show how this mesh follows its centre; 404 if it is no site", nil, nil, 200, admin.EdgeStatus{}},
+	}
+}
+
+func listBackupOperations() []operation {
+	blob := textParam("digest", "The digest of the blob.").asRequired()
+	omitted := rawBody{mediaTypes: []string{"text/plain"}, description: "With best-effort: the blobs to omit, as sorted lines DIGEST SIZE.", isOptional: true}
+	manifest := rawBody{mediaTypes: []string{oci.TypeImage, oci.TypeIndex, "*/*"}, description: "The manifest, with its own media type."}
+	return []operation{
+		{"POST /backup", "createBackup", forAdmins, "Download a backup", params{
+			switchParam("blobs", "Include the blobs."), switchParam("best-effort", "Continue without some blobs; with the operator token, also without a leader."),
+		}, omitted, 200, tarBody("The backup.")},
+		{"POST /restore", "restoreBackup", forAdmins, "Restore a backup into a mesh without repositories",
+			params{switchParam("best-effort", "Accept missing and damaged blobs.")}, tarBody("The backup."), 200, admin.Restored{}},
+		{"GET /restore/tags", "listExistingTags", forAdmins, "List the tags that the restore of a repository would find",
+			params{repoParam(), pageSizeParam(), lastParam("tag")}, nil, 200, admin.ExistingTags{}},
+		{"PUT /restore/blob", "restoreBlob", forAdmins, "Store a blob in a repository",
+			params{repoParam(), blob}, rawBody{mediaTypes: []string{"application/octet-stream"}, description: "The blob."}, 201, nil},
+		{"POST /restore/blob", "relinkBlob", forAdmins, "Store a blob that the mesh still has in a repository", params{repoParam(), blob}, nil, 201, nil},
+		{"PUT /restore/manifest", "restoreManifest", forAdmins, "Store a manifest in a repository", params{
+			repoParam(), refParam(), listParam("tag", "The tags to set."), switchParam("overwrite", "Move mutable tags that point elsewhere, instead of responding 409."),
+		}, manifest, 201, nil},
+	}
+}
+
+func listBundleOperations() []operation {
+	return []operation{
+		{"POST /bundles/export", "exportBundle", forAdmins, "Download a bundle", nil, admin.BundleRequest{}, 200, tarBody("The bundle.")},
+		{"POST /bundles/import", "importBundle", forAdmins, "Import a bundle", params{
+			switchParam("dry-run", "Only show the changes, and the blobs that the mesh needs."), switchParam("allow-older", "Accept a bundle that is older than the last one."),
+		}, tarBody("The bundle, in the order of an export."), 200, admin.BundleImport{}},
+		{"GET /bundles/inventory", "getInventory", forAdmins, "List the blobs that a bundle for this mesh may omit", params{repoPatternParam()}, nil, 200, admin.Inventory{}},
+		{"POST /bundles/key", "ensureSigningKey", forAdmins, "Get the public key of this mesh's bundles, which is created on first use",
+			params{switchParam("replace", "Create a new key.")}, nil, 200, admin.BundleKey{}},
+		{"GET /bundles/trust", "listTrustedKeys", forAdmins, "List the trusted keys", nil, nil, 200, admin.TrustedKeys{}},
+		{"PUT /bundles/trust", "trustKey", forAdmins, "Trust a key", nil, admin.BundleKey{}, 200, emptyObject{}},
+		{"DELETE /bundles/trust", "distrustKey", forAdmins, "Remove a trusted key", params{textParam("key", "The public key, or its ID.").asRequired()}, nil, 200, emptyObject{}},
+	}
+}
+
+func listWebhookOperations() []operation {
+	name := textParam("name", "The name of the webhook.").asRequired()
+	return []operation{
+		{"GET /webhooks", "listWebhooks", forAdminsUnlessOpen, "List the webhooks, without their secrets", nil, nil, 200, admin.WebhookList{}},
+		{"POST /webhooks", "addWebhook", forAdmins, "Add or change a webhook", nil, admin.Webhook{}, 201, admin.WebhookChange{}},
+		{"DELETE /webhooks", "removeWebhook", forAdmins, "Remove a webhook", params{name}, nil, 200, admin.WebhookChange{}},
+		{"POST /webhooks/test", "testWebhook", forAdmins, "Send a test event; the response is 200 also if the receiver fails", params{name}, nil, 200, admin.WebhookTest{}},
+		{"GET /webhooks/status", "getWebhookStatus", forAdminsUnlessOpen, "Show the state and the pending events of each webhook", nil, nil, 200, admin.WebhooksStatus{}},
+	}
+}
