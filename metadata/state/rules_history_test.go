@@ -91,7 +91,7 @@ func TestTagDetails(t *testing.T) {
 	r.must(command(90, pushed("c", "blob")))
 	all, more, err := r.Summaries(t.Context(), Page{N: -1}, nil)
 	newest := TagDetails{"y", digest.Digest(sha("n")), time.Unix(0, minute(80)), ""}
-	if wanted := []RepositorySummary{{"a", 2, want[1]}, {"b", 2, newest}, {Name: "c"}}; err != nil || more || !slices.Equal(all, wanted) {
+	if wanted := []RepositorySummary{{Name: "a", Tags: 2, Newest: want[1]}, {Name: "b", Tags: 2, Newest: newest}, {Name: "c"}}; err != nil || more || !slices.Equal(all, wanted) {
 		t.Errorf("repositories %v %v %v, want %v", all, more, err, wanted)
 	}
 }
