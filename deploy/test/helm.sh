@@ -288,7 +288,8 @@ answers() {
   (($# == 3)) || login=(--user "$4:$(<"$work/pod/etc/flotilla/config/secrets/$5")")
   equal "$(curl -s -o /dev/null -w '%{http_code}' "${login[@]}" -X "$2" "http://${public[1]}/v2/$3")" "$1"
 }
-check "the node knows all its settings" test "$(grep -c 'has no effect' "$work/node1.log")" = 0
+# The pin for sites rightly warns that no site has enrolled.
+check "the node knows all its settings" test "$(sed 's/no site matches [^:]*: the pin has no effect//' "$work/node1.log" | grep -c 'has no effect')" = 0
 check "a webhook has its secret from the key token" test -s "$work/pod/etc/flotilla/config/secrets/receiver/token"
 check "the mesh is closed from the start" answers 401 POST team/app/blobs/uploads/
 check "the robot may push" answers 202 POST team/app/blobs/uploads/ ci ci-push/password

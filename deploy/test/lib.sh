@@ -87,14 +87,10 @@ tool() { say "$cache/tools/${!1//[\/@]/_}/$1"; }
 # build_alone NAME: builds the program that versions.env names in a module of our own. "go install" refuses a module that excludes
 # versions of others, as BuildKit's does.
 build_alone() {
-  local module=$work/module.$1
+  local module=$work/module.$1 go=(env CGO_ENABLED=0 GOFLAGS=-buildvcs=false go -C "$work/module.$1")
   [[ ! -x $(tool "$1") ]] || return 0
   mkdir "$module"
-  (
-    cd "$module" || exit
-    export CGO_ENABLED=0 GOFLAGS=-buildvcs=false
-    go mod init alone && go get "${!1}" && go build -ldflags='-s -w' -o "$(tool "$1")" "${!1%@*}"
-  )
+  "${go[@]}" mod init alone && "${go[@]}" get "${!1}" && "${go[@]}" build -ldflags='-s -w' -o "$(tool "$1")" "${!1%@*}"
 }
 
 # build_all builds flotilla, and the programs for these checks, from this tree.

@@ -78,7 +78,7 @@ equal "$(manage tags "$app" --sort name | awk 'NR > 1 { printf "%s=%s ", $1, $7 
 
 # The commands that are printed work.
 for image in charts/checkout:0.1.0_build.7 "charts/checkout@$(digest 1 charts/checkout 0.1.0_build.7)" data/rates:v1 \
-  "$app:$(sed 's/.*@sha256:/sha256-/' <<<"$old").sig"; do
+  "$app:sha256-${old##*@sha256:}.sig"; do
   quietly bash -c "cd pulled && $(manage inspect "$image" --json | jq -r .pullCommand)"
 done
 cmp "$at/checkout-0.1.0+build.7.tgz" "$at"/pulled/checkout-0.1.0?build.7.tgz
