@@ -44,8 +44,9 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 }
 
 // getImageFile handles GET /flotilla/v1/inspect/file and GET /download, with ?repo=&ref=&digest=&view=.
-// It sends a layer of the manifest ref, or that manifest itself. The content comes from whoever may
-// push, so a browser must never render it on this origin: it is a download, or with view plain text.
+// It sends a layer of the manifest ref, or that manifest itself. Any account that may push controls
+// the content, so a browser must never render it on this origin: it is a download, or with view
+// plain text.
 func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 	vars := mux.Vars(r)
 	parent, err := oci.ParseDigest(vars["reference"])

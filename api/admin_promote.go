@@ -148,7 +148,7 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	})
 }
 
-// toPromotion lists the image last, so that whoever follows the history finds its signatures in place.
+// toPromotion lists the image last, so that a reader of the history finds its signatures in place.
 func (p *promotionPlan) toPromotion() metadata.Promotion {
 	op := metadata.Promotion{From: p.from, To: p.to, Blobs: p.blobs}
 	for _, m := range slices.Backward(p.manifests) {

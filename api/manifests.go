@@ -119,7 +119,8 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if err := s.checkQuotaForManifest(r, repo, m, appendUniqueTag(tags, ref.Tag)); err != nil {
+	allTags := appendUniqueTag(tags, ref.Tag)
+	if err := s.checkQuotaForManifest(r, repo, m, allTags); err != nil {
 		return err
 	}
 	if err := s.linkSkippedUploads(r, repo, m); err != nil {
@@ -133,7 +134,7 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if ref.Tag != "" {
 		previous = s.lookupPreviousTarget(r, repo, ref)
 	}
-	if err := s.storeManifest(r, m, body, appendUniqueTag(tags, ref.Tag)); err != nil {
+	if err := s.storeManifest(r, m, body, allTags); err != nil {
 		return err
 	}
 	if !isComplete { // the missing blob may have been linked between the check and the commit

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
@@ -146,14 +147,8 @@ func toZoneCoverage(found admin.Whereabouts) (shown []web.Place) {
 	return shown
 }
 
-// truncateForDisplay shortens user-supplied text to maxShownText bytes, and marks the cut with an
-// ellipsis.
-func truncateForDisplay(text string) string {
-	if len(text) <= maxShownText {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxShownText], "") + "…"
-}
+// truncateForDisplay shortens user-supplied text for a page.
+func truncateForDisplay(text string) string { return inspect.Truncate(text, maxShownText) }
 
 // addTagDetails adds who set the tag and when, and whether the client may delete it.
 func (s *server) addTagDetails(view *web.Image, r *http.Request) {

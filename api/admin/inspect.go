@@ -6,8 +6,8 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// ImageDetails is the response of GET /flotilla/v1/inspect. Its texts are chosen by whoever built the
-// image, and may contain control characters.
+// ImageDetails is the response of GET /flotilla/v1/inspect. Its texts come from the image's
+// builder, and may contain control characters.
 type ImageDetails struct {
 	Repository string        `json:"repository"`
 	Tag        string        `json:"tag,omitempty"` // empty if the image was requested by digest

@@ -57,7 +57,7 @@ func (in *Inspector) Describe(ctx context.Context, q Query) (admin.ImageDetails,
 func (r *reader) describeContent(ctx context.Context, details *admin.ImageDetails, q Query, root *manifest, entries []indexEntry) error {
 	typical := representative(root, entries)
 	details.Kind, details.Size = classifyArtifact(root, entries), totalSize(root, entries)
-	details.ArtifactType, details.PullCommand = truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
+	details.ArtifactType, details.PullCommand = Truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
 	details.AttachedTo = cmp.Or(root.Subject.Digest, details.AttachedTo)
 	var l textLimiter
 	if details.Annotations = l.limitMap(root.Annotations); l.isTruncated {
@@ -113,7 +113,7 @@ func (r *reader) describeImage(ctx context.Context, details *admin.ImageDetails,
 func (e indexEntry) toPlatformImage() admin.PlatformImage {
 	p := admin.PlatformImage{Platform: oci.PlatformName(e.Platform), Digest: e.Digest, Missing: e.manifest == nil}
 	if p.Platform != "" {
-		p.OSVersion = truncate(e.Platform.OSVersion, maxNameSize)
+		p.OSVersion = Truncate(e.Platform.OSVersion, maxNameSize)
 	}
 	if e.manifest != nil {
 		p.Size = sizeSet{}.add(e.manifest).total()

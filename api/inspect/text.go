@@ -29,8 +29,8 @@ func Escape(text, keep string) string {
 	return b.String()
 }
 
-// truncate shortens text to n bytes, and marks the cut with an ellipsis.
-func truncate(text string, n int) string {
+// Truncate shortens text to n bytes, and marks the cut with an ellipsis.
+func Truncate(text string, n int) string {
 	if len(text) <= n {
 		return text
 	}
@@ -49,7 +49,7 @@ func (l *textLimiter) limit(text string, n int) string {
 	}
 	l.used += min(len(text), n)
 	l.isTruncated = l.isTruncated || len(text) > n
-	return truncate(text, n)
+	return Truncate(text, n)
 }
 
 func (l *textLimiter) limitList(all []string) (kept []string) {

@@ -107,7 +107,7 @@ type ApplyOptions struct {
 
 	// ConfirmedDeletions is the number of tags whose removal by retention rules the operator has confirmed.
 	ConfirmedDeletions int
-	// IsUnattended says that nobody can confirm anything, so a section must not refuse for lack of that.
+	// IsUnattended is set if no operator can confirm a change. A section must then not ask for confirmation.
 	IsUnattended bool
 }
 

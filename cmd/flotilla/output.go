@@ -28,6 +28,16 @@ func printResult[T any](c *cobra.Command, asJSON bool, result T, printText func(
 	return printText(c.OutOrStdout(), result)
 }
 
+// reportChange prints the result of a change and its notes. It returns an error unless every node has
+// applied the change.
+func reportChange[T any](c *cobra.Command, asJSON bool, result T, printText func(io.Writer, T) error, notes []string, everywhere bool) error {
+	if err := printResult(c, asJSON, result, printText); err != nil {
+		return err
+	}
+	printNotes(c, "note: ", notes)
+	return checkAppliedEverywhere(everywhere)
+}
+
 // listCommand builds a "list" command that prints the result of one client method.
 func listCommand[T any](short string, fetch func(*client.Client, context.Context) (T, error), printText func(io.Writer, T) error) *cobra.Command {
 	var r remote

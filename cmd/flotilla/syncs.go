@@ -82,7 +82,7 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			if err != nil {
 				return err
 			}
-			return reportSyncChange(c, asJSON, done)
+			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)
@@ -116,14 +116,6 @@ func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
 	return nil
 }
 
-func reportSyncChange(c *cobra.Command, asJSON bool, done admin.SyncChange) error {
-	if err := printResult(c, asJSON, done, printNothing); err != nil {
-		return err
-	}
-	printNotes(c, "note: ", done.Warnings)
-	return checkAppliedEverywhere(done.Everywhere)
-}
-
 func syncRemoveCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -136,7 +128,7 @@ func syncRemoveCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return reportSyncChange(c, asJSON, done)
+			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)

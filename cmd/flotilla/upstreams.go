@@ -170,15 +170,11 @@ func readUpstreamPassword(in io.Reader) (string, error) {
 }
 
 func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, message string) error {
-	err := printResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
+	printMessage := func(out io.Writer, _ admin.UpstreamChange) error {
 		_, err := fmt.Fprintln(out, message)
 		return err
-	})
-	if err != nil {
-		return err
 	}
-	printNotes(c, "note: ", done.Warnings)
-	return checkAppliedEverywhere(done.Everywhere)
+	return reportChange(c, asJSON, done, printMessage, done.Warnings, done.Everywhere)
 }
 
 func upstreamRemoveCommand() *cobra.Command {

@@ -67,7 +67,7 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 			if err != nil {
 				return err
 			}
-			return reportWebhookChange(c, asJSON, done)
+			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)
@@ -100,14 +100,6 @@ func readWebhookSecret(in io.Reader) (string, error) {
 	return secret, nil
 }
 
-func reportWebhookChange(c *cobra.Command, asJSON bool, done admin.WebhookChange) error {
-	if err := printResult(c, asJSON, done, printNothing); err != nil {
-		return err
-	}
-	printNotes(c, "note: ", done.Warnings)
-	return checkAppliedEverywhere(done.Everywhere)
-}
-
 func webhookRemoveCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -120,7 +112,7 @@ func webhookRemoveCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return reportWebhookChange(c, asJSON, done)
+			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)
