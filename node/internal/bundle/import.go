@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
@@ -26,6 +27,10 @@ type importRun struct {
 	plan   blobPlan
 }
 
+// abortedImportTimeout is how long an import waits for the previous one. A client that aborts an import
+// can start the next before this node has noticed.
+const abortedImportTimeout = 5 * time.Second
+
 // Import reads a bundle as a tar archive, and applies its list. The archive may omit the blobs that a
 // dry run does not ask for, and a dry run needs none. No tag changes before the archive has ended
 // properly.
@@ -36,10 +41,14 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	}
 	defer release()
 	if !opts.DryRun {
-		if !s.importing.TryLock() {
+		select {
+		case s.importing <- struct{}{}:
+			defer func() { <-s.importing }()
+		case <-time.After(abortedImportTimeout):
 			return result, oci.ErrTooManyRequests.Because("this node is importing another bundle: wait until that has ended")
+		case <-ctx.Done():
+			return result, context.Cause(ctx)
 		}
-		defer s.importing.Unlock()
 	}
 	defer func() { err = toClientError(err) }()
 	archive, err := format.OpenStream(r)

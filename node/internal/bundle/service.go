@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -108,12 +107,12 @@ type Service struct {
 	exportSlots, importSlots chan struct{} // semaphores
 	// importing is held by the import that stores content. A second one would count the same free space,
 	// and could delete blobs that the first relies on.
-	importing sync.Mutex
+	importing chan struct{} // capacity 1
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, exportSlots: make(chan struct{}, maxConcurrent), importSlots: make(chan struct{}, maxConcurrent)}
+	return &Service{cfg: cfg, exportSlots: make(chan struct{}, maxConcurrent), importing: make(chan struct{}, 1), importSlots: make(chan struct{}, maxConcurrent)}
 }
 
 func acquireSlot(slots chan struct{}, what string) (release func(), _ error) {
