@@ -110,9 +110,9 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	if t.membersChanged {
 		writeOpts = pebble.Sync
 	}
-	s.tagCache.beginWrite(t.batch)
+	s.readCache.beginWrite(t.batch)
 	err := s.space.commit(db, t.batch, writeOpts)
-	s.tagCache.endWrite()
+	s.readCache.endWrite()
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
 	}

@@ -44,7 +44,7 @@
 //	query_sites.go          site records, and a consistent view of tags for site lists
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions
-//	tag_cache.go            in-memory cache of manifests by tag
+//	read_cache.go           in-memory cache of manifests by tag, and of links
 //	space_tracker.go        keeps cached spaces and meters equal to the database
 //	space_meter.go          running sums of the bytes of repositories, for quotas
 //

@@ -258,6 +258,10 @@ func bodyBlobKey(d rawDigest, repo string) []byte { return digestKey(d, kindBody
 
 func lostKey(d rawDigest) []byte { return digestKey(d, kindLost, "") }
 
+func isLostKey(key []byte) bool {
+	return len(key) > 2 && key[0] == keyDigest && key[len(key)-1] == kindLost && len(key) == rawDigestLen(key[1:])+2
+}
+
 // digestKey returns a key, or a key prefix, of the given kind in the index by digest.
 func digestKey(d rawDigest, kind byte, repo string) []byte {
 	k := make([]byte, 0, len(d)+len(repo)+2)

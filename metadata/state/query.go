@@ -114,9 +114,9 @@ func (s *State) resolveTag(repo, tag string) (d digest.Digest, ok bool, err erro
 // Tagged returns the manifest that a tag points to. It retries if the tag moves and its old manifest
 // is deleted between the two reads.
 func (s *State) Tagged(repo, tag string) (m Manifest, ok bool, err error) {
-	m, ok, generation := s.tagCache.get(repo, tag)
-	if ok {
-		return m, true, nil
+	cached, ok, generation := s.readCache.get(repo, tag)
+	if ok && cached.manifest != nil {
+		return *cached.manifest, true, nil
 	}
 	var last digest.Digest
 	for {
@@ -125,9 +125,8 @@ func (s *State) Tagged(repo, tag string) (m Manifest, ok bool, err error) {
 			return Manifest{}, false, err
 		}
 		m, ok, err := s.Manifest(repo, d)
-		// Cache inline bodies only: losing a body blob does not invalidate the cache.
 		if ok && err == nil && m.Body != nil {
-			s.tagCache.put(repo, tag, m, generation)
+			s.readCache.put(repo, tag, cachedRead{manifest: &m}, generation)
 		}
 		if ok || err != nil {
 			return m, ok, err
@@ -147,17 +146,7 @@ func (s *State) Blob(repo string, d digest.Digest) (b Blob, ok bool, err error) 
 		return b, false, err
 	}
 	defer s.mu.RUnlock()
-	var l linkRecord
-	ok, err = get(db, repoKey(repo, kindLink, string(id)), func(v []byte) (err error) {
-		l, err = decodeLink(v)
-		return err
-	})
-	if ok && err == nil {
-		var lost bool
-		if lost, err = isLost(db, id); lost {
-			return Blob{}, false, err
-		}
-	}
+	l, ok, err := s.readUsableLink(db, repo, d, id)
 	b.Size = l.size
 	if ok && err == nil && s.Now().Sub(time.Unix(0, l.lastUsed)) > s.linkAge/2 {
 		var used bool
@@ -168,6 +157,26 @@ func (s *State) Blob(repo string, d digest.Digest) (b Blob, ok bool, err error) 
 		return Blob{}, false, fmt.Errorf("read link: %w", err)
 	}
 	return b, ok, nil
+}
+
+// readUsableLink returns the link from repo to the blob d, whose raw form is id, unless the blob is lost.
+func (s *State) readUsableLink(db pebble.Reader, repo string, d digest.Digest, id rawDigest) (l linkRecord, ok bool, err error) {
+	cached, ok, generation := s.readCache.get(repo, string(d))
+	if ok {
+		return cached.link, true, nil
+	}
+	ok, err = get(db, repoKey(repo, kindLink, string(id)), func(v []byte) (err error) {
+		l, err = decodeLink(v)
+		return err
+	})
+	if !ok || err != nil {
+		return linkRecord{}, false, err
+	}
+	if lost, err := isLost(db, id); lost || err != nil {
+		return linkRecord{}, false, err
+	}
+	s.readCache.put(repo, string(d), cachedRead{link: l}, generation)
+	return l, true, nil
 }
 
 // TagsOn lists the tags that point to a manifest.

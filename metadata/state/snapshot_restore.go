@@ -169,9 +169,9 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 		return errors.Join(errStateClosed, db.Close())
 	}
 	old, oldName := s.db, s.dbName
-	s.tagCache.beginWrite(nil)
+	s.readCache.beginWrite(nil)
 	s.db, s.dbName = db, name
-	s.tagCache.endWrite()
+	s.readCache.endWrite()
 	s.space.reset()
 	s.notifyBlobs(nil)
 	s.notifySites(nil)

@@ -69,8 +69,8 @@ type State struct {
 	settingsUsage settingsUsage
 	lastChange    uint64 // number of the newest history record; 0 if there is none
 
-	tagCache tagCache
-	space    spaceTracker
+	readCache readCache
+	space     spaceTracker
 
 	// These fields publish the state to other goroutines.
 	index           atomic.Uint64

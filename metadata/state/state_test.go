@@ -119,8 +119,8 @@ func (r *replica) wipe() {
 	if err := r.db.DeleteRange([]byte{0}, []byte{0xff}, nil); err != nil {
 		r.t.Fatal(err)
 	}
-	r.tagCache.beginWrite(nil)
-	r.tagCache.endWrite()
+	r.readCache.beginWrite(nil)
+	r.readCache.endWrite()
 	r.space.reset()
 	l, err := loadMemState(r.db)
 	if err != nil {

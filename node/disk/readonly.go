@@ -56,6 +56,9 @@ func ignoreReadOnly(err error) error {
 // isHidden reports whether the blob at path is damaged, and could not be removed because the file
 // system is read-only. It then counts as absent.
 func (s *Store) isHidden(path string) bool {
+	if !s.hasUnusableNames.Load() { // saves the lookup for every HEAD
+		return false
+	}
 	_, hidden := s.hidden.Load(path)
 	return hidden
 }

@@ -6,6 +6,10 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // TestTaggedNeverGoesBack: a read by tag shows what was applied before it began,
@@ -57,18 +61,53 @@ func TestHotBounded(t *testing.T) {
 			if m, ok, err := r.Tagged(fmt.Sprint("repo", i%3), fmt.Sprint("v", i)); !ok || err != nil || len(m.Body) != size {
 				t.Fatalf("%d: %v %v", i, ok, err)
 			}
-			if r.tagCache.size > tagCacheBytes+size+tagCacheOverhead {
-				t.Fatalf("%d bytes are held", r.tagCache.size)
+			if r.readCache.size > readCacheBytes+size+readCacheOverhead {
+				t.Fatalf("%d bytes are held", r.readCache.size)
 			}
 		}
 	}
-	if _, held, _ := r.tagCache.get("repo2", "v59"); !held {
+	if _, held, _ := r.readCache.get("repo2", "v59"); !held {
 		t.Error("what was read last is not held")
 	}
 	for i := range 3 {
 		r.must(command(0, imageOf(fmt.Sprint("repo", i), "new", nil)))
 	}
-	if len(r.tagCache.repos) != 0 || r.tagCache.size != 0 {
-		t.Errorf("%d repositories and %d bytes are held after all were written to", len(r.tagCache.repos), r.tagCache.size)
+	if len(r.readCache.repos) != 0 || r.readCache.size != 0 {
+		t.Errorf("%d repositories and %d bytes are held after all were written to", len(r.readCache.repos), r.readCache.size)
+	}
+}
+
+// TestCachedLinkFollowsWrites reads a link twice after each change, so that the next change meets a cached one.
+func TestCachedLinkFollowsWrites(t *testing.T) {
+	r, d := newReplica(t), digest.Digest(sha("blob"))
+	for i, step := range []struct {
+		op       any
+		isUsable bool
+	}{
+		{pushed("a", "blob"), true},
+		{lost("blob", 1000), false},
+		{&wire.Lost{Digest: sha("blob"), Found: true}, true},
+		{pushed("b", "blob"), true},
+		{unlinked("a", "blob"), false},
+		{pushed("a", "blob"), true},
+	} {
+		r.must(command(i, step.op))
+		for range 2 {
+			if _, ok, err := r.Blob("a", d); ok != step.isUsable || err != nil {
+				t.Fatalf("step %d: found %v, error %v; want %v", i, ok, err, step.isUsable)
+			}
+		}
+		if _, isCached, _ := r.readCache.get("a", string(d)); isCached != step.isUsable {
+			t.Fatalf("step %d: cached %v, want %v", i, isCached, step.isUsable)
+		}
+	}
+	if _, ok, err := r.Tagged("a", string(d)); ok || err != nil {
+		t.Errorf("a cached link was taken for a tag: %v, %v", ok, err)
+	}
+	if err := r.restore(newReplica(t).stream()); err != nil {
+		t.Fatal(err)
+	}
+	if _, ok, err := r.Blob("a", d); ok || err != nil {
+		t.Errorf("after the restore of an empty snapshot: found %v, error %v", ok, err)
 	}
 }
