@@ -85,6 +85,8 @@ func TestSpaceAndQuotas(t *testing.T) {
 	// A mount is free, but not the image that uses it.
 	big := filler("c", 2048)
 	r.request("POST", "team/app/blobs/uploads/?from=other&mount="+digest.FromString(big).String(), "", "", 201)
+	understated := fmt.Sprintf(`{"schemaVersion":2,"config":{"mediaType":"text/plain","digest":%q,"size":1},"layers":[]}`, digest.FromString(big))
+	requireTexts(t, r.request("PUT", "team/app/manifests/understated", oci.TypeImage, understated, 403), "this image adds 2.0 MiB")
 	r.offerImage("team/app", "mounted", big, "", 403)
 	r.offerImage("team/app", "shared", filler("b", 2048), `,"annotations":{"a":"b"}`, 201)
 
@@ -116,7 +118,7 @@ func TestSpaceAndQuotas(t *testing.T) {
 	r.wantImage("team/new", "v1", fitting, filler("d", 512))
 	r.ok("quota remove spare,team/new")
 
-	requireTexts(t, r.browse("/metrics"), `flotilla_quota_limit_bytes{quota="team/**"} 3.670016e+06`, "flotilla_quota_refusals_total 7")
+	requireTexts(t, r.browse("/metrics"), `flotilla_quota_limit_bytes{quota="team/**"} 3.670016e+06`, "flotilla_quota_refusals_total 8")
 	r.ok("user add ann --password-stdin")
 	if public := r.browse("/metrics"); strings.Contains(public, "team") || !strings.Contains(public, `flotilla_quota_used_bytes{quota="(private)"}`) {
 		t.Errorf("the public metrics name a repository, or lack the quota:\n%s", public)

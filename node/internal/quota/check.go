@@ -31,15 +31,15 @@ func (s *Service) CheckUpload(ctx context.Context, repo string) error {
 	})
 }
 
-// CheckManifests implements api.Quotas. What adds no bytes always fits. Far from the limit, the sizes
-// in the manifests suffice, and nothing is read.
+// CheckManifests implements api.Quotas. What adds no bytes always fits. Far from the limit, it
+// suffices that all parts would fit if they were new.
 func (s *Service) CheckManifests(ctx context.Context, repo string, manifests []oci.Manifest, areAttachments bool) error {
 	return s.enforce(ctx, repo, func(q *quota, used int64) (growth int64, fits bool, err error) {
 		room := q.Bytes - used
 		if areAttachments {
 			room = q.limitWithReserve() - used
 		}
-		if sumDeclaredSizes(manifests) <= room {
+		if s.sumSizes(repo, manifests) <= room {
 			return 0, true, nil
 		}
 		growth, err = s.measureGrowth(repo, manifests)
@@ -106,18 +106,30 @@ func describeRefusal(u admin.QuotaUsage, growth int64) string {
 
 func clampDeclaredSize(d oci.Descriptor) int64 { return min(max(d.Size, 0), maxDeclaredSize) }
 
-// sumDeclaredSizes returns what the manifests would add to an empty repository, by their own account.
-// A manifest that understates its sizes gets in once, and then counts with the true ones.
-func sumDeclaredSizes(manifests []oci.Manifest) (sum int64) {
+// sumSizes returns what the manifests would add to repo if it had none of their parts.
+func (s *Service) sumSizes(repo string, manifests []oci.Manifest) (sum int64) {
 	for _, m := range manifests {
 		sum += m.Size
 		for _, parts := range [...][]oci.Descriptor{m.Blobs, m.Optional, m.Children} {
 			for _, part := range parts {
-				sum += clampDeclaredSize(part)
+				sum += s.lookUpSize(repo, part)
 			}
 		}
 	}
 	return sum
+}
+
+// lookUpSize returns the true size of a blob that repo links, because a manifest may understate it. Any
+// other part has its declared size.
+func (s *Service) lookUpSize(repo string, part oci.Descriptor) int64 {
+	if size, ok := s.blobSizes.Get(part.Digest); ok {
+		return size
+	}
+	link, err := s.cfg.Catalog.BlobHere(repo, part.Digest)
+	if err != nil {
+		return clampDeclaredSize(part)
+	}
+	return s.blobSizes.GetOrAdd(part.Digest, link.Size)
 }
 
 // measureGrowth returns the bytes that the manifests add to repo.

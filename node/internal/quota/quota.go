@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -35,13 +36,18 @@ type Config struct {
 
 // Service stores and enforces the quotas. It is safe for concurrent use.
 type Service struct {
-	cfg      Config
-	quotas   settings.Cache[[]*quota]
-	refusals atomic.Int64
+	cfg       Config
+	quotas    settings.Cache[[]*quota]
+	refusals  atomic.Int64
+	blobSizes *lru.Cache[digest.Digest, int64] // successive images share most layers
 }
 
+const maxCachedSizes = 4096
+
 // New returns a Service.
-func New(cfg Config) *Service { return &Service{cfg: cfg} }
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, blobSizes: lru.New[digest.Digest, int64](maxCachedSizes)}
+}
 
 // quota is a stored quota with its compiled patterns.
 type quota struct {
