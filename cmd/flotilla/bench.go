@@ -38,6 +38,7 @@ Workloads:` + about.String(),
 	f, d := c.Flags(), bench.Defaults()
 	f.StringSliceVar(&o.Workloads, "workloads", nil, "workloads to measure (default all)")
 	f.StringArrayVar(&o.PIDs, "pid", nil, "process IDs of each registry's server, in the order of the URLs, to report its CPU time and memory (Linux)")
+	f.BoolVar(&o.Settle, "settle", false, "after each turn, wait until the processes in --pid are idle, and count their CPU time until then")
 	f.BoolVar(&o.Quick, "quick", false, "use small sizes, to check that everything works")
 	f.BoolVar(&o.JSON, "json", false, "print the report as JSON")
 	f.BoolVar(&o.InsecureTLS, "insecure-tls", false, "do not verify certificates")

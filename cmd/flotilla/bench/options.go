@@ -20,6 +20,9 @@ type Options struct {
 	// or "" for none.
 	PIDs        []string
 	InsecureTLS bool // accept any certificate
+	// Settle waits after each turn until the processes in PIDs are idle, and counts their CPU time until
+	// then. Work that a registry defers would otherwise slow the next target, and be missing from its own.
+	Settle bool
 
 	Workloads []string // names from Workloads(); empty means all
 	Quick     bool     // use small sizes, which only show that everything works
@@ -107,6 +110,9 @@ func (o Options) Check() error {
 	}
 	if len(o.PIDs) > len(o.Targets) {
 		return fmt.Errorf("%d process ids for %d registries", len(o.PIDs), len(o.Targets))
+	}
+	if o.Settle && len(o.PIDs) == 0 {
+		return errors.New("waiting for idle servers needs their process ids")
 	}
 	for _, n := range []struct {
 		name  string

@@ -1,11 +1,32 @@
 package bench
 
 import (
+	"context"
+	"errors"
 	"os"
+	"os/exec"
 	"strconv"
 	"testing"
 	"time"
 )
+
+// TestWaitUntilIdle: the time that a process has used since the call counts.
+func TestWaitUntilIdle(t *testing.T) {
+	sleeper := exec.CommandContext(t.Context(), "sleep", "1000")
+	if err := sleeper.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = sleeper.Wait() })
+	pids := []int{sleeper.Process.Pid}
+	if used, err := waitUntilIdle(t.Context(), pids, -time.Second); err != nil || used < 0 {
+		t.Errorf("used %v, error %v", used, err)
+	}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := waitUntilIdle(ended, pids, -time.Second); !errors.Is(err, context.Canceled) {
+		t.Errorf("error %v", err)
+	}
+}
 
 func TestProcess(t *testing.T) {
 	self := []int{os.Getpid()}

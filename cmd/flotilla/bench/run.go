@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // The cleanup has a time limit, which is shorter after an interrupt because the user is waiting.
@@ -218,6 +219,9 @@ func (c *cell) takeSample(ctx context.Context, timed timedFunc, span time.Durati
 		return Sample{}, err
 	}
 	after, err := cpuTime(pids)
+	if err == nil && c.opts.Settle {
+		after, err = waitUntilIdle(ctx, pids, after)
+	}
 	if err != nil {
 		return Sample{}, err
 	}
@@ -227,6 +231,20 @@ func (c *cell) takeSample(ctx context.Context, timed timedFunc, span time.Durati
 		P50: percentileMillis(w.latencies, 50), P99: percentileMillis(w.latencies, 99),
 		CPUSeconds: (after - before).Seconds(), PeakBytes: peak,
 	}, err
+}
+
+// waitUntilIdle returns the CPU time of the processes once they use at most a tenth of a core. used is
+// their CPU time at the call.
+func waitUntilIdle(ctx context.Context, pids []int, used time.Duration) (time.Duration, error) {
+	const window = 200 * time.Millisecond
+	for backoff.Sleep(ctx, window) {
+		now, err := cpuTime(pids)
+		if err != nil || now-used <= window/10 {
+			return now, err
+		}
+		used = now
+	}
+	return 0, fmt.Errorf("the server does not become idle: %w", context.Cause(ctx))
 }
 
 // cleanUp deletes the benchmark's data from all targets concurrently, since nothing is being

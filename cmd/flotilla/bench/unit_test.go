@@ -154,6 +154,7 @@ func TestCheck(t *testing.T) {
 		{"no target", Options{}, "at least one URL"},
 		{"more processes", Options{Targets: one, PIDs: []string{"1", "2"}}, "2 process ids for 1"},
 		{"no process", Options{Targets: one, PIDs: []string{"1,x"}}, `"x" is not a process id`},
+		{"settle alone", Options{Targets: one, Settle: true}, "needs their process ids"},
 		{"no workload", Options{Targets: one, Workloads: []string{"push"}}, "push-monolithic"},
 		{"negative", Options{Targets: one, Settings: Settings{Rounds: -1}}, "rounds"},
 		{"range too large", Options{Targets: one, Settings: Settings{Range: gib}}, "part size"},
