@@ -11,6 +11,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -20,8 +22,11 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -29,7 +34,7 @@ import (
 type webhookRecord struct {
 	Secret, Registry string
 	Expected         []webhookChange
-	Requests         map[string][]webhookRequest // the accepted ones, by format
+	Requests         map[string][]webhookRequest // the accepted ones, by webhook
 }
 
 type webhookChange struct{ Kind, Repository, Tag, Digest string }
@@ -39,7 +44,17 @@ type webhookRequest struct {
 	Body   []byte
 }
 
-// faultyReceiver serves the paths /cloudevents and /distribution. It fails some requests in each way.
+// faultedWebhooks returns a webhook for each format with single events, and one with batches.
+func faultedWebhooks() []admin.Webhook {
+	return []admin.Webhook{
+		{Name: "cloudevents"},
+		{Name: "cloudevents-batch", Batch: 4, Zone: defaultZone},
+		{Name: "distribution", Format: admin.FormatDistribution, Zone: defaultZone},
+		{Name: "distribution-batch", Format: admin.FormatDistribution, Batch: 4},
+	}
+}
+
+// faultyReceiver serves a path for each of faultedWebhooks. It fails some requests in each way.
 type faultyReceiver struct {
 	mu       sync.Mutex
 	accepted map[string][]webhookRequest
@@ -69,13 +84,15 @@ func (f *faultyReceiver) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+var sequencePattern = regexp.MustCompile(`"sequence":(\d+)`)
+
 // receive accepts a request, or returns the fault with which to answer it.
-func (f *faultyReceiver) receive(format string, r webhookRequest) (fault string) {
+func (f *faultyReceiver) receive(name string, r webhookRequest) (fault string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.attempts[format]++
-	switch n := f.attempts[format]; {
-	case f.hangNext != nil && format == admin.FormatCloudEvents:
+	f.attempts[name]++
+	switch n := f.attempts[name]; {
+	case f.hangNext != nil && name == "cloudevents":
 		close(f.hangNext)
 		f.hangNext, fault = nil, "hang"
 	case n%3001 == 0: // until the sender's timeout
@@ -91,23 +108,19 @@ func (f *faultyReceiver) receive(format string, r webhookRequest) (fault string)
 		f.faults[fault]++
 		return fault
 	}
-	var event struct {
-		Data   struct{ Sequence uint64 }
-		Events []struct{ Sequence uint64 }
+	for _, match := range sequencePattern.FindAllSubmatch(r.Body, -1) {
+		n, _ := strconv.ParseUint(string(match[1]), 10, 64) // 0 is reported
+		if n == 0 || n > f.newest[name]+1 {
+			f.disorder = append(f.disorder, fmt.Sprintf("%s: event %d after %d", name, n, f.newest[name]))
+		}
+		f.newest[name] = max(f.newest[name], n)
 	}
-	if err := json.Unmarshal(r.Body, &event); err == nil && len(event.Events) == 1 {
-		event.Data = event.Events[0]
-	}
-	if n := event.Data.Sequence; n == 0 || n > f.newest[format]+1 {
-		f.disorder = append(f.disorder, fmt.Sprintf("%s: event %d after %d", format, n, f.newest[format]))
-	}
-	f.newest[format] = max(f.newest[format], event.Data.Sequence)
-	f.accepted[format] = append(f.accepted[format], r)
+	f.accepted[name] = append(f.accepted[name], r)
 	return ""
 }
 
 // TestWebhookEventsSurviveFaults: every change arrives, in order, while leaders crash and the receiver
-// fails. One webhook is sent by the leader, and one by a node of a zone. make webhooks runs this with
+// fails. Two webhooks are sent by the leader, and two by a node of a zone. make webhooks runs this with
 // 10,000 pushes.
 func TestWebhookEventsSurviveFaults(t *testing.T) {
 	t.Parallel()
@@ -120,11 +133,9 @@ func TestWebhookEventsSurviveFaults(t *testing.T) {
 	t.Cleanup(server.Close)
 	c := newCluster(t, 3)
 	record := webhookRecord{Secret: "the secret of the receiver", Registry: "registry.example"}
-	for format, zone := range map[string]string{admin.FormatCloudEvents: "", admin.FormatDistribution: defaultZone} {
-		hook := admin.Webhook{
-			Name: format, URL: server.URL + "/" + format, Secret: record.Secret, Format: format, Zone: zone, Registry: record.Registry,
-			Events: []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted},
-		}
+	for _, hook := range faultedWebhooks() {
+		hook.URL, hook.Secret, hook.Registry = server.URL+"/"+hook.Name, record.Secret, record.Registry
+		hook.Events = []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}
 		c.await("a webhook", func() error { _, err := c.webhookClient(0).AddWebhook(t.Context(), hook); return err })
 	}
 	base := newImage(64)
@@ -164,6 +175,70 @@ func TestWebhookEventsSurviveFaults(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// TestRetentionSendsEventsAndLiftsQuota: each tag that a pass removes has an event. The expiry of its image
+// has none, and makes room in the quota.
+func TestRetentionSendsEventsAndLiftsQuota(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	var ids, events []string
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		var e struct {
+			ID, Type, Subject string
+			Data              struct{ Account string }
+		}
+		if json.NewDecoder(r.Body).Decode(&e) != nil {
+			panic(http.ErrAbortHandler)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if !slices.Contains(ids, e.ID) {
+			ids, events = append(ids, e.ID), append(events, strings.TrimSpace(fmt.Sprintln(strings.TrimPrefix(e.Type, "flotilla.image."), e.Subject, e.Data.Account)))
+		}
+	}))
+	t.Cleanup(server.Close)
+	c := newCluster(t, 1, func(cfg *Config) { cfg.Unused = 2 * time.Second })
+	n := c.nodes[0]
+	apply := func(document string) {
+		c.await("the settings", func() error {
+			_, _, err := api.Document(n.catalog, n.auth, n.featureSections()).Apply(t.Context(), []byte(document), settings.ApplyOptions{IsUnattended: true})
+			return err
+		})
+	}
+	push := func(repo, tag, letter string, want int) error { // an index of 1 KiB, which needs no blob
+		index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[],"annotations":{"a":%q}}`, strings.Repeat(letter, 1000))
+		a, err := c.try(0, http.MethodPut, "/v2/"+repo+"/manifests/"+tag, []byte(index), "Content-Type", oci.TypeIndex)
+		if err == nil && a.status != want {
+			err = fmt.Errorf("%d %s", a.status, a.body)
+		}
+		return err
+	}
+	apply(fmt.Sprintf(`
+quotas: [{repositories: ["**"], bytes: 3KiB}]
+webhooks: [{name: all, url: %q, events: [tagged, untagged, deleted]}]`, server.URL))
+	for _, tag := range []string{"a1", "a2", "b1"} {
+		c.await(tag, func() error { return push("app", tag, tag[:1], http.StatusCreated) })
+	}
+	c.await("a refusal", func() error { return push("next", "c1", "c", http.StatusForbidden) })
+
+	apply(`retention: [{repositories: [app], newest: 1, untagged: 2s}]`)
+	c.await("the confirmation", func() error {
+		_, err := n.retention.ConfirmRetention(t.Context(), "ann", admin.RetentionConfirmation{Tags: 2})
+		return err
+	})
+	c.await("room in the quota", func() error {
+		return cmp.Or(c.webhookClient(0).CollectGarbage(t.Context()), push("next", "c1", "c", http.StatusCreated))
+	})
+	want := []string{"tagged app:a1", "tagged app:a2", "tagged app:b1", "untagged app:a1 retention", "untagged app:a2 retention", "tagged next:c1"}
+	c.await("the events", func() error {
+		mu.Lock()
+		defer mu.Unlock()
+		if !slices.Equal(events, want) {
+			return fmt.Errorf("got %q, want %q", events, want)
+		}
+		return nil
+	})
 }
 
 func (c *cluster) webhookClient(i int) *client.Client {
@@ -248,24 +323,24 @@ func (c *cluster) readChanges(i int) (all []webhookChange) {
 	return all
 }
 
-// awaitAllEvents waits until both webhooks have delivered the event last. It fails only if they stop advancing.
+// awaitAllEvents waits until all webhooks have delivered the event last. It fails only if they stop advancing.
 func (c *cluster) awaitAllEvents(receiver *faultyReceiver, last uint64) {
-	for _, format := range []string{admin.FormatCloudEvents, admin.FormatDistribution} {
+	for _, hook := range faultedWebhooks() {
 		for reached := uint64(0); reached < last; {
-			c.await(format, func() error {
+			c.await(hook.Name, func() error {
 				receiver.mu.Lock()
 				defer receiver.mu.Unlock()
-				if receiver.newest[format] == reached {
+				if receiver.newest[hook.Name] == reached {
 					return fmt.Errorf("it stays at event %d of %d", reached, last)
 				}
-				reached = receiver.newest[format]
+				reached = receiver.newest[hook.Name]
 				return nil
 			})
 		}
 	}
 }
 
-// checkWebhookReports reads the status, the page and the metrics of the two webhooks once they are idle.
+// checkWebhookReports reads the status, the page and the metrics of the webhooks once they are idle.
 func (c *cluster) checkWebhookReports(receiverURL string) {
 	c.await("webhooks that are current", func() error {
 		status, err := c.webhookClient(1).WebhookStatus(c.t.Context())

@@ -1,6 +1,6 @@
 // Webhookcheck reads the requests that the webhook test of package node has recorded, as receivers
 // would: with the CloudEvents SDK, with the notification types of CNCF distribution, and with the
-// signature check of Flux. It fails unless each format has every expected event, in order.
+// signature check of Flux. It fails unless each webhook has every expected event, in order.
 //
 //	webhookcheck RECORD
 package main
@@ -19,6 +19,7 @@ import (
 	"os"
 	"strings"
 
+	ceevent "github.com/cloudevents/sdk-go/v2/event"
 	cehttp "github.com/cloudevents/sdk-go/v2/protocol/http"
 	"github.com/distribution/distribution/v3/notifications"
 )
@@ -27,7 +28,7 @@ import (
 type record struct {
 	Secret, Registry string
 	Expected         []change
-	Requests         map[string][]request // by format, in the order in which they were accepted
+	Requests         map[string][]request // by webhook, in the order in which they were accepted
 }
 
 // change is what an event says. Kind is tagged, untagged or deleted.
@@ -38,8 +39,14 @@ type request struct {
 	Body   []byte
 }
 
-// decoder returns the ID of a request's event, the registry that it names, and its change.
-type decoder func(request) (id, registry string, c change, err error)
+// event is a decoded event.
+type event struct {
+	id, registry string
+	change
+}
+
+// decoder returns the events of a request.
+type decoder func(request) ([]event, error)
 
 func main() {
 	if err := run(os.Args[1:]); err != nil {
@@ -63,36 +70,39 @@ func run(args []string) error {
 	if len(r.Expected) == 0 {
 		return errors.New("the record expects no events")
 	}
-	if err := cmp.Or(r.check("cloudevents", decodeCloudEvent), r.check("distribution", decodeNotification)); err != nil {
-		return err
-	}
-	fmt.Printf("webhooks: %d events arrived in order and signed in both formats, with %d and %d duplicates\n",
-		len(r.Expected), len(r.Requests["cloudevents"])-len(r.Expected), len(r.Requests["distribution"])-len(r.Expected))
-	return nil
+	return cmp.Or(r.check("cloudevents", decodeCloudEvent), r.check("cloudevents-batch", decodeCloudEventBatch),
+		r.check("distribution", decodeEnvelope), r.check("distribution-batch", decodeEnvelope))
 }
 
-func (r record) check(format string, decode decoder) error {
-	seen := map[string]change{}
-	for i, req := range r.Requests[format] {
-		id, registry, got, err := decode(req)
+func (r record) check(name string, decode decoder) error {
+	seen, total := map[string]change{}, 0
+	for i, req := range r.Requests[name] {
+		events, err := decode(req)
+		if err == nil && (len(events) == 0 || len(events) > 1 && !strings.HasSuffix(name, "-batch")) {
+			err = fmt.Errorf("it has %d events", len(events))
+		}
 		if err = cmp.Or(err, checkSignature(req, r.Secret)); err != nil {
-			return fmt.Errorf("%s, request %d: %w: %s", format, i, err, req.Body)
+			return fmt.Errorf("%s, request %d: %w: %s", name, i, err, req.Body)
 		}
-		want, isDuplicate := seen[id]
-		if !isDuplicate && len(seen) < len(r.Expected) {
-			want = r.Expected[len(seen)]
-			if format == "distribution" && want.Kind == "untagged" { // distribution names no digest for a deleted tag
-				want.Digest = ""
+		for _, got := range events {
+			want, isDuplicate := seen[got.id]
+			if !isDuplicate && len(seen) < len(r.Expected) {
+				want = r.Expected[len(seen)]
+				if strings.HasPrefix(name, "distribution") && want.Kind == "untagged" { // distribution names no digest for a deleted tag
+					want.Digest = ""
+				}
 			}
+			if got.change != want || got.registry != r.Registry {
+				return fmt.Errorf("%s, request %d: got %v, want %v", name, i, got, want)
+			}
+			seen[got.id] = got.change
 		}
-		if got != want || registry != r.Registry {
-			return fmt.Errorf("%s, request %d: got %v of %s, want %v", format, i, got, registry, want)
-		}
-		seen[id] = got
+		total += len(events)
 	}
 	if len(seen) != len(r.Expected) {
-		return fmt.Errorf("%s: %d of %d events arrived", format, len(seen), len(r.Expected))
+		return fmt.Errorf("%s: %d of %d events arrived", name, len(seen), len(r.Expected))
 	}
+	fmt.Printf("%s: %d events arrived in order and signed, in %d requests, with %d duplicates\n", name, len(seen), len(r.Requests[name]), total-len(seen))
 	return nil
 }
 
@@ -109,38 +119,64 @@ func checkSignature(req request, secret string) error {
 	return nil
 }
 
-func decodeCloudEvent(req request) (id, registry string, c change, err error) {
+func (req request) toHTTP() *http.Request {
 	httpReq := httptest.NewRequest(http.MethodPost, "/", bytes.NewReader(req.Body))
 	httpReq.Header = req.Header
-	event, err := cehttp.NewEventFromHTTPRequest(httpReq)
-	if err != nil {
-		return "", "", c, err
-	}
-	var data struct{ Registry, Repository, Tag, Digest string }
-	err = cmp.Or(event.Validate(), event.DataAs(&data))
-	return event.ID(), data.Registry, change{strings.TrimPrefix(event.Type(), "flotilla.image."), data.Repository, data.Tag, data.Digest}, err
+	return httpReq
 }
 
-func decodeNotification(req request) (id, registry string, c change, err error) {
+func decodeCloudEvent(req request) ([]event, error) {
+	one, err := cehttp.NewEventFromHTTPRequest(req.toHTTP())
+	if err != nil {
+		return nil, err
+	}
+	return convertCloudEvents(*one)
+}
+
+func decodeCloudEventBatch(req request) ([]event, error) {
+	if !cehttp.IsHTTPBatch(req.Header) {
+		return nil, errors.New("it is not in batched mode")
+	}
+	batch, err := cehttp.NewEventsFromHTTPRequest(req.toHTTP())
+	if err != nil {
+		return nil, err
+	}
+	return convertCloudEvents(batch...)
+}
+
+func convertCloudEvents(batch ...ceevent.Event) (events []event, err error) {
+	for _, e := range batch {
+		var data struct{ Registry, Repository, Tag, Digest string }
+		if err := cmp.Or(e.Validate(), e.DataAs(&data)); err != nil {
+			return nil, err
+		}
+		events = append(events, event{e.ID(), data.Registry, change{strings.TrimPrefix(e.Type(), "flotilla.image."), data.Repository, data.Tag, data.Digest}})
+	}
+	return events, nil
+}
+
+func decodeEnvelope(req request) (events []event, err error) {
 	var envelope notifications.Envelope // its events are of an interface type, so they are decoded again below
 	var typed struct{ Events []notifications.Event }
 	if err := cmp.Or(json.Unmarshal(req.Body, &envelope), json.Unmarshal(req.Body, &typed)); err != nil {
-		return "", "", c, err
+		return nil, err
 	}
-	if len(envelope.Events) != 1 || req.Header.Get("Content-Type") != notifications.EventsMediaType {
-		return "", "", c, errors.New("it is not an envelope with one event")
+	if req.Header.Get("Content-Type") != notifications.EventsMediaType {
+		return nil, errors.New("it lacks the media type of an envelope")
 	}
-	e := typed.Events[0]
-	c = change{Repository: e.Target.Repository, Tag: e.Target.Tag, Digest: e.Target.Digest.String()}
-	switch {
-	case e.Timestamp.IsZero():
-		err = errors.New("the event has no time")
-	case e.Action == notifications.EventActionPush:
-		c.Kind = "tagged"
-	case e.Action == notifications.EventActionDelete && c.Digest == "":
-		c.Kind = "untagged"
-	case e.Action == notifications.EventActionDelete:
-		c.Kind = "deleted"
+	for _, e := range typed.Events {
+		c := change{Repository: e.Target.Repository, Tag: e.Target.Tag, Digest: e.Target.Digest.String()}
+		switch {
+		case e.Timestamp.IsZero():
+			return nil, errors.New("an event has no time")
+		case e.Action == notifications.EventActionPush:
+			c.Kind = "tagged"
+		case e.Action == notifications.EventActionDelete && c.Digest == "":
+			c.Kind = "untagged"
+		case e.Action == notifications.EventActionDelete:
+			c.Kind = "deleted"
+		}
+		events = append(events, event{e.ID, e.Request.Host, c})
 	}
-	return e.ID, e.Request.Host, c, err
+	return events, nil
 }

@@ -11,7 +11,7 @@ const (
 
 // The formats of a Webhook's requests.
 const (
-	FormatCloudEvents  = "cloudevents"  // CloudEvents 1.0 in structured mode
+	FormatCloudEvents  = "cloudevents"  // CloudEvents 1.0 in structured or batched mode
 	FormatDistribution = "distribution" // the notification envelope of CNCF distribution
 )
 
@@ -37,6 +37,10 @@ type Webhook struct {
 	Format   string `json:"format,omitempty" yaml:"format,omitempty"`     // the default is FormatCloudEvents
 	Registry string `json:"registry,omitempty" yaml:"registry,omitempty"` // host by which events name this registry
 	Zone     string `json:"zone,omitempty" yaml:"zone,omitempty"`         // the sending zone; the default is the leader's
+
+	// Batch is the most events in one request; the default is 1. Above that, CloudEvents are sent in
+	// batched mode, which the receiver must support.
+	Batch int `json:"batch,omitempty" yaml:"batch,omitempty"`
 }
 
 // WebhookList is the response of GET /flotilla/v1/webhooks.

@@ -81,6 +81,7 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	f.StringSliceVar(&w.Tags, "tag", nil, "pattern of tags; may be repeated (default: all but those of signatures and other attachments)")
 	f.StringSliceVar(&w.Events, "event", nil, "tagged, untagged or deleted; may be repeated (default tagged)")
 	f.StringVar(&w.Format, "format", admin.FormatCloudEvents, "cloudevents or distribution")
+	f.IntVar(&w.Batch, "batch", 1, "most events in one request, up to 256; the receiver must accept several")
 	f.StringVar(&w.Registry, "registry", "", "host by which the receiver knows this registry (default: the nodes' --registry-name)")
 	f.StringVar(&w.Zone, "zone", "", "zone that sends the requests (default: the leader's)")
 	return c

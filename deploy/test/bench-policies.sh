@@ -1,60 +1,93 @@
 #!/usr/bin/env bash
-# Measures pushes to a mesh that has a quota and a signed webhook for all repositories, beside a mesh of the same build that
-# has neither: one node each, then three. Both run at the same time and take turns within each round. The check fails if a
-# ratio is below 0.95. nginx receives the events on the same machine.
+# Measures pushes to meshes that have a quota and a signed webhook for all repositories, beside a mesh of the same build that has
+# neither: one node each, then three. The webhook of the mesh "single" sends one event in each request, and that of "batched" up
+# to 256. All meshes run at the same time and take turns within each round. A turn's CPU time includes the events that are still
+# pending at its end. The check fails if a ratio is below 0.95, or an event is lost. nginx receives the events on the same machine.
 #
-# ROUNDS (9) is the number of rounds, and WORKLOADS the workloads. BENCH_FLAGS goes to "flotilla bench".
+# ROUNDS (9) is the number of rounds, WORKLOADS the workloads, and SIZES (1 3) the sizes of the meshes. BENCH_FLAGS goes to
+# "flotilla bench".
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 read -ra bench_flags <<<"--rounds ${ROUNDS:-9} ${BENCH_FLAGS:-}"
 read -ra workloads <<<"${WORKLOADS:-image-push push-monolithic push-parallel manifest-put}"
+read -ra sizes <<<"${SIZES:-1 3}"
+declare -A first_node=() receiver=()
 
-# start_target LABEL FIRST SIZE: starts a mesh of the nodes from FIRST on, and adds it to $targets.
+# start_target LABEL SIZE: starts a mesh of the next free nodes, and adds it to $targets.
 start_target() {
   local node urls='' pids=''
-  mapfile -t nodes < <(seq "$2" $(($2 + $3 - 1)))
+  first_node[$1]=$((started + 1)) started=$((started + $2))
+  mapfile -t nodes < <(seq "${first_node[$1]}" "$started")
   mesh_start
   for node in "${nodes[@]}"; do urls+=,http://${public[node]} pids+=,${pid[node$node]}; done
   targets+=(--pid "${pids#,}" "$1=${urls#,}")
 }
 
-has_sent_all() { [[ $(manage webhook status --json | jq '.webhooks[0].pending') == 0 ]]; }
+# manage_target LABEL COMMAND...: one of flotilla's commands, sent to that mesh.
+manage_target() {
+  local node=${first_node[$1]}
+  FLOTILLA_SERVER=http://${public[node]} FLOTILLA_SECRET_FILE=$work/data/$node/mesh.secret "$flotilla" "${@:2}"
+}
 
-# compare_meshes SIZE: the mesh with the policies has node 1, to which manage sends its commands.
-compare_meshes() {
-  local size=$1 workload targets=()
-  start_target plain $((size + 1)) "$size"
-  start_target policies 1 "$size"
-  manage apply -f "$work/policies.yaml" >/dev/null
-  for workload in "${workloads[@]}"; do
-    "$flotilla" bench --json --workloads "$workload" "${bench_flags[@]}" "${targets[@]}" >"$work/report.json"
-    jq -r '.results as [$plain, $with] | def round2: . * 100 | round / 100;
-      "\(if ($with.ratio // 0) >= 0.95 then "ok" else "MISSED" end) \($with.workload): ratio \($with.ratio // 0 | round2);"
-      + " \($plain.median | round2) -> \($with.median | round2) \($with.unit), spread \($with.spread_percent | round) %;"
-      + " CPU \($plain.server.cpu | round2) -> \($with.server.cpu | round2) \($with.server.cpu_unit)"' "$work/report.json" | tee -a "$work/verdicts"
-    await 600 has_sent_all || die "the webhook does not catch up; $(manage webhook status)" # a backlog would slow the next workload
+# start_receiver LABEL BATCH: starts an nginx, and writes the policies that send to it.
+start_receiver() {
+  free_port && receiver[$1]=127.0.0.1:$port
+  nginx_config "$1" >"$work/$1.conf" <<<"server { listen ${receiver[$1]}; keepalive_requests 1000000; return 204; }"
+  spawn "$1" nginx -e stderr -c "$work/$1.conf"
+  await 10 curl -sf "http://${receiver[$1]}" || die "the receiver does not answer; $(tail -n 5 "$work/$1.log")"
+  cat >"$work/$1.yaml" <<END
+quotas:
+  - {repositories: ["**"], bytes: 1PiB}
+webhooks:
+  - {name: bench, url: "http://${receiver[$1]}/events", secret: "the secret of the benchmark", registry: registry.example, batch: $2}
+END
+}
+
+webhook_count() { manage_target "$1" webhook status --json | jq ".webhooks[0] | $2"; }
+has_sent_all() { [[ $(webhook_count "$1" .pending) == 0 ]]; }
+
+# receiver_time LABEL: the CPU time of its nginx, in nanoseconds.
+receiver_time() { cut -d ' ' -f 1 "/proc/${pid[$1]}/schedstat"; }
+
+# measure_workload NAME: prints a verdict for each mesh with policies.
+measure_workload() {
+  local label
+  local -A events=() nanoseconds=()
+  for label in single batched; do events[$label]=$(webhook_count $label .delivered) nanoseconds[$label]=$(receiver_time $label); done
+  "$flotilla" bench --json --settle --workloads "$1" "${bench_flags[@]}" "${targets[@]}" >"$work/report.json"
+  jq -r '.results[0] as $plain | .results[1:][] | def round2: . * 100 | round / 100;
+    "\(if (.ratio // 0) >= 0.95 then "ok" else "MISSED" end) \(.workload), \(.target): ratio \(.ratio // 0 | round2);"
+    + " \($plain.median | round2) -> \(.median | round2) \(.unit), spread \(.spread_percent | round) %;"
+    + " CPU \($plain.server.cpu | round2) -> \(.server.cpu | round2) \(.server.cpu_unit)"' "$work/report.json" | tee -a "$work/verdicts"
+  for label in single batched; do
+    await 600 has_sent_all $label || die "the webhook does not catch up; $(manage_target $label webhook status)"
+    [[ $(webhook_count $label '.missed + .skipped') == 0 ]] || die "the webhook has lost events; $(manage_target $label webhook status)"
+    events[$label]=$(($(webhook_count $label .delivered) - ${events[$label]})) nanoseconds[$label]=$(($(receiver_time $label) - ${nanoseconds[$label]}))
   done
-  manage webhook status
-  mapfile -t nodes < <(seq $((2 * size)))
+  [[ $1 == manifest-put ]] || return 0
+  # Each of these pushes is one event, so the two meshes differ by one HTTP request for each push.
+  jq -r --argjson nginx $(((nanoseconds[single] / events[single] - nanoseconds[batched] / events[batched]) / 1000)) \
+    '.results | map(.server.cpu) as [$plain, $single, $batched] | ($single - $batched) as $request
+    | "  a request for each event takes \($request | round) µs of CPU at the nodes and \($nginx) µs at nginx:"
+    + " \(($request + $nginx) / $plain * 100 | round) % of a push without policies"' "$work/report.json"
+}
+
+compare_meshes() {
+  local label workload started=0 targets=()
+  for label in plain single batched; do start_target $label "$1"; done
+  for label in single batched; do manage_target $label apply -f "$work/$label.yaml" >/dev/null; done
+  for workload in "${workloads[@]}"; do measure_workload "$workload"; done
+  mapfile -t nodes < <(seq "$started")
   mesh_stop
 }
 
 for command in curl jq nginx; do need "$command"; done
 [[ -n ${FLOTILLA:-} ]] || build_all
-free_port && receiver=127.0.0.1:$port
-nginx_config receiver >"$work/receiver.conf" <<<"server { listen $receiver; keepalive_requests 1000000; return 204; }"
-spawn receiver nginx -e stderr -c "$work/receiver.conf"
-await 10 curl -sf "http://$receiver" || die "the receiver does not answer; $(tail -n 5 "$work/receiver.log")"
-cat >"$work/policies.yaml" <<END
-quotas:
-  - {repositories: ["**"], bytes: 1PiB}
-webhooks:
-  - {name: bench, url: "http://$receiver/events", secret: "the secret of the benchmark"}
-END
-
-say "== one node"
-compare_meshes 1
-say "== a mesh of three, with the clients spread over its nodes"
-compare_meshes 3
+start_receiver single 1
+start_receiver batched 256
+for size in "${sizes[@]}"; do
+  say "== meshes of $size, with the clients spread over their nodes"
+  compare_meshes "$size"
+done
 ! grep -q ^MISSED "$work/verdicts" || die "some pushes are more than 5 % slower with a quota and a webhook"

@@ -1,4 +1,4 @@
-// Package webhook sends an HTTP request for each change of a tag: in order, and at least once.
+// Package webhook sends the changes of tags to HTTP receivers: in order, and at least once.
 //
 //	service.go    Service, its dependencies, and the operations of the admin API
 //	validate.go   checks and normalizes the settings of a webhook
@@ -8,7 +8,7 @@
 //	events.go     turns changes of the history into the events that a webhook asks for
 //	payload.go    request bodies: CloudEvents, and distribution's envelope
 //	request.go    one signed request, through the address guard
-//	sender.go     delivers the events of one webhook, with retries
+//	sender.go     delivers the events of one webhook, alone or in batches, with retries
 //	election.go   which node sends, and starting and stopping its senders
 //	probe.go      the test event
 //	status.go     pending events, problems and warnings
@@ -18,7 +18,7 @@
 // commits the cursor through Raft while it moves. A node that takes over continues at the committed
 // cursor, so it repeats the latest events and omits none.
 //
-// No node sends an event before the previous one was accepted or given up, so the first arrivals are
+// No node makes a request before the previous one was accepted or given up, so the first arrivals are
 // in order even if two nodes believe that they are the sender. A lease keeps the former sender from
 // repeating old events after the new one has sent later ones: a sender confirms with the leader that
 // it still owns the cursor, and a new owner waits until that confirmation has expired.

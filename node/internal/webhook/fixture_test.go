@@ -48,8 +48,9 @@ type testNode struct {
 	*metadata.Catalog
 	mesh     *testMesh
 	isCutOff atomic.Bool
-	trimmed  atomic.Uint64 // changes up to this number are hidden
-	remote   atomic.Int64  // calls that would reach another node
+	trimmed  atomic.Uint64      // changes up to this number are hidden
+	remote   atomic.Int64       // calls that would reach another node
+	onRead   func(after uint64) // if set, runs before each read of the history
 	crash    func()
 }
 
@@ -185,6 +186,9 @@ func (n *testNode) SetCursor(ctx context.Context, key string, value []byte, revi
 }
 
 func (n *testNode) HistoryAfter(after uint64, limit int) ([]metadata.NameChange, uint64, error) {
+	if n.onRead != nil {
+		n.onRead(after)
+	}
 	return n.Catalog.HistoryAfter(max(after, n.trimmed.Load()), limit)
 }
 

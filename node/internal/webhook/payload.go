@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	cloudEventsMediaType  = "application/cloudevents+json"
-	distributionMediaType = "application/vnd.docker.distribution.events.v2+json"
+	cloudEventsMediaType      = "application/cloudevents+json"
+	cloudEventsBatchMediaType = "application/cloudevents-batch+json"
+	distributionMediaType     = "application/vnd.docker.distribution.events.v2+json"
 
 	// cloudEventTypePrefix contains "image", by which Argo CD Image Updater recognizes an event.
 	cloudEventTypePrefix = "flotilla.image."
@@ -75,12 +76,40 @@ type distributionEvent struct {
 	Missed         int64         `json:"missed,omitempty"`
 }
 
-// encodeEvent returns the body of the request for e in the format of h, and its media type.
-func (s *Service) encodeEvent(h *hook, e event, missed int64) (body []byte, mediaType string, err error) {
+// encodeEvents returns the body of the request for batch in the format of h, and its media type. The first
+// event reports missed. A webhook with batches always gets an array, so its receiver needs only one parser.
+func (s *Service) encodeEvents(h *hook, batch []event, missed int64) (body []byte, mediaType string, err error) {
+	if h.Format == admin.FormatDistribution {
+		events := make([]distributionEvent, len(batch))
+		for i, e := range batch {
+			events[i] = newDistributionEvent(e, s.describeEvent(h, e))
+		}
+		events[0].Missed = missed
+		body, err = json.Marshal(map[string][]distributionEvent{"events": events})
+		return body, distributionMediaType, err
+	}
+	source := "flotilla" // receivers recognize a duplicate by source and ID, so neither may depend on the sending node
+	if name := cmp.Or(h.Registry, s.cfg.RegistryName); name != "" {
+		source = "//" + name
+	}
+	events := make([]cloudEvent, len(batch))
+	for i, e := range batch {
+		events[i] = newCloudEvent(e, s.describeEvent(h, e), source)
+	}
+	events[0].Data.Missed = missed
+	if h.Batch > 1 {
+		body, err = json.Marshal(events)
+		return body, cloudEventsBatchMediaType, err
+	}
+	body, err = json.Marshal(&events[0])
+	return body, cloudEventsMediaType, err
+}
+
+func (s *Service) describeEvent(h *hook, e event) eventData {
 	c := e.change
 	data := eventData{
 		Registry: cmp.Or(h.Registry, s.cfg.RegistryName, s.cfg.PublicAddress), Repository: c.Repository, Tag: e.tag,
-		Digest: cmp.Or(c.Digest, c.Before), Account: c.By, Sequence: c.Number, Missed: missed,
+		Digest: cmp.Or(c.Digest, c.Before), Account: c.By, Sequence: c.Number,
 	}
 	if e.kind == admin.EventTagged {
 		data.PreviousDigest = c.Before
@@ -88,27 +117,22 @@ func (s *Service) encodeEvent(h *hook, e event, missed int64) (body []byte, medi
 			data.MediaType, data.Size = m.MediaType, m.Size
 		}
 	}
-	if h.Format == admin.FormatDistribution {
-		body, err = json.Marshal(map[string][]distributionEvent{"events": {newDistributionEvent(e, data)}})
-		return body, distributionMediaType, err
-	}
-	subject := c.Repository + ":" + e.tag
+	return data
+}
+
+func newCloudEvent(e event, data eventData, source string) cloudEvent {
+	subject := data.Repository + ":" + e.tag
 	if e.tag == "" {
-		subject = c.Repository + "@" + data.Digest.String()
+		subject = data.Repository + "@" + data.Digest.String()
 	}
-	source := "flotilla" // receivers recognize a duplicate by source and ID, so neither may depend on the sending node
-	if name := cmp.Or(h.Registry, s.cfg.RegistryName); name != "" {
-		source = "//" + name
-	}
-	body, err = json.Marshal(cloudEvent{
+	return cloudEvent{
 		SpecVersion: "1.0", ID: e.id(), Source: source, Type: cloudEventTypePrefix + e.kind, Subject: subject,
-		Time: c.Time.UTC(), DataContentType: "application/json", Data: data,
-	})
-	return body, cloudEventsMediaType, err
+		Time: e.change.Time.UTC(), DataContentType: "application/json", Data: data,
+	}
 }
 
 func newDistributionEvent(e event, data eventData) distributionEvent {
-	d := distributionEvent{ID: e.id(), Timestamp: e.change.Time.UTC(), PreviousDigest: data.PreviousDigest, Sequence: data.Sequence, Missed: data.Missed}
+	d := distributionEvent{ID: e.id(), Timestamp: e.change.Time.UTC(), PreviousDigest: data.PreviousDigest, Sequence: data.Sequence}
 	d.Request.Host, d.Source.Addr, d.Actor.Name = data.Registry, data.Registry, data.Account
 	d.Target.Repository, d.Target.Tag, d.Target.Digest = data.Repository, data.Tag, data.Digest
 	switch e.kind {

@@ -86,7 +86,7 @@ func (s *Service) sendTestEvent(ctx context.Context, h *hook) admin.WebhookTest 
 	}
 	defer receiver.close()
 	e := event{change: metadata.NameChange{Time: time.Now(), Repository: testRepository}, kind: testEventKind, tag: testTag}
-	body, mediaType, err := s.encodeEvent(h, e, 0)
+	body, mediaType, err := s.encodeEvents(h, []event{e}, 0)
 	if err != nil {
 		return admin.WebhookTest{Error: err.Error()}
 	}

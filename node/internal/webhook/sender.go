@@ -2,6 +2,7 @@ package webhook
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,9 +24,9 @@ const (
 	// well below the 5,000 that the history always keeps, so that the next sender finds no gap.
 	maxUncommittedChanges = 1000
 
-	// batchDelay follows each read that reaches the end of the history, so that a busy mesh wakes a sender
-	// a few times a second instead of for every log entry.
-	batchDelay = 50 * time.Millisecond
+	// readDelay follows each read that reaches the end of the history, so that a busy mesh wakes a sender
+	// a few times a second instead of for every log entry, and batches fill.
+	readDelay = 50 * time.Millisecond
 
 	finalCommitTimeout = 2 * time.Second
 )
@@ -53,6 +54,7 @@ type sender struct {
 	retryDelay time.Duration // the last back-off; 0 after a delivery
 	refusals   int           // of the event with refusedID
 	refusedID  string
+	splitUntil uint64 // events of the changes up to this number are sent alone, because their batch was refused
 }
 
 // runSender delivers the events of h until ctx ends or an error occurs. Unless lifetime has ended too, it
@@ -72,7 +74,7 @@ func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) 
 	for err == nil {
 		err = d.readAndDeliver(ctx)
 	}
-	if !errors.Is(err, errCursorLost) && lifetime.Err() == nil && d.hasNews() {
+	if !errors.Is(err, errCursorLost) && lifetime.Err() == nil && d.needsFinalCommit() {
 		ctx, cancel := context.WithTimeout(lifetime, finalCommitTimeout)
 		defer cancel()
 		_ = d.commit(ctx) // a failure only causes duplicates
@@ -91,76 +93,98 @@ func (d *sender) readAndDeliver(ctx context.Context) error {
 	if newest < d.cursor.Done { // a restore has replaced the history
 		return errCursorLost
 	}
-	if err := d.checkCursor(); err != nil {
+	// The settings are checked after the read, so that no change that follows an edit meets the former filter.
+	if err := cmp.Or(d.checkCursor(), d.checkSettings()); err != nil {
 		return err
 	}
 	if len(changes) > 0 {
 		d.countMissed(d.hook.skipTrimmed(&d.cursor, changes[0]))
 	}
-	for _, change := range changes {
-		if pause, err := d.deliverChange(ctx, change); err != nil {
-			return err
-		} else if pause > 0 { // the history is read again afterwards, because it may have been trimmed
-			return d.waitToRetry(ctx, pause)
-		}
+	if pause, err := d.deliverChanges(ctx, changes); err != nil {
+		return err
+	} else if pause > 0 { // the history is read again afterwards, because it may have been trimmed
+		return d.waitToRetry(ctx, pause)
 	}
 	if err := d.commitIfDue(ctx); err != nil {
 		return err
 	}
-	if d.cursor.Done == newest && backoff.Sleep(ctx, batchDelay) {
+	if d.cursor.Done == newest && backoff.Sleep(ctx, readDelay) {
 		return d.waitForEntry(ctx, applied+1)
 	}
 	return ctx.Err()
 }
 
-// deliverChange sends the events of one change. pause is the time to wait before one of them is retried,
-// or 0 if the change is done.
-func (d *sender) deliverChange(ctx context.Context, change metadata.NameChange) (pause time.Duration, err error) {
-	events, unlisted := d.hook.eventsOf(change, d.cursor.Offset)
-	for _, e := range events {
-		if pause, err := d.deliverEvent(ctx, e); pause > 0 || err != nil {
-			return pause, err
+// deliverChanges sends the events of the changes that follow the cursor. pause is the time to wait before
+// a request is retried, or 0 if all changes are done.
+func (d *sender) deliverChanges(ctx context.Context, changes []metadata.NameChange) (pause time.Duration, err error) {
+	var batch []event
+	offset := d.cursor.Offset
+	for i, change := range changes {
+		events, unlisted := d.hook.eventsOf(change, offset)
+		offset = 0
+		for _, e := range events {
+			if batch = append(batch, e); len(batch) < d.hook.Batch && change.Number > d.splitUntil {
+				continue
+			}
+			if pause, err := d.deliverBatch(ctx, batch); pause > 0 || err != nil {
+				return pause, err
+			}
+			batch = batch[:0]
 		}
-		d.cursor.Offset = e.index + 1
+		if len(batch) > 0 {
+			if unlisted == 0 && i < len(changes)-1 { // unlisted tags end a batch, so that the next event reports them
+				continue
+			}
+			if pause, err := d.deliverBatch(ctx, batch); pause > 0 || err != nil {
+				return pause, err
+			}
+			batch = batch[:0]
+		}
+		d.countMissed(int64(unlisted))
+		d.cursor.Done, d.cursor.Offset = change.Number, 0
 	}
-	d.countMissed(int64(unlisted))
-	d.cursor.Done, d.cursor.Offset = change.Number, 0
 	return 0, nil
 }
 
-// deliverEvent makes one attempt. pause is 0 if the event was delivered or skipped.
-func (d *sender) deliverEvent(ctx context.Context, e event) (pause time.Duration, err error) {
+// deliverBatch makes one request. If the events were delivered or skipped, it moves the cursor past them,
+// and pause is 0.
+func (d *sender) deliverBatch(ctx context.Context, batch []event) (pause time.Duration, err error) {
 	if err := d.holdLease(ctx); err != nil {
 		return 0, err
 	}
-	body, mediaType, err := d.encodeEvent(d.hook, e, d.cursor.Unreported)
+	body, mediaType, err := d.encodeEvents(d.hook, batch, d.cursor.Unreported)
 	if err != nil {
 		return 0, err
 	}
 	switch o := d.endpoint.post(ctx, body, mediaType); {
 	case o.failure == "":
-		d.recordDelivery()
-		return 0, nil
+		d.recordDelivery(len(batch))
 	case ctx.Err() != nil:
 		return 0, ctx.Err()
 	default:
-		return d.recordFailure(e, o)
+		if pause, err := d.recordFailure(batch, o); pause > 0 || err != nil {
+			return pause, err
+		}
 	}
+	last := batch[len(batch)-1]
+	d.cursor.Done, d.cursor.Offset = last.change.Number-1, last.index+1
+	return 0, nil
 }
 
-func (d *sender) recordDelivery() {
+func (d *sender) recordDelivery(events int) {
 	c := &d.cursor
 	if c.Error != "" {
 		d.log.Info("a webhook delivers again")
 	}
-	c.Delivered++
+	c.Delivered += int64(events)
 	c.LastDelivered, c.FailingSince, c.Error, c.Unreported = time.Now().UTC(), time.Time{}, "", 0
 	d.retryDelay = 0
 }
 
-// recordFailure decides whether e is retried after pause, or skipped, or disables the webhook.
-func (d *sender) recordFailure(e event, o outcome) (pause time.Duration, err error) {
-	c := &d.cursor
+// recordFailure decides whether batch is retried after pause, or skipped, or disables the webhook. Only
+// an event that was refused alone is skipped, because a batch may be too large or have one bad event.
+func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, err error) {
+	c, e := &d.cursor, batch[0]
 	if c.Error == "" {
 		c.FailingSince = time.Now().UTC()
 		d.log.Warn("a webhook is failing", "url", d.hook.URL, "error", o.failure)
@@ -174,7 +198,9 @@ func (d *sender) recordFailure(e event, o outcome) (pause time.Duration, err err
 	if id := e.id(); id != d.refusedID {
 		d.refusedID, d.refusals = id, 0
 	}
-	if o.isRefusal() {
+	if o.isRefusal() && len(batch) > 1 {
+		d.splitUntil = batch[len(batch)-1].change.Number
+	} else if o.isRefusal() {
 		d.refusals++
 	}
 	if d.refusals == maxRefusals {
@@ -250,6 +276,11 @@ func (d *sender) holdLease(ctx context.Context) (err error) {
 		}
 		d.confirmedAt = began
 	}
+	return d.checkSettings()
+}
+
+// checkSettings returns errHookEdited if this node's replica has another revision of the webhook, or none.
+func (d *sender) checkSettings() error {
 	hooks, err := d.store.load()
 	if h := findHook(hooks, d.hook.Name); err == nil && (h == nil || h.revision != d.hook.revision) {
 		return errHookEdited
@@ -270,6 +301,15 @@ func (d *sender) checkCursor() error {
 func (d *sender) hasNews() bool {
 	c, old := d.cursor, d.committed
 	return c.Delivered != old.Delivered || c.Failures != old.Failures || c.Missed != old.Missed || c.Done >= old.Done+maxUncommittedChanges
+}
+
+// needsFinalCommit reports whether a sender that ends should commit. After an edit, that includes changes
+// without events, or else a wider filter would send them, however old they are.
+func (d *sender) needsFinalCommit() bool {
+	hooks, _ := d.store.load() // an error counts as no edit
+	h := findHook(hooks, d.hook.Name)
+	isEdited := h != nil && h.ID == d.hook.ID && h.revision != d.hook.revision
+	return d.hasNews() || isEdited && d.cursor.Done > d.committed.Done
 }
 
 func (d *sender) commitIfDue(ctx context.Context) error {

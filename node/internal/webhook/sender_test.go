@@ -1,12 +1,15 @@
 package webhook
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -54,7 +57,7 @@ func TestDuplicateFromAnotherNodeIsRecognizable(t *testing.T) {
 	e := event{change: metadata.NameChange{Number: 7, Time: time.Now(), Repository: "app"}, kind: admin.EventUntagged, tag: "v1"}
 	var got [2]cloudEvent
 	for i, address := range []string{"node-a:5000", "node-b:5000"} {
-		body, _, err := New(Config{PublicAddress: address}).encodeEvent(&hook{}, e, 0)
+		body, _, err := New(Config{PublicAddress: address}).encodeEvents(&hook{}, []event{e}, 0)
 		if err != nil || json.Unmarshal(body, &got[i]) != nil {
 			t.Fatalf("%s: %v", body, err)
 		}
@@ -150,11 +153,114 @@ func TestOnlyRefusalsSkipAnEvent(t *testing.T) {
 	}
 }
 
+// newSender returns a sender for the only webhook, which the test drives page by page.
+func (n *testNode) newSender() *sender {
+	hooks, err := n.store.load()
+	n.mesh.must(err)
+	d := &sender{Service: n.Service, hook: hooks[0], log: n.cfg.Log}
+	d.endpoint, err = n.openEndpoint(d.hook)
+	n.mesh.must(err)
+	n.mesh.Cleanup(d.endpoint.close)
+	return d
+}
+
+// TestBatches in both formats: a failed batch is repeated, and of a refused one only the bad event is lost.
+func TestBatches(t *testing.T) {
+	m := newMesh(t)
+	a := m.newNode("a")
+	for format, mediaType := range map[string]string{admin.FormatCloudEvents: cloudEventsBatchMediaType, admin.FormatDistribution: distributionMediaType} {
+		requests := make(chan string, 100)
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			tags := readBatch(t, r, mediaType)
+			if len(requests) == 1 {
+				w.WriteHeader(http.StatusBadGateway)
+			} else if strings.Contains(tags, "bad") {
+				w.WriteHeader(http.StatusBadRequest)
+			}
+			requests <- tags
+		}))
+		t.Cleanup(server.Close)
+		a.add(admin.Webhook{Name: "a", URL: server.URL, Format: format, Batch: 3, Events: allEvents, Repositories: []string{format}})
+		_, err := m.catalog.DeleteManifest(t.Context(), format, m.push(format, "one", "a", "b"))
+		m.must(err)
+		m.push("other", "one", "unwanted")
+		m.push(format, "two", "c", "d", "e", "f", "bad", "g", "h")
+		m.push("other", "one", "last")
+		d := a.newSender()
+		for range 10 { // enough for all retries
+			changes, _, err := m.catalog.HistoryAfter(d.cursor.Done, pageSize)
+			m.must(err)
+			_, err = d.deliverChanges(t.Context(), changes)
+			m.must(err)
+		}
+		var got []string
+		for len(requests) > 0 {
+			got = append(got, <-requests)
+		}
+		if want := []string{"a b a", "b c d", "b c d", "e f bad", "e", "f", "bad", "bad", "bad", "g(missed 1) h"}; !slices.Equal(got, want) {
+			t.Errorf("%s: requests %q, want %q", format, got, want)
+		}
+		if _, newest, _ := m.catalog.HistoryAfter(0, 0); d.cursor.Done != newest || d.cursor.Delivered != 10 || d.cursor.Skipped != 1 {
+			t.Errorf("%s: cursor %+v", format, d.cursor)
+		}
+		_, err = a.Service.Remove(t.Context(), "ann", "a")
+		m.must(err)
+	}
+}
+
+// readBatch returns the tags in a request.
+func readBatch(t *testing.T, r *http.Request, mediaType string) string {
+	var cloudEvents []cloudEvent
+	var envelope struct{ Events []distributionEvent }
+	var target any = &cloudEvents
+	if mediaType == distributionMediaType {
+		target = &envelope
+	}
+	if err := json.NewDecoder(r.Body).Decode(target); err != nil || r.Header.Get("Content-Type") != mediaType {
+		t.Errorf("request with %v: %v", r.Header, err)
+	}
+	var tags []string
+	for _, e := range cloudEvents {
+		tags = append(tags, fmt.Sprintf("%s(missed %d)", e.Data.Tag, e.Data.Missed))
+	}
+	for _, e := range envelope.Events {
+		tags = append(tags, fmt.Sprintf("%s(missed %d)", e.Target.Tag, e.Missed))
+	}
+	return strings.ReplaceAll(strings.Join(tags, " "), "(missed 0)", "")
+}
+
+// TestWiderFilterStartsAtTheEdit: it gets no change that the former filter has passed, and every change
+// that follows the edit, also if the former sender reads that first.
+func TestWiderFilterStartsAtTheEdit(t *testing.T) {
+	m := newMesh(t)
+	a, r := m.newNode("a"), m.newReceiver()
+	a.add(admin.Webhook{Name: "a", URL: r.URL, Repositories: []string{"first"}})
+	m.push("second", "one", "old")
+	hooks, err := a.store.load()
+	m.must(err)
+	a.onRead = func(after uint64) {
+		if after == 1 {
+			a.onRead = nil
+			a.add(admin.Webhook{Name: "a", Repositories: []string{"first", "second"}})
+			m.push("second", "one", "new")
+		} else {
+			m.must(m.catalog.SetCursor(t.Context(), "wake", []byte("up"), 0)) // an entry that is no change
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if err := a.runSender(ctx, t.Context(), hooks[0]); !errors.Is(err, errHookEdited) {
+		t.Fatalf("the former sender ended with %v", err)
+	}
+	m.start("a")
+	r.expect("tagged second:new")
+}
+
 func TestRetryDelays(t *testing.T) {
 	d := &sender{Service: New(Config{}), hook: &hook{}, cursor: cursor{Error: "failing already"}}
 	var got []time.Duration
 	for _, retryAfter := range []time.Duration{0, 0, 30, 1, 0, 0, 0, 0, 0, 0, 0, 86400} {
-		pause, _ := d.recordFailure(event{}, outcome{status: 503, failure: "busy", retryAfter: retryAfter * time.Second})
+		pause, _ := d.recordFailure([]event{{}}, outcome{status: 503, failure: "busy", retryAfter: retryAfter * time.Second})
 		got = append(got, pause/time.Second)
 	}
 	if want := []time.Duration{1, 2, 30, 8, 16, 32, 64, 128, 256, 300, 300, 3600}; !slices.Equal(got, want) {
@@ -223,10 +329,8 @@ func TestIdleWebhookCausesNoTraffic(t *testing.T) {
 		m.push(fmt.Sprint("other", n), "one", tags...)
 		changes, _, err := m.catalog.HistoryAfter(d.cursor.Done, n)
 		m.must(err)
-		for _, change := range changes {
-			_, err := d.deliverChange(t.Context(), change)
-			m.must(err)
-		}
+		_, err = d.deliverChanges(t.Context(), changes)
+		m.must(err)
 		m.must(d.commitIfDue(t.Context()))
 	}
 	if passChanges(maxUncommittedChanges - 1); a.remote.Load() != 0 {

@@ -122,6 +122,7 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 	add(len(w.Tags) > 0, "tags "+strings.Join(w.Tags, " "))
 	add(len(w.Events) > 0, "events "+strings.Join(w.Events, " "))
 	add(w.Format != "", "format "+w.Format)
+	add(w.Batch > 0, fmt.Sprint("batches of ", w.Batch))
 	add(w.Registry != "", "registry "+w.Registry)
 	add(w.Zone != "", "from zone "+w.Zone)
 	return w.Name, strings.Join(parts, ", ")

@@ -38,6 +38,7 @@ func TestMistakesAreRefused(t *testing.T) {
 		valid + `, secretHeader: X-Token}`:              "no secret",
 		valid + `, secretHeader: "X-Token: hunter2"}`:   "without a value",
 		valid + `, secretHeader: Host, secret: "key"}`:  "without a value",
+		valid + `, batch: 257}`:                         "1 to 256 events",
 		valid + `, events: [pulled]}`:                   "unknown event",
 		valid + `, format: xml}`:                        "unknown format",
 		valid + `, tags: ["**"]}`:                       "tag pattern",

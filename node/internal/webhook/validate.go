@@ -21,6 +21,7 @@ const (
 	maxSecretSize = 4096
 	maxCASize     = 64 << 10
 	maxPatterns   = 64
+	maxBatch      = pageSize // events; a batch ends with its page of the history
 )
 
 var (
@@ -52,11 +53,16 @@ func normalize(w admin.Webhook, isValidZone func(string) bool) (admin.Webhook, e
 	if w.Format == admin.FormatCloudEvents {
 		w.Format = ""
 	}
+	if w.Batch == 1 {
+		w.Batch = 0
+	}
 	switch {
 	case !namePattern.MatchString(w.Name):
 		return w, oci.ErrUnsupported.Because("a webhook's name has 1 to 63 lower-case letters, digits, dots, underscores and hyphens, and begins with a letter or digit")
 	case w.Format != "" && w.Format != admin.FormatDistribution:
 		return w, oci.ErrUnsupported.Because("unknown format %.40q: use cloudevents or distribution", w.Format)
+	case w.Batch < 0 || w.Batch > maxBatch:
+		return w, oci.ErrUnsupported.Because("a batch has 1 to %d events, not %d", maxBatch, w.Batch)
 	case w.Zone != "" && !isValidZone(w.Zone):
 		return w, oci.ErrUnsupported.Because("%.80q is not the name of a zone", w.Zone)
 	case w.Registry != "" && !registryPattern.MatchString(w.Registry):
