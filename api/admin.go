@@ -135,7 +135,7 @@ func (s *server) listGarbage(w http.ResponseWriter, r *http.Request) error {
 // startGarbageCollection handles POST /flotilla/v1/gc. With ?deleted= it also removes unused links
 // that are still within their grace period.
 func (s *server) startGarbageCollection(w http.ResponseWriter, r *http.Request) error {
-	if !r.URL.Query().Has("deleted") {
+	if !isSwitchOn(r, "deleted") {
 		return writeAccepted(w, s.Admin.Collect(r.Context()))
 	}
 	if s.Admin.Dropper == nil {

@@ -80,7 +80,7 @@ func (s *server) setAccountAdmin(w http.ResponseWriter, r *http.Request) error {
 // ?last=.
 func (s *server) removeAccount(w http.ResponseWriter, r *http.Request) error {
 	name := mux.Vars(r)["account"]
-	everywhere, err := s.Auth.RemoveAccount(r.Context(), requestStateFrom(r).accountName, name, r.URL.Query().Has("last"))
+	everywhere, err := s.Auth.RemoveAccount(r.Context(), requestStateFrom(r).accountName, name, isSwitchOn(r, "last"))
 	if err != nil {
 		return err
 	}

@@ -36,20 +36,19 @@ type uncachedOpener interface {
 // metadata.
 func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
-	query := r.URL.Query()
-	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && query.Has("best-effort") {
+	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && isSwitchOn(r, "best-effort") {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
 		// holds password hashes and token keys.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
-		return archive.BackupBestEffort(r.Context(), w, query.Has("blobs"), allowsStale, r.Body)
+		return archive.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 	}
-	return s.Admin.Backup(r.Context(), w, query.Has("blobs"))
+	return s.Admin.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
 }
 
 // restoreBackup handles POST /flotilla/v1/restore?best-effort=.
 func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
 	restore := s.Admin.Restore
-	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && r.URL.Query().Has("best-effort") {
+	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && isSwitchOn(r, "best-effort") {
 		restore = archive.RestoreBestEffort
 	}
 	summary, err := restore(r.Context(), r.Body)
@@ -140,7 +139,7 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 // overwrite, a tag that points to another manifest is a conflict. The metadata checks that
 // atomically, so a tag that a client pushes during the restore is safe too.
 func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
-	requestStateFrom(r).keepsExistingTags = !r.URL.Query().Has("overwrite")
+	requestStateFrom(r).keepsExistingTags = !isSwitchOn(r, "overwrite")
 	requestStateFrom(r).ignoresQuotas = true
 	err := s.putManifest(w, r)
 	if errors.Is(err, oci.ErrDenied) && recheckAuthorization(r) == nil {

@@ -67,8 +67,8 @@ func (s *server) exportBundle(w http.ResponseWriter, r *http.Request) error {
 
 // importBundle handles POST /flotilla/v1/bundles/import?dry-run=&allow-older=.
 func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
-	state, query := requestStateFrom(r), r.URL.Query()
-	opts := admin.ImportOptions{DryRun: query.Has("dry-run"), AllowOlder: query.Has("allow-older")}
+	state := requestStateFrom(r)
+	opts := admin.ImportOptions{DryRun: isSwitchOn(r, "dry-run"), AllowOlder: isSwitchOn(r, "allow-older")}
 	state.subject = "import"
 	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
 	result, err := s.Admin.Bundles.Import(contextWithActor(r), r.Body, state.accountName, opts)
@@ -94,7 +94,7 @@ func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
 
 // ensureSigningKey handles POST /flotilla/v1/bundles/key?replace=.
 func (s *server) ensureSigningKey(w http.ResponseWriter, r *http.Request) error {
-	state, replaces := requestStateFrom(r), r.URL.Query().Has("replace")
+	state, replaces := requestStateFrom(r), isSwitchOn(r, "replace")
 	key, err := s.Admin.Bundles.SigningKey(r.Context(), state.accountName, replaces)
 	if err != nil {
 		return err

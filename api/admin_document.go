@@ -42,7 +42,7 @@ func MeshLevel(c *metadata.Catalog) uint32 {
 // below a comment with its revision. With ?all= it has every section.
 func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 	document := s.document()
-	if !r.URL.Query().Has("all") {
+	if !isSwitchOn(r, "all") {
 		document.Sections = document.Sections[:min(defaultSections, 1+len(s.Admin.Sections))]
 	}
 	text, etag, err := document.Export()
@@ -64,7 +64,7 @@ func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	state := requestStateFrom(r)
-	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: r.URL.Query().Has("dry-run")}
+	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: isSwitchOn(r, "dry-run")}
 	if text := r.URL.Query().Get("confirm-deletions"); text != "" {
 		if opts.ConfirmedDeletions, err = strconv.Atoi(text); err != nil {
 			return oci.ErrUnsupported.Because("confirm-deletions must be a number of tags")

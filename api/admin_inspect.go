@@ -68,7 +68,7 @@ func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 		}
 		vars["digest"], send = d.String(), s.getBlob
 	}
-	asText := r.URL.Query().Has("view") && inspect.IsText(file)
+	asText := isSwitchOn(r, "view") && inspect.IsText(file)
 	return send(&downloadWriter{w, inspect.DownloadName(vars["name"], file), asText}, r)
 }
 

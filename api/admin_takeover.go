@@ -30,7 +30,7 @@ func (s *server) setUpstreamOffline(w http.ResponseWriter, r *http.Request) erro
 // takeOverUpstream handles PUT /flotilla/v1/upstreams/takeover?host=&force=.
 func (s *server) takeOverUpstream(w http.ResponseWriter, r *http.Request) error {
 	return s.switchUpstream(w, r, func(actor, host string) (admin.UpstreamChange, error) {
-		return s.Admin.Switch.TakeOver(r.Context(), actor, host, r.URL.Query().Has("force"))
+		return s.Admin.Switch.TakeOver(r.Context(), actor, host, isSwitchOn(r, "force"))
 	})
 }
 

@@ -13,6 +13,7 @@
 //	namespace.go        mapping the requested name and the ns parameter to a repository
 //	namespace_takeover.go  the names of a registry that the mesh has taken over
 //	access.go           authentication and authorization middleware, built on package auth
+//	query_switch.go     boolean query parameters
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log
 //

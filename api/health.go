@@ -28,7 +28,7 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		checks["read"] = toClientError(err).Message
 	}
-	if r.URL.Query().Has("write") {
+	if isSwitchOn(r, "write") {
 		ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
 		defer cancel()
 		checks["write"] = "ok"

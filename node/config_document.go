@@ -52,7 +52,7 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 }
 
 // checkDocumentForNewMesh makes a dry run through the code that a node's sections use, so that it
-// refuses what they refuse. Its sections must be those of featureSections.
+// refuses what they refuse.
 func (c Config) checkDocumentForNewMesh(document []byte) error {
 	const cheapestHashCost = 4 // no hash is stored
 	log := slog.New(slog.DiscardHandler)
@@ -70,8 +70,8 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	centre.Connect(fleet.Config{FeatureLevel: c.announcedLevel, PatternResolver: m.PatternResolver, Log: log})
 	rules := retention.New()
 	rules.Connect(retention.Config{FeatureLevel: c.announcedLevel, LinkAge: c.Unused, Log: log})
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), append(m.Sections(), pins.Section(), centre.Section(), c.quotasWithoutMesh().Section(), rules.Section(),
-		webhook.SectionForDryRun(c.announcedLevel, namePattern.MatchString)))
+	sections := listFeatureSections(m, pins, centre, c.quotasWithoutMesh(), rules, webhook.SectionForDryRun(c.announcedLevel, namePattern.MatchString))
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), sections)
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

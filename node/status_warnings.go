@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
@@ -100,20 +101,20 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 	}
 	c := s.Copies
 	if c.Lost > 0 {
-		add(pluralize(c.Lost, "blob is lost: no member has it; push its images again", "blobs are lost: no member has them; push their images again"),
-			pluralize(c.Lost, "blob is lost", "blobs are lost"), seeBroken)
+		add(admin.Pluralize(c.Lost, "blob is lost: no member has it; push its images again", "blobs are lost: no member has them; push their images again"),
+			admin.Pluralize(c.Lost, "blob is lost", "blobs are lost"), seeBroken)
 	}
 	if c.Unavailable > 0 {
-		add(pluralize(c.Unavailable, "blob has no live copy: start the members that are down, or push its images again", "blobs have no live copy: start the members that are down, or push their images again"),
-			pluralize(c.Unavailable, "blob has no live copy", "blobs have no live copy"), seeBroken)
+		add(admin.Pluralize(c.Unavailable, "blob has no live copy: start the members that are down, or push its images again", "blobs have no live copy: start the members that are down, or push their images again"),
+			admin.Pluralize(c.Unavailable, "blob has no live copy", "blobs have no live copy"), seeBroken)
 	}
 	if c.Unknown != "" && len(s.ZoneStatus) > 0 {
 		add("it is unknown which blobs are in one zone only: "+c.Unknown, "", web.More{})
 	}
 	if c.Short > 0 && !backlog.isNew {
-		line := pluralize(c.Short, fmt.Sprintf("of %d blobs has too few copies", c.Blobs), fmt.Sprintf("of %d blobs have too few copies", c.Blobs))
+		line := admin.Pluralize(c.Short, fmt.Sprintf("of %d blobs has too few copies", c.Blobs), fmt.Sprintf("of %d blobs have too few copies", c.Blobs))
 		if c.Short > c.Blobs { // Blobs is from the last pass, and lacks the pushes since
-			line = pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
+			line = admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
 		}
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
@@ -127,7 +128,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 		add("pinned blobs are missing at "+abbreviateNames(c.UnkeptAt)+"; see flotilla pin status", "", seePins)
 	}
 	if c.OneZone > 0 {
-		add(pluralize(c.OneZone, "blob has all copies in one zone", "blobs have all copies in one zone"), "", web.More{})
+		add(admin.Pluralize(c.OneZone, "blob has all copies in one zone", "blobs have all copies in one zone"), "", web.More{})
 	}
 	return notes
 }
@@ -167,14 +168,6 @@ func abbreviateNames(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 	}
 	return strings.Join(names, ", ")
-}
-
-// pluralize returns n followed by the singular or the plural phrase.
-func pluralize(n int64, singular, plural string) string {
-	if n == 1 {
-		plural = singular
-	}
-	return fmt.Sprint(n, " ", plural)
 }
 
 // metadataResyncWarnings warns while this node cannot serve because it is fetching all metadata from

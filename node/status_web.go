@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
@@ -35,7 +36,7 @@ func webWarnings(s statusReport) (notes []web.Note) {
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil { // the reason is omitted, because it may contain digests
-			text := m.Name + " could not copy " + pluralize(int64(m.Failing.Blobs), "blob", "blobs") + ", and tries again"
+			text := m.Name + " could not copy " + admin.Pluralize(m.Failing.Blobs, "blob", "blobs") + ", and tries again"
 			notes = append(notes, web.Note{Text: text, More: seeStatus})
 		}
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -284,10 +285,14 @@ func (n *Node) servePeers() {
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
-// featureSections returns the sections of the configuration document that package api does not have.
-// checkDocumentForNewMesh must have the same sections.
 func (n *Node) featureSections() []settings.Section {
-	return append(n.mirror.Sections(), n.prefetch.Section(), n.fleet.Section(), n.quotas.Section(), n.retention.Section(), n.webhooks.Section())
+	return listFeatureSections(n.mirror, n.prefetch, n.fleet, n.quotas, n.retention, n.webhooks.Section())
+}
+
+// listFeatureSections returns the sections of the configuration document that package api does not have.
+// A node and the dry run for a new mesh share it, so that neither can lack a section.
+func listFeatureSections(m *mirror.Mirror, pins, centre, quotas, rules interface{ Section() settings.Section }, webhooks settings.Section) []settings.Section {
+	return append(m.Sections(), pins.Section(), centre.Section(), quotas.Section(), rules.Section(), webhooks)
 }
 
 func (n *Node) servePublic() (err error) {

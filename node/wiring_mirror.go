@@ -2,14 +2,13 @@ package node
 
 import (
 	"context"
-	"fmt"
-	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -42,7 +41,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
 		AnonymousPatterns:  n.anonymousPullPatterns,
-		AdviseOnUpstream:   n.upstreamAccessAdvice,
+		AdviseOnUpstream:   n.warnOfUpstreamAccess,
 		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
 		Linking:            n.catalog.Linking,
 		Locate: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool) {
@@ -94,26 +93,27 @@ func (n *Node) anonymousPullPatterns() []string {
 	return policy.Anonymous.Pull
 }
 
-// upstreamAccessAdvice returns notes for the operator on who can pull the images mirrored from u.
-func (n *Node) upstreamAccessAdvice(u Upstream) (notes []string) {
-	repo, _ := n.mirror.Resolve(u.Host, "any/any")
-	folder, _, _ := strings.Cut(repo, "/")
-	names := folder + "/**"
+// warnOfUpstreamAccess tells the operator who can pull the images mirrored from u once p is committed.
+func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string) error {
+	repo, names := folder+"/any/any", folder+"/**"
 	if u.Host == "*" {
 		repo, names = "any/any", "**"
 	}
-	isPublic := n.auth.Open() || n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil
+	isPublic, err := n.auth.IsPublicAfter(p, repo)
+	if err != nil {
+		return err
+	}
 	if !isPublic && !u.ExpectLogin {
-		notes = append(notes, fmt.Sprintf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}`, names))
+		p.Warnf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}`, names)
 	}
 	if u.Username != "" || u.Helper != "" || u.ClientCert != "" {
-		who := "who may pull %s here"
+		who := "who may pull " + names + " here"
 		if isPublic {
 			who = "anybody who reaches this registry"
 		}
-		notes = append(notes, fmt.Sprintf("%s can pull what the mesh's account may read there, private images too", strings.ReplaceAll(who, "%s", names)))
+		p.Warnf("%s can pull what the mesh's account may read there, private images too", who)
 	}
-	return notes
+	return nil
 }
 
 // resealPasswords encrypts the upstreams' passwords, and the key that signs bundles, again with this

@@ -15,7 +15,7 @@
 //	deletions.go  deleting many tags and images at once
 //	retention.go  retention rules, and why a tag stays
 //	where.go      which nodes hold an image
-//	space.go      bytes and untagged images of repositories, and the format of sizes
+//	space.go      bytes and untagged images of repositories, and the format of sizes and counts
 //	quotas.go     quotas and their usage
 //	promotion.go  copying an image to another repository
 //	broken.go     images that cannot be pulled

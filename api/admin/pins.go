@@ -106,7 +106,7 @@ type PinStatus struct {
 	// Warning says why a complete pin may lack images that its upstream got since the last successful check.
 	Warning string `json:"warning,omitempty"`
 
-	Images int64 `json:"images"` // manifests that match the pin, not counting their children and referrers
+	Images int64 `json:"images"` // images that the pin covers, not counting their platforms and attachments
 	Blobs  int64 `json:"blobs"`
 	Bytes  int64 `json:"bytes"`
 

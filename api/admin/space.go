@@ -81,3 +81,11 @@ func FormatSize(n int64) string {
 	}
 	return fmt.Sprintf("%.1f %ciB", value, "KMGTPE"[unit])
 }
+
+// Pluralize returns n followed by the singular or the plural phrase, such as "1 repository".
+func Pluralize[N int | int64](n N, singular, plural string) string {
+	if n == 1 {
+		return "1 " + singular
+	}
+	return fmt.Sprintf("%d %s", n, plural)
+}

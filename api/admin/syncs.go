@@ -78,6 +78,9 @@ type SyncStatus struct {
 	Why   string `json:"why,omitempty"`
 	Node  string `json:"node,omitempty"` // name of the node that runs the sync
 
+	// TagPatterns repeats Sync.Tags, whose JSON name belongs to the counter Tags here.
+	TagPatterns []string `json:"tagPatterns,omitempty"`
+
 	// Overdue reports that a run has been due for an hour, and has not ended.
 	Overdue bool `json:"overdue,omitempty"`
 

@@ -85,6 +85,15 @@ func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 	return err
 }
 
+// IsPublicAfter reports whether anonymous clients may pull from repo once the plan is committed.
+func (a *Authority) IsPublicAfter(p *settings.Plan, repo string) (bool, error) {
+	_, after, err := a.loadSnapshots(p)
+	if err != nil {
+		return false, err
+	}
+	return a.hasNoAccounts(after) || after.policy.allowedActions("", false, repo).includes(Pull), nil
+}
+
 // ImmutableTags returns Authority.Immutable for the policy in from, which may be a plan. The function
 // reads no settings, so it may be called while the metadata is locked.
 func ImmutableTags(from settings.Reader) (func(repo, tag string) bool, error) {

@@ -55,10 +55,10 @@ func listParam(name, description string) parameter {
 	return parameter{name: name, in: "query", description: description, schema: object{"type": "array", "items": object{"type": "string"}}}
 }
 
-// switchParam is a parameter whose presence counts. Its schema excludes false, which would turn it on too.
+// switchParam is a boolean parameter. Its description warns of earlier releases, which may answer in a mixed mesh.
 func switchParam(name, description string) parameter {
-	description += " Any value turns this on, even an empty one or false."
-	return parameter{name: name, in: "query", description: description, schema: object{"type": "boolean", "enum": []bool{true}}}
+	description += " Earlier releases also take false as true, so omit the parameter to turn it off."
+	return parameter{name: name, in: "query", description: description, schema: object{"type": "boolean"}}
 }
 
 func headerParam(name, description string) parameter {

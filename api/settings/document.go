@@ -137,7 +137,7 @@ func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (ch
 	}
 	p := NewPlan(d.Store)
 	p.actor = opts.Actor
-	err = stage(p)
+	err = p.fill(stage)
 	return changes, Result{Everywhere: true, Warnings: p.warnings}, err
 }
 

@@ -23,6 +23,7 @@ type Plan struct {
 	snapshots map[string][]Record // by prefix
 	staged    map[string]Change   // by key
 	warnings  []string
+	reviews   []func() error
 	followUps []func(context.Context, *Result) error
 }
 
@@ -54,7 +55,7 @@ func Update(ctx context.Context, store Store, actor string, stage func(*Plan) er
 		}
 		p := NewPlan(store)
 		p.actor = actor
-		if err := stage(p); err != nil {
+		if err := p.fill(stage); err != nil {
 			return Result{}, err
 		}
 		result := Result{Everywhere: true, Warnings: p.warnings}
@@ -75,6 +76,19 @@ func Update(ctx context.Context, store Store, actor string, stage func(*Plan) er
 		return result, nil
 	}
 	return Result{}, oci.ErrConflict.Because("other requests keep changing the same settings; try again")
+}
+
+// fill calls stage, and then the functions of AfterStaging.
+func (p *Plan) fill(stage func(*Plan) error) error {
+	if err := stage(p); err != nil {
+		return err
+	}
+	for _, review := range p.reviews {
+		if err := review(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (p *Plan) sortedChanges() []Change {
@@ -140,6 +154,10 @@ func (p *Plan) Warnf(format string, args ...any) {
 		p.warnings = append(p.warnings, warning)
 	}
 }
+
+// AfterStaging schedules fn to run once all changes are staged, also in a dry run. It is for warnings
+// that depend on later sections of a document. An error prevents the commit.
+func (p *Plan) AfterStaging(fn func() error) { p.reviews = append(p.reviews, fn) }
 
 // AfterCommit schedules fn to run once the plan is committed. Functions run in the order in which
 // they were added, and never in a dry run. An error fails the request but undoes nothing.

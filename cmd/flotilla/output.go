@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"io"
 	"strings"
 
@@ -76,13 +75,8 @@ func formatSize(n int64) string {
 	return node.FormatSize(n)
 }
 
-// pluralize returns the number and the noun, such as "1 blob" or "2 blobs".
-func pluralize[N int | int64](n N, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
+// pluralize is admin.Pluralize for a noun whose plural adds an s.
+func pluralize[N int | int64](n N, noun string) string { return admin.Pluralize(n, noun, noun+"s") }
 
 // shortDigest returns the first 12 digits of a digest, or "-" for an empty one.
 func shortDigest(d digest.Digest) string {

@@ -75,7 +75,7 @@ type Config struct {
 	// CheckUpstreamLevel, MeshLevel and AdviseOnUpstream are optional; see upstreams.Config.
 	CheckUpstreamLevel func() error
 	MeshLevel          func() uint32
-	AdviseOnUpstream   func(admin.Upstream) []string
+	AdviseOnUpstream   func(p *settings.Plan, u admin.Upstream, folder string) error
 	// AnonymousPatterns is optional; see upstreams.Config.
 	AnonymousPatterns func() []string
 	// Immutable reports whether a tag never moves. A cached immutable tag is not checked at the

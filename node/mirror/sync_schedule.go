@@ -359,6 +359,7 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 		} else if p.isDue() {
 			s.State, s.Why = api.SyncDue, m.whySyncCannotStart(p)
 		}
+		s.TagPatterns = p.Tags
 		status.Syncs = append(status.Syncs, s)
 	}
 	return status, nil

@@ -89,6 +89,10 @@ type pinCheck struct {
 	pins    []pin
 	status  []admin.PinStatus // parallel to pins
 
+	hasMatch map[int]bool // the pin covers a manifest, which may be only a part of an image
+	// untaggedIn has the repositories with manifests that lack a tag, each with the pins that match its name.
+	untaggedIn map[string][]int
+
 	zoneOf       map[string]string // zone of each member that is not draining, by UUID
 	unresponsive map[string]bool   // members that did not say which blobs they hold
 	received     receivedBytes
@@ -119,7 +123,7 @@ type keeperBacklog struct {
 func (s *Service) checkPins(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
 	c := s.newPinCheck(set)
 	// assessUpstreams precedes the counts, so that these include the manifests of a check that it has seen.
-	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.queryDownloads, c.countUnlinkedBlobs, c.countLinkedBlobs, c.estimateTimeLeft)
+	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.countUntaggedImages, c.queryDownloads, c.countUnlinkedBlobs, c.countLinkedBlobs, c.estimateTimeLeft)
 	if err != nil {
 		return admin.PinsStatus{}, err
 	}
@@ -131,6 +135,7 @@ func (s *Service) newPinCheck(set *pinSet) *pinCheck {
 		service: s, cfg: &s.cfg, pins: set.all, zoneOf: map[string]string{}, unresponsive: map[string]bool{},
 		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, unknownBlobs: map[int]string{},
 		outcomes: set.outcomes, upstreams: map[int]followStatus{}, unlinked: map[pinnedBlob]bool{},
+		hasMatch: map[int]bool{}, untaggedIn: map[string][]int{},
 	}
 	for _, p := range c.pins {
 		c.status = append(c.status, admin.PinStatus{Pin: p.Pin})
@@ -176,7 +181,7 @@ func (c *pinCheck) assessUpstreams(ctx context.Context) error {
 	return nil
 }
 
-// countImages counts the manifests that each pin matches directly.
+// countImages counts the tagged images that each pin covers, without the tags of attachments.
 func (c *pinCheck) countImages(ctx context.Context) error {
 	if len(c.pins) == 0 {
 		return nil
@@ -188,14 +193,36 @@ func (c *pinCheck) countImages(ctx context.Context) error {
 		if repo != lastRepo {
 			lastRepo, candidates = repo, pinsOfRepo(c.pins, repo)
 		}
+		if len(tags) == 0 {
+			c.untaggedIn[repo] = candidates
+		}
 		for _, i := range candidates {
-			if c.pins[i].coversTags(tags) {
+			c.hasMatch[i] = c.hasMatch[i] || c.pins[i].coversTags(tags)
+			if slices.ContainsFunc(tags, c.pins[i].followsTag) {
 				c.status[i].Images++
 			}
 		}
 		return ctx.Err() == nil
 	})
 	return cmp.Or(err, ctx.Err())
+}
+
+// countUntaggedImages adds the images without a tag to the pins that have no tag pattern. As in flotilla
+// space, platforms and attachments are no images. It must follow countImages.
+func (c *pinCheck) countUntaggedImages(ctx context.Context) error {
+	for repo, candidates := range c.untaggedIn {
+		for _, i := range candidates {
+			if c.pins[i].Tag != "" {
+				continue
+			}
+			space, err := c.cfg.Catalog.SpaceOf(ctx, repo)
+			if err != nil {
+				return err
+			}
+			c.status[i].Images += int64(space.UntaggedImages)
+		}
+	}
+	return nil
 }
 
 // queryDownloads asks what the pinning zones are receiving. It precedes countLinkedBlobs, so that
@@ -392,7 +419,7 @@ func (c *pinCheck) whyZoneTooSmall(pinIndex int) string {
 func (c *pinCheck) whyImagesUnknown(pinIndex int) string {
 	upstream, isFollowed := c.upstreams[pinIndex]
 	reasons := []string{c.unknownBlobs[pinIndex], upstream.why}
-	if c.status[pinIndex].Images == 0 {
+	if !c.hasMatch[pinIndex] {
 		reasons = []string{"no image matches", cmp.Or(upstream.why, upstream.warning)}
 		if isFollowed && reasons[1] == "" {
 			return "no image matches, here or at the upstream"

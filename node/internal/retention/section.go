@@ -107,10 +107,10 @@ func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, rules rule
 
 func (s *Service) summarize(status admin.RetentionStatus) string {
 	if status.Due == 0 {
-		return "the retention rules would remove none of the " + pluralize(status.Tags, "tag", "tags") + " now"
+		return "the retention rules would remove none of the " + admin.Pluralize(status.Tags, "tag", "tags") + " now"
 	}
 	return fmt.Sprintf("the retention rules would remove %d of %s in %s, whose images hold up to %s", status.Due,
-		pluralize(status.Tags, "tag", "tags"), pluralize(status.Repositories, "repository", "repositories"), s.cfg.FormatSize(status.Bytes))
+		admin.Pluralize(status.Tags, "tag", "tags"), admin.Pluralize(status.Repositories, "repository", "repositories"), s.cfg.FormatSize(status.Bytes))
 }
 
 func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) {
@@ -142,11 +142,4 @@ func nameTags(tags []admin.DueTag, total int) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), more)
 	}
 	return strings.Join(names, ", ")
-}
-
-func pluralize(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, many)
 }

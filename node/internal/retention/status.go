@@ -131,5 +131,5 @@ func (s *Service) Warnings() []string {
 }
 
 func describeHold(tags int) string {
-	return fmt.Sprintf("retention deletes nothing until its removal of %s, more than a tenth of all, is confirmed: check it with flotilla retention status", pluralize(tags, "tag", "tags"))
+	return fmt.Sprintf("retention deletes nothing until its removal of %s, more than a tenth of all, is confirmed: check it with flotilla retention status", admin.Pluralize(tags, "tag", "tags"))
 }

@@ -36,9 +36,9 @@ type Config struct {
 	// IsFromCentre is optional. It reports whether a site list has filled a repository, as from a bundle
 	// before the enrolment. Such a repository is not the mesh's own.
 	IsFromCentre func(repo string) bool
-	// Advise returns warnings about an upstream that was just added or changed. It runs after the
-	// commit, so it sees an access policy from the same document.
-	Advise func(admin.Upstream) []string
+	// Advise adds warnings to a plan that adds or changes an upstream, whose repositories are in folder.
+	// It runs after all changes are staged, so it sees the accounts and the access policy of the same document.
+	Advise func(p *settings.Plan, u admin.Upstream, folder string) error
 	Log    *slog.Logger
 }
 
@@ -187,10 +187,7 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		err = s.table.Put(p, folder, next)
 	}
 	if err == nil && s.cfg.Advise != nil {
-		p.AfterCommit(func(_ context.Context, result *settings.Result) error {
-			result.Warnings = append(result.Warnings, s.cfg.Advise(spec)...)
-			return nil
-		})
+		p.AfterStaging(func() error { return s.cfg.Advise(p, spec, folder) })
 	}
 	return err
 }
