@@ -63,28 +63,20 @@ func run(ctx context.Context) error {
 		}
 		sizes = append(sizes, n)
 	}
+	var seeds []*seed
 	for _, n := range sizes {
-		if err := measureBuilds(ctx, filepath.Join(*dir, strconv.Itoa(n)), n, *copies, builds); err != nil {
+		log.Printf("writing %d images", n)
+		s, err := writeSeed(ctx, filepath.Join(*dir, strconv.Itoa(n), "seed"), n)
+		if err != nil {
 			return err
 		}
-		printTable(os.Stdout, builds) // the next size takes much longer
-	}
-	return checkTargets(os.Stdout, builds)
-}
-
-// measureBuilds measures each build with the same images, and removes the data afterwards.
-func measureBuilds(ctx context.Context, dir string, images, copies int, builds []*build) error {
-	log.Printf("writing %d images", images)
-	seed, err := writeSeed(ctx, filepath.Join(dir, "seed"), images)
-	if err != nil {
-		return err
+		seeds = append(seeds, s)
 	}
 	for _, b := range builds {
-		m := &measurement{binary: b.binary, dir: filepath.Join(dir, b.label), seed: seed, result: result{images: images}}
-		if err := m.run(ctx, min(copies, seed.blobs)); err != nil {
-			return fmt.Errorf("%s with %d images: %w", b.label, images, err)
+		if err := measureBuild(ctx, b, seeds, *copies); err != nil {
+			return fmt.Errorf("%s: %w", b.label, err)
 		}
-		b.results = append(b.results, m.result)
 	}
-	return os.RemoveAll(seed.dir)
+	printTable(os.Stdout, builds)
+	return checkTargets(os.Stdout, builds)
 }

@@ -18,7 +18,7 @@ const (
 	passInterval = 10 * time.Minute
 	idleWindow   = 20 * time.Second
 	// A figure is the median of maxRounds, or of as many as fit into maxRoundsCPU.
-	maxRounds, maxRoundsCPU = 5, 15 * time.Second
+	maxRounds, maxRoundsCPU = 7, 45 * time.Second
 )
 
 // result holds the figures of one build with one number of images.
@@ -28,6 +28,7 @@ type result struct {
 	// CPU times, without what the node uses anyway meanwhile.
 	start       time.Duration // from the start until the node is quiet
 	dryRun      time.Duration
+	listing     time.Duration // of this program, which only reads the names of the blobs: the floor of dryRun
 	pass        time.Duration
 	changedPass time.Duration // a pass after every directory of blobs has changed
 
@@ -47,7 +48,7 @@ func (r result) averageIdleShare() float64 {
 	return r.idleShare + r.pass.Seconds()/passInterval.Seconds()
 }
 
-// measurement is one run of a build.
+// measurement is one build with one number of images.
 type measurement struct {
 	result
 	binary, dir string
@@ -55,36 +56,71 @@ type measurement struct {
 	node        *process
 }
 
-// run borrows the seed's blobs, takes all figures, and deletes the nodes' data.
-func (m *measurement) run(ctx context.Context, copies int) (err error) {
-	if m.node, err = newProcess(m.binary, m.dir, "first"); err != nil {
-		return err
-	}
-	blobsDir := filepath.Join(m.node.data, "blobs")
-	if err := os.Rename(m.seed.blobsDir(), blobsDir); err != nil {
-		return err
-	}
+// measureBuild adds a result to b for each seed. The nodes of all seeds run side by side and take turns,
+// because the speed of a shared machine changes within minutes.
+func measureBuild(ctx context.Context, b *build, seeds []*seed, copies int) (err error) {
+	var all []*measurement
 	defer func() {
-		m.memory = max(m.memory, m.node.stop())
-		err = errors.Join(err, os.Rename(blobsDir, m.seed.blobsDir()), os.RemoveAll(m.node.data))
+		for _, m := range all {
+			err = errors.Join(err, m.close())
+			b.results = append(b.results, m.result)
+		}
 	}()
+	for _, s := range seeds {
+		m, err := newMeasurement(b, s)
+		if err != nil {
+			return err
+		}
+		all = append(all, m)
+	}
+	forEach := func(run func(*measurement, context.Context) error) func() error {
+		return func() error {
+			for _, m := range all {
+				if err := run(m, ctx); err != nil {
+					return fmt.Errorf("%d images: %w", m.images, err)
+				}
+			}
+			return nil
+		}
+	}
 	for _, step := range []struct {
 		name string
-		run  func(context.Context) error
+		run  func() error
 	}{
-		{"restore", m.restoreSeed},
-		{"start", m.measureStart},
-		{"idle", m.measureIdle},
-		{"gc --dry-run", m.measureDryRun},
-		{"passes", m.measurePasses},
-		{"new node", func(ctx context.Context) error { return m.measureFill(ctx, copies) }},
+		{"restore", forEach((*measurement).restoreSeed)},
+		{"start", forEach((*measurement).measureStart)},
+		{"idle", forEach((*measurement).measureIdle)},
+		{"gc --dry-run", func() error { return measureDryRuns(ctx, all) }},
+		{"passes", func() error { return measurePasses(ctx, all) }},
+		{"new node", forEach(func(m *measurement, ctx context.Context) error { return m.measureFill(ctx, min(copies, m.seed.blobs)) })},
 	} {
-		log.Printf("%s, %d images: %s", filepath.Base(m.dir), m.images, step.name)
-		if err := step.run(ctx); err != nil {
+		log.Printf("%s: %s", b.label, step.name)
+		if err := step.run(); err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
 	return nil
+}
+
+// newMeasurement borrows the seed's blobs until close.
+func newMeasurement(b *build, s *seed) (m *measurement, err error) {
+	m = &measurement{binary: b.binary, dir: filepath.Join(filepath.Dir(s.dir), b.label), seed: s, result: result{images: s.images}}
+	if m.node, err = newProcess(m.binary, m.dir, "first"); err != nil {
+		return nil, err
+	}
+	return m, os.Rename(s.blobsDir(), m.blobsDir())
+}
+
+// close stops the node, and deletes its data.
+func (m *measurement) close() error {
+	m.memory = max(m.memory, m.node.stop())
+	return errors.Join(os.Rename(m.blobsDir(), m.seed.blobsDir()), os.RemoveAll(m.node.data))
+}
+
+func (m *measurement) blobsDir() string { return filepath.Join(m.node.data, "blobs") }
+
+func (m *measurement) listShards() ([]string, error) {
+	return filepath.Glob(filepath.Join(m.blobsDir(), "sha256", "*"))
 }
 
 func (m *measurement) restoreSeed(ctx context.Context) error {
@@ -127,57 +163,109 @@ func (m *measurement) measureIdle(ctx context.Context) error {
 	return err
 }
 
-// medianCPU returns the median CPU time that the node needs for work.
-func (m *measurement) medianCPU(work func() error) (time.Duration, error) {
-	var rounds []time.Duration
-	for sum := time.Duration(0); len(rounds) < maxRounds && sum < maxRoundsCPU; sum += rounds[len(rounds)-1] {
-		began, before := time.Now(), m.node.cpuTime()
+// measureInTurns takes one sample of each measurement in every round, and stores the medians.
+func measureInTurns(all []*measurement, sample func(*measurement) (time.Duration, error), store func(*measurement, time.Duration)) error {
+	samples := make([][]time.Duration, len(all))
+	for sum := time.Duration(0); len(samples[0]) < maxRounds && sum < maxRoundsCPU; {
+		for i, m := range all {
+			cpu, err := sample(m)
+			if err != nil {
+				return fmt.Errorf("%d images: %w", m.images, err)
+			}
+			samples[i], sum = append(samples[i], cpu), sum+cpu
+		}
+	}
+	for i, m := range all {
+		log.Printf("  CPU of each round with %d images: %v", m.images, samples[i])
+		slices.Sort(samples[i])
+		store(m, samples[i][(len(samples[i])-1)/2])
+	}
+	return nil
+}
+
+// measureNodeCPU returns the mean CPU time that the node needs for work, which is done count times.
+func (m *measurement) measureNodeCPU(count int, work func() error) (time.Duration, error) {
+	began, before := time.Now(), m.node.cpuTime()
+	for range count {
 		if err := work(); err != nil {
 			return 0, err
 		}
-		rounds = append(rounds, m.node.cpuTime()-before-time.Duration(m.idleShare*float64(time.Since(began))))
 	}
-	slices.Sort(rounds)
-	log.Printf("  CPU of each round: %v", rounds)
-	return rounds[(len(rounds)-1)/2], nil
+	return (m.node.cpuTime() - before - time.Duration(m.idleShare*float64(time.Since(began)))) / time.Duration(count), nil
 }
 
-func (m *measurement) measureDryRun(ctx context.Context) (err error) {
-	m.dryRun, err = m.medianCPU(func() error {
-		g, err := m.node.client().Garbage(ctx, client.NoLimit)
-		if err == nil && (len(g.Entries) > 0 || len(g.Silent) > 0 || g.LaterBytes != m.seed.leftoverBytes) {
-			err = fmt.Errorf("got %d entries, %d bytes for later and silent nodes %v; want only %d bytes for later", len(g.Entries), g.LaterBytes, g.Silent, m.seed.leftoverBytes)
-		}
+// measureDryRuns repeats the work of a smaller mesh until it equals that of the largest, so that every
+// sample is equally precise.
+func measureDryRuns(ctx context.Context, all []*measurement) error {
+	largest := all[len(all)-1].images
+	err := measureInTurns(all, func(m *measurement) (time.Duration, error) {
+		return m.measureNodeCPU(largest/m.images, func() error { return m.runDryRun(ctx) })
+	}, func(m *measurement, cpu time.Duration) { m.dryRun = cpu })
+	if err != nil {
 		return err
-	})
+	}
+	return measureInTurns(all, func(m *measurement) (time.Duration, error) {
+		count, before := largest/m.images, readCPUTime(os.Getpid())
+		for range count {
+			if err := m.readBlobNames(); err != nil {
+				return 0, err
+			}
+		}
+		return (readCPUTime(os.Getpid()) - before) / time.Duration(count), nil
+	}, func(m *measurement, cpu time.Duration) { m.listing = cpu })
+}
+
+func (m *measurement) runDryRun(ctx context.Context) error {
+	g, err := m.node.client().Garbage(ctx, client.NoLimit)
+	if err == nil && (len(g.Entries) > 0 || len(g.Silent) > 0 || g.LaterBytes != m.seed.leftoverBytes) {
+		err = fmt.Errorf("got %d entries, %d bytes for later and silent nodes %v; want only %d bytes for later", len(g.Entries), g.LaterBytes, g.Silent, m.seed.leftoverBytes)
+	}
 	return err
 }
 
-// measurePasses triggers the task that otherwise runs every passInterval.
-func (m *measurement) measurePasses(ctx context.Context) (err error) {
-	runPass := func() error {
-		before := m.node.metric(ctx, "passes_total")
-		if err := m.node.client().CollectGarbage(ctx); err != nil {
-			return err
+// readBlobNames does the least that a search for unreferenced files can do.
+func (m *measurement) readBlobNames() error {
+	shards, err := m.listShards()
+	for _, shard := range shards {
+		dir, openErr := os.Open(shard)
+		if openErr != nil {
+			return openErr
 		}
-		hasBegun := false
-		return m.node.waitUntilQuiet(ctx, "a pass is over", func() bool {
-			wasQuietSinceBegin := hasBegun // the pass may have begun just after the last look at the CPU
-			hasBegun = hasBegun || m.node.metric(ctx, "passes_total") > before
-			return wasQuietSinceBegin
-		})
+		_, readErr := dir.Readdirnames(-1)
+		err = errors.Join(err, readErr, dir.Close())
 	}
-	if m.pass, err = m.medianCPU(runPass); err != nil {
+	return err
+}
+
+func measurePasses(ctx context.Context, all []*measurement) error {
+	err := measureInTurns(all, func(m *measurement) (time.Duration, error) {
+		return m.measureNodeCPU(1, func() error { return m.runPass(ctx) })
+	}, func(m *measurement, cpu time.Duration) { m.pass = cpu })
+	if err != nil {
 		return err
 	}
-	m.changedPass, err = m.medianCPU(func() error {
-		shards, err := filepath.Glob(filepath.Join(m.node.data, "blobs", "sha256", "*"))
+	return measureInTurns(all, func(m *measurement) (time.Duration, error) {
+		shards, err := m.listShards()
 		for _, shard := range shards {
 			err = errors.Join(err, os.Chtimes(shard, time.Time{}, time.Now()))
 		}
-		return errors.Join(err, runPass())
+		cpu, passErr := m.measureNodeCPU(1, func() error { return m.runPass(ctx) })
+		return cpu, errors.Join(err, passErr)
+	}, func(m *measurement, cpu time.Duration) { m.changedPass = cpu })
+}
+
+// runPass triggers the task that otherwise runs every passInterval, and waits for its end.
+func (m *measurement) runPass(ctx context.Context) error {
+	before := m.node.metric(ctx, "passes_total")
+	if err := m.node.client().CollectGarbage(ctx); err != nil {
+		return err
+	}
+	hasBegun := false
+	return m.node.waitUntilQuiet(ctx, "a pass is over", func() bool {
+		wasQuietSinceBegin := hasBegun // the pass may have begun just after the last look at the CPU
+		hasBegun = hasBegun || m.node.metric(ctx, "passes_total") > before
+		return wasQuietSinceBegin
 	})
-	return err
 }
 
 // measureFill lets a second node join, which owns every blob, until it has made so many copies.

@@ -29,6 +29,7 @@ func printTable(out io.Writer, builds []*build) {
 		{"images", func(r result) string { return fmt.Sprint(r.images) }},
 		{"CPU of a start, until all blobs are counted", func(r result) string { return seconds(r.start) }},
 		{"CPU of gc --dry-run", func(r result) string { return seconds(r.dryRun) }},
+		{"  of a program that only lists the blobs' names", func(r result) string { return fmt.Sprintf("%.3f s", r.listing.Seconds()) }},
 		{"CPU of the periodic pass", func(r result) string { return seconds(r.pass) }},
 		{"  after changes in all directories", func(r result) string { return seconds(r.changedPass) }},
 		{"idle between passes, share of a core", func(r result) string { return fmt.Sprintf("%.2f %%", 100*r.idleShare) }},
@@ -63,6 +64,7 @@ func checkTargets(out io.Writer, builds []*build) error {
 	}
 	if len(results) > 1 {
 		checkRatios(small, float64(large.images)/float64(small.images), fmt.Sprint(small.images))
+		fmt.Fprintf(out, "floor: listing the names with %d images against %d: %.3g\n", large.images, small.images, large.listing.Seconds()/small.listing.Seconds())
 	}
 	if len(builds) > 1 {
 		checkRatios(builds[0].results[len(results)-1], 0.5, builds[0].label)

@@ -34,7 +34,7 @@ const (
 // seed is the content of a mesh.
 type seed struct {
 	dir           string
-	blobs         int
+	images, blobs int
 	leftoverBytes int64 // what gc --dry-run must report for later
 
 	records []record
@@ -47,7 +47,7 @@ func (s *seed) backupFile() string { return filepath.Join(s.dir, "backup.tar") }
 
 // writeSeed writes the blobs and the metadata of so many tagged images, pushed three days ago.
 func writeSeed(ctx context.Context, dir string, images int) (*seed, error) {
-	s, now := &seed{dir: dir}, time.Now()
+	s, now := &seed{dir: dir, images: images}, time.Now()
 	for shard := range 256 {
 		if err := os.MkdirAll(filepath.Join(s.blobsDir(), "sha256", fmt.Sprintf("%02x", shard)), 0o700); err != nil {
 			return nil, err
