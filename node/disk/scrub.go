@@ -23,9 +23,11 @@ const (
 	// cursorSaveInterval is how often a scrub saves its position. A machine that loses power
 	// repeats at most this much.
 	cursorSaveInterval = 15 * time.Second
+	// scrubReadSize is how many bytes the scrub reads at once.
+	scrubReadSize = 1 << 20
 	// minReadCharge is the least that a read counts against the scrub rate, in bytes, because even a
 	// small file costs a seek. The default rate then allows 32 files a second.
-	minReadCharge = largeBufferSize / 4
+	minReadCharge = scrubReadSize / 4
 )
 
 var (
@@ -78,7 +80,7 @@ type scrubber struct {
 }
 
 func (s *Store) newScrubber(limit rate.Limit) *scrubber {
-	return &scrubber{store: s, limiter: rate.NewLimiter(limit, largeBufferSize), buf: make([]byte, largeBufferSize)}
+	return &scrubber{store: s, limiter: rate.NewLimiter(limit, scrubReadSize), buf: make([]byte, scrubReadSize)}
 }
 
 func (c *scrubber) scrubAll(ctx context.Context) error {

@@ -94,7 +94,7 @@ func scrubbed(t *testing.T, m *badDisk, n int, bad func(digest.Digest)) (*Store,
 // Whatever happened to a stored file: it is found, put away, reported, counted,
 // and can be had again.
 func TestScrubFindsDamage(t *testing.T) {
-	b, d := content(3*largeBufferSize + 5)
+	b, d := content(3*scrubReadSize + 5)
 	other, otherDigest := content(1000)
 	for _, tt := range []struct {
 		name   string
@@ -279,11 +279,11 @@ func TestScrubRate(t *testing.T) {
 		pieces int
 	}{
 		{"small files", []int{1, 2, 3, 4, 5, 6, 7, 8, 9}, 3},
-		{"a large file", []int{4*largeBufferSize + 1}, 5},
+		{"a large file", []int{4*scrubReadSize + 1}, 5},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newStore(t, Config{ScrubRate: largeBufferSize})
+				s := newStore(t, Config{ScrubRate: scrubReadSize})
 				for _, size := range tt.sizes {
 					b, d := content(size)
 					must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
@@ -517,7 +517,7 @@ func TestCheckReportsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &badDisk{fault: func(digest.Digest) error { time.Sleep(readTime); return nil }}
 		s := newStore(t, Config{sys: osHooks{wrapReader: slow.reader}})
-		b, d := content(2*largeBufferSize + 1)
+		b, d := content(2*scrubReadSize + 1)
 		must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
 		r.Header.Set(progress.RequestHeader, "1")

@@ -25,9 +25,9 @@ const (
 	slowDownloadSize = 1 << 20
 	// Every copy starts with a small buffer, so an idle sender holds little memory. A copy that
 	// fills it switches to a large buffer, unless maxLargeBuffers are in use. One half of a large
-	// buffer is hashed while the other is read and written.
+	// buffer is hashed while the other is read and written. Both halves fit into a core's cache.
 	smallBufferSize = 16 << 10
-	largeChunkSize  = 512 << 10
+	largeChunkSize  = 256 << 10
 	largeBufferSize = 2 * largeChunkSize
 	maxLargeBuffers = 32
 )
