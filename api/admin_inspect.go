@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"strings"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
@@ -67,6 +68,9 @@ func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 			return err
 		}
 		vars["digest"], send = d.String(), s.getBlob
+	}
+	if strings.Contains(r.Header.Get("Range"), ",") { // several ranges need the type multipart/byteranges, which downloadWriter replaces
+		r.Header.Del("Range")
 	}
 	asText := isSwitchOn(r, "view") && inspect.IsText(file)
 	return send(&downloadWriter{w, inspect.DownloadName(vars["name"], file), asText}, r)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
@@ -148,7 +147,7 @@ func toZoneCoverage(found admin.Whereabouts) (shown []web.Place) {
 }
 
 // truncateForDisplay shortens user-supplied text for a page.
-func truncateForDisplay(text string) string { return inspect.Truncate(text, maxShownText) }
+func truncateForDisplay(text string) string { return admin.Truncate(text, maxShownText) }
 
 // addTagDetails adds who set the tag and when, and whether the client may delete it.
 func (s *server) addTagDetails(view *web.Image, r *http.Request) {

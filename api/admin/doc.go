@@ -25,6 +25,7 @@
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams
 //	webhooks.go   webhooks and their progress
+//	text.go       shortening the texts of a response
 //
 // A time.Duration is encoded as a number of nanoseconds. Released JSON field names
 // never change. A node of an older version omits the fields that it does not know.

@@ -126,7 +126,7 @@ func (r *reader) fillAttachment(ctx context.Context, a *admin.Attachment) bool {
 	a.Kind, a.Size = admin.KindOther, size
 	kindOfTag := cmp.Or(classifyTag(a.Tag), admin.KindOther)
 	if m := r.readManifest(ctx, a.Digest); m != nil {
-		a.Kind, a.Size, a.ArtifactType = m.attachmentKind(), sizeSet{}.add(m).total(), Truncate(m.declaredType(), maxNameSize)
+		a.Kind, a.Size, a.ArtifactType = m.attachmentKind(), sizeSet{}.add(m).total(), admin.Truncate(m.declaredType(), maxNameSize)
 		a.Files = r.listFiles(m, maxAttachmentFiles)
 		for i := range a.Files {
 			if a.Files[i].Kind = m.layerKind(m.Layers[i]); a.Files[i].Kind == admin.KindOther {
@@ -186,7 +186,7 @@ func DescribeSubject(details admin.ImageDetails, a admin.Attachment) string {
 			return p.Name()
 		}
 	}
-	short := Truncate(a.Subject.String(), len("sha256:")+12)
+	short := admin.Truncate(a.Subject.String(), len("sha256:")+12)
 	for _, other := range details.Attachments {
 		if other.Digest == a.Subject {
 			return KindLabel(other.Kind) + " " + short

@@ -57,7 +57,7 @@ func (in *Inspector) Describe(ctx context.Context, q Query) (admin.ImageDetails,
 func (r *reader) describeContent(ctx context.Context, details *admin.ImageDetails, q Query, root *manifest, entries []indexEntry) error {
 	typical := representative(root, entries)
 	details.Kind, details.Size = classifyArtifact(root, entries), totalSize(root, entries)
-	details.ArtifactType, details.PullCommand = Truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
+	details.ArtifactType, details.PullCommand = admin.Truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
 	details.AttachedTo = cmp.Or(root.Subject.Digest, details.AttachedTo)
 	var l textLimiter
 	if details.Annotations = l.limitMap(root.Annotations); l.isTruncated {
@@ -113,7 +113,7 @@ func (r *reader) describeImage(ctx context.Context, details *admin.ImageDetails,
 func (e indexEntry) toPlatformImage() admin.PlatformImage {
 	p := admin.PlatformImage{Platform: oci.PlatformName(e.Platform), Digest: e.Digest, Missing: e.manifest == nil}
 	if p.Platform != "" {
-		p.OSVersion = Truncate(e.Platform.OSVersion, maxNameSize)
+		p.OSVersion = admin.Truncate(e.Platform.OSVersion, maxNameSize)
 	}
 	if e.manifest != nil {
 		p.Size = sizeSet{}.add(e.manifest).total()
@@ -125,8 +125,12 @@ func (e indexEntry) toPlatformImage() admin.PlatformImage {
 // mesh has none of the images.
 func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 	var first *manifest
+	var others []string
 	isListed := false
 	for _, e := range images {
+		if other := e.toPlatformImage(); other.Platform != "" {
+			others = append(others, other.Name())
+		}
 		matches := name == e.Digest.String() || e.Platform != nil && platformMatches(cmp.Or(name, "linux/amd64"), e.Platform, e.Platform.OSVersion)
 		if matches && e.manifest != nil {
 			return e.manifest, nil
@@ -138,6 +142,8 @@ func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 		return first, nil
 	case isListed:
 		return nil, oci.ErrManifestUnknown.Because("the index lists %.80q, but the mesh does not have that image", name)
+	case len(others) > 0:
+		return nil, oci.ErrManifestUnknown.Because("the index has no image for %.80q; it lists %s", name, admin.Truncate(Escape(strings.Join(others, ", "), ""), maxNameSize))
 	}
 	return nil, oci.ErrManifestUnknown.Because("the index has no image for %.80q", name)
 }

@@ -30,8 +30,8 @@ func (r *reader) listFiles(m *manifest, n int) (files []admin.ImageFile) {
 
 func (m *manifest) toFile(layer descriptor) admin.ImageFile {
 	return admin.ImageFile{
-		Digest: layer.Digest, Size: layer.size(), MediaType: Truncate(layer.MediaType, maxNameSize),
-		Name: Truncate(layer.Annotations[v1.AnnotationTitle], maxNameSize), PredicateType: Truncate(m.predicateType(layer), maxNameSize),
+		Digest: layer.Digest, Size: layer.size(), MediaType: admin.Truncate(layer.MediaType, maxNameSize),
+		Name: admin.Truncate(layer.Annotations[v1.AnnotationTitle], maxNameSize), PredicateType: admin.Truncate(m.predicateType(layer), maxNameSize),
 	}
 }
 

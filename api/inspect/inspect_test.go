@@ -197,6 +197,9 @@ func TestPlatforms(t *testing.T) {
 	want(t, "missing", []bool{details.Platforms[0].Missing, details.Platforms[1].Missing}, "[true false]")
 	single := s.image(`{"os":"linux","architecture":"arm64"}`)
 	want(t, "a single platform", describe(t, in, single, "linux/arm64/v8").SelectedPlatform(), "linux/arm64")
+	if _, err := in.Describe(t.Context(), inspect.Query{Repository: "app", Digest: all.Digest, Platform: "linux/386"}); err == nil || !strings.Contains(err.Error(), "windows/amd64:10.0.17763.1") {
+		t.Errorf("the error does not list the platforms: %v", err)
+	}
 	for platform, d := range map[string]v1.Descriptor{"linux/s390x": all, "windows/amd64:10.0.2": all, "nonsense": all, "linux/amd64": single} {
 		if _, err := in.Describe(t.Context(), inspect.Query{Repository: "app", Digest: d.Digest, Platform: platform}); !errors.Is(err, oci.ErrManifestUnknown) {
 			t.Errorf("%s: %v", platform, err)

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 const (
@@ -29,14 +31,6 @@ func Escape(text, keep string) string {
 	return b.String()
 }
 
-// Truncate shortens text to n bytes, and marks the cut with an ellipsis.
-func Truncate(text string, n int) string {
-	if len(text) <= n {
-		return text
-	}
-	return strings.ToValidUTF8(text[:n], "") + "…"
-}
-
 // textLimiter shortens the texts of one config or manifest, so that their total is bounded.
 type textLimiter struct {
 	used        int
@@ -49,7 +43,7 @@ func (l *textLimiter) limit(text string, n int) string {
 	}
 	l.used += min(len(text), n)
 	l.isTruncated = l.isTruncated || len(text) > n
-	return Truncate(text, n)
+	return admin.Truncate(text, n)
 }
 
 func (l *textLimiter) limitList(all []string) (kept []string) {
