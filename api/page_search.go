@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/gorilla/mux"
@@ -143,23 +142,17 @@ func (q searchQuery) matchesName() func(repo string) bool {
 	return func(repo string) bool { return strings.Contains(repo, q.name) }
 }
 
-// findDigest returns the visible repositories that have a manifest with the digest prefix, or a blob with
-// that whole digest.
+// findDigest returns the visible repositories that have a manifest or a blob with the digest prefix. A
+// malformed prefix matches nothing.
 func (s *server) findDigest(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
 	repos, err := s.Catalog.Repositories(r.Context(), metadata.Page{N: maxSearchedRepositories}, isVisible)
 	if err != nil {
 		return nil, err
 	}
-	var linking []string
-	if d, err := oci.ParseDigest(prefix); err == nil {
-		if linking, err = s.Catalog.Linking(d, "", maxSearchedRepositories); err != nil {
-			return nil, err
-		}
-	}
 	for _, repo := range repos.Items {
 		if d, err := s.Catalog.ExpandDigestHere(repo, prefix); err == nil {
 			found = append(found, web.DigestMatch{Repository: repo, Digest: d.String()})
-		} else if _, isLinked := slices.BinarySearch(linking, repo); isLinked {
+		} else if isLinked, _ := s.Catalog.LinksPrefixHere(repo, prefix); isLinked {
 			found = append(found, web.DigestMatch{Repository: repo})
 		}
 		if len(found) == rowsPerPage {

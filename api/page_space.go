@@ -10,6 +10,7 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -53,7 +54,7 @@ func (s *server) serveUntaggedPage(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	view := web.Untagged{Frame: s.newPageFrame(r, "Space of "+repo)}
-	view.Here = "/space"
+	view.Here, view.MayDelete = "/space", s.Auth.Allow(requestStateFrom(r).principal, repo, auth.Delete) == nil
 	if view.List, err = s.readUntaggedPage(r.Context(), w, repo, p.Last, rowsPerPage); err != nil {
 		return err
 	}

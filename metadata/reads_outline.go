@@ -28,3 +28,10 @@ func (c *Catalog) ExpandDigestHere(repo, prefix string) (digest.Digest, error) {
 	d, err := c.state.ExpandDigest(repo, prefix)
 	return d, wrapRead("manifest", err)
 }
+
+// LinksPrefixHere reports whether repo links a blob whose digest starts with prefix, from the local
+// replica.
+func (c *Catalog) LinksPrefixHere(repo, prefix string) (bool, error) {
+	isLinked, err := c.state.LinksPrefix(repo, prefix)
+	return isLinked, wrapRead("blob", err)
+}

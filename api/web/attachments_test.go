@@ -96,6 +96,7 @@ func TestSignedImage(t *testing.T) {
 			t.Errorf("%q: %v", suffix, h)
 		}
 	}
+	r.send(http.DefaultClient, http.MethodGet, download, map[string]string{"Range": "bytes=0-1,3-4"}, "").want(200, sbom)
 	if h := b.get("/download?repo=team/app&ref="+d.String()+"&digest="+digest.FromString(sbom).String()).want(404, "has no file").header; h.Get("Content-Disposition") != "" {
 		t.Errorf("an error page is a download: %v", h)
 	}
@@ -108,6 +109,9 @@ func TestSignedImage(t *testing.T) {
 	b.get("/images/team/app?sort=size").wantOrder(">1.10<", ">1.9<")
 	b.get("/images/team/app?tag=rc").want(200, ">RC-1<").lacks(">1.9<")
 	r.pushImage("", "zoo", "v2", "")
+	r.pushManifest("zoo", "v2", "{}", r.pushBlob("zoo", "application/vnd.oci.image.layer.v1.tar", "empty", ""), "")
+	b.await("/images/zoo:v2", "Layers").lacks("<h2>Details</h2>")
+	b.get("/space/zoo").want(200, "flotilla rm --untagged zoo")
 	b.get("/images?sort=pushed").wantOrder(">zoo<", ">team/app<")
 	b.get("/images?sort=tags").wantOrder(">team/app<", ">zoo<")
 	b.get("/images?sort=colour").want(400, "name, pushed, size, tags")
@@ -131,7 +135,8 @@ func TestSignedImage(t *testing.T) {
 	b.get("/images/team/app:1.9@"+d.String()).want(200, "3 February 2020")
 	b.get("/images/team").leads("/images?q=team%2F%2A%2A")
 	find(b, "team/**").want(200, ">team/app<").lacks(">zoo<")
-	find(b, digest.FromString(sbom).String()).want(200, ">team/app<", "a layer or config")
+	find(b, digest.FromString(sbom).String()).want(200, ">team/app<", "a layer, config or file")
+	find(b, digest.FromString(sbom).String()[:19]).want(200, ">team/app<", "a layer, config or file").lacks(">zoo<")
 	find(b, "sha256:0000000000").want(200, "has the digest")
 	find(b, "Team/App:no-tag!@").want(200)
 	b.get("/images/app:v1").want(404, `href="/images?q=app"`)
@@ -145,6 +150,7 @@ func TestSignedImage(t *testing.T) {
 	root.get(download).want(200, sbom)
 	ann.get(download).want(403)
 	ann.get("/images/team").want(403)
+	find(ann, digest.FromString(sbom).String()[:19]).want(200).lacks("team/app")
 	find(ann, short).want(200).lacks("team/app")
 	find(ann, digest.FromString(sbom).String()).want(200).lacks("team/app")
 }

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"maps"
 	"net/url"
 	"slices"
@@ -71,6 +72,13 @@ func (i Image) Path() string {
 		return "/images/" + i.Name + "@" + i.Digest
 	}
 	return "/images/" + i.Name + ":" + i.Tag
+}
+
+// HasDetails reports whether the section of details has a row. A config may be empty.
+func (i Image) HasDetails() bool {
+	d, c := i.Details, cmp.Or(i.Details.Config, new(admin.ImageConfig))
+	return d.SelectedPlatform()+d.ArtifactType+c.User+c.WorkingDir != "" || !d.Created.IsZero() ||
+		len(c.Entrypoint)+len(c.Command)+len(c.Ports)+len(c.Env) > 0
 }
 
 // File is a file that can be downloaded.

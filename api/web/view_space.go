@@ -16,8 +16,9 @@ func (Space) templateName() string { return "space" }
 // Untagged is the page with the space and the untagged images of one repository.
 type Untagged struct {
 	Frame
-	List   admin.UntaggedList
-	Quotas []admin.QuotaUsage
+	List      admin.UntaggedList
+	Quotas    []admin.QuotaUsage
+	MayDelete bool // the client may delete images of the repository
 }
 
 func (Untagged) templateName() string { return "untagged" }

@@ -9,6 +9,7 @@ import (
 	"html/template"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -61,7 +62,8 @@ func New() (*Pages, error) {
 		"kind":  inspect.KindLabel,
 		"args":  inspect.FormatArguments,
 
-		"siteClass": classOfSiteState,
+		"components": func(name string) []string { return strings.SplitAfter(name, "/") },
+		"siteClass":  classOfSiteState,
 	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)

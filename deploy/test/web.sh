@@ -21,7 +21,7 @@ ip link set lo up
 isolate
 pictures=$cache/web
 rm -rf "$pictures"
-mkdir -p "$pictures"/{open,account,viewer,plain,artifacts}
+mkdir -p "$pictures"/{open,account,viewer,plain,artifacts,policies}
 
 # The ship stores only what is pulled there.
 printf 'zone: ship\nweight: 0\n' >"$work/ship.yaml"
@@ -160,10 +160,40 @@ see Attached to it
 miss missing
 END
 
-check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /retention /upstreams /webhooks /access
+check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /upstreams /access
 
 # shellcheck source=deploy/test/web-artifacts.sh
 source "$root/deploy/test/web-artifacts.sh"
+
+say "web: space, quotas, retention and webhooks"
+free_port # nobody listens there, so a webhook with events fails
+manage apply -f - <<END
+quotas:
+  - {repositories: ["platform-engineering/**", "charts/**"], bytes: 10GiB}
+  - {repositories: ["team-a/**"], bytes: 4400KiB}
+retention:
+  - {repositories: ["platform-engineering/**"], tags: ["pr-*"], newest: 1}
+  - {repositories: ["platform-engineering/**", "team-a/**"], newest: 10, for: 90d, untagged: 7d}
+webhooks:
+  - {name: deploy-production, url: "http://127.0.0.1:$port/hook/token", repositories: ["platform-engineering/**"], events: [tagged, untagged]}
+  - {name: scan, url: "http://127.0.0.1:$port", repositories: ["models/**"], format: distribution}
+END
+bash "$work/push" small "$app:pr-$commit"
+manage tag "$app:1.9.0" pr-2
+manage rm "$app:cache-index" --yes
+check policies -- <<END
+open /space
+see platform-engineering/**
+press $app
+see flotilla rm --untagged $app
+open /retention
+see $app:pr-$commit
+open /webhooks
+see deploy-production
+see refused
+miss token
+END
+check policies -- /space "/space/$app" "/images/$app" /retention /webhooks
 
 say "web: an open page says when its node does not answer"
 check open -- <<END

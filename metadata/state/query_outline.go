@@ -70,23 +70,39 @@ func (s *State) ExpandDigest(repo, prefix string) (digest.Digest, error) {
 	return formatDigest([]byte(d)), err
 }
 
-// resolveDigestPrefix returns the manifest of repo whose digest starts with prefix. It fails unless
-// exactly one matches.
-func resolveDigestPrefix(r pebble.Reader, repo, prefix string) (rawDigest, error) {
+// LinksPrefix reports whether repo links a blob whose digest starts with prefix.
+func (s *State) LinksPrefix(repo, prefix string) (bool, error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return false, err
+	}
+	defer s.mu.RUnlock()
+	found, err := matchDigestPrefix(db, repo, kindLink, prefix)
+	return len(found) > 0, err
+}
+
+// matchDigestPrefix returns up to two manifests or links of repo whose digests start with prefix.
+func matchDigestPrefix(r pebble.Reader, repo string, kind byte, prefix string) (found []rawDigest, err error) {
 	name, hash, _ := strings.Cut(prefix, ":")
 	alg, known := map[string]byte{"sha256": algSHA256, "sha512": algSHA512}[name]
 	// Keys hold whole bytes, so a trailing odd hex digit is compared as text below.
 	start, err := hex.AppendDecode([]byte{alg}, []byte(hash[:len(hash)&^1]))
 	if !known || err != nil || len(hash) < 4 {
-		return "", oci.ErrDigestInvalid.Because("%.160q is not a digest, or its first 4 digits or more", prefix)
+		return nil, oci.ErrDigestInvalid.Because("%.160q is not a digest, or its first 4 digits or more", prefix)
 	}
-	var found []rawDigest
-	err = scanPrefix(r, repoKey(repo, kindManifest, string(start)), func(rest, _ []byte) (bool, error) {
+	err = scanPrefix(r, repoKey(repo, kind, string(start)), func(rest, _ []byte) (bool, error) {
 		if d := rawDigest(start) + rawDigest(rest); strings.HasPrefix(formatDigest([]byte(d)).String(), prefix) {
 			found = append(found, d)
 		}
 		return len(found) < 2, nil
 	})
+	return found, err
+}
+
+// resolveDigestPrefix returns the manifest of repo whose digest starts with prefix. It fails unless
+// exactly one matches.
+func resolveDigestPrefix(r pebble.Reader, repo, prefix string) (rawDigest, error) {
+	found, err := matchDigestPrefix(r, repo, kindManifest, prefix)
 	switch {
 	case err != nil:
 		return "", err
