@@ -34,7 +34,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
 		{"finish take-overs", time.Minute, nil, n.mirror.FinishTakeOvers},
 		{"count new quotas", n.minTaskInterval(), nil, n.quotas.StartMeters},
-		{"sample the space", n.cfg.spaceSampleInterval(), nil, n.space.Refresh},
+		{"sample the space", n.minTaskInterval(), nil, n.space.Refresh},
 		{"apply retention rules", 12 * n.minTaskInterval(), nil, n.retention.RunIfDue},
 		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
 	}

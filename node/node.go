@@ -242,7 +242,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
-	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.log)
+	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.spaceSampleInterval(), n.log)
 	n.webhooks = n.openWebhooks()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,32 +27,40 @@ type Sample struct {
 	Largest      []admin.RepositorySpace // largest first
 }
 
-// Sampler keeps the latest Sample. It is safe for concurrent use.
+// Sampler keeps the latest Sample. Latest is safe for concurrent use, and Refresh needs one caller.
 type Sampler struct {
 	catalog  Catalog
+	interval time.Duration // least time between two samples
 	log      *slog.Logger
 	latest   atomic.Pointer[Sample]
 	isWanted atomic.Bool // Latest was called since the last sample
+
+	sampledAt time.Time // start of the last sample; only Refresh uses it
 }
 
 // NewSampler returns a Sampler that has no sample yet.
-func NewSampler(catalog Catalog, log *slog.Logger) *Sampler {
-	return &Sampler{catalog: catalog, log: log}
+func NewSampler(catalog Catalog, interval time.Duration, log *slog.Logger) *Sampler {
+	return &Sampler{catalog: catalog, interval: interval, log: log}
 }
 
-// Latest returns the latest sample, or nil, and makes the next Refresh take a new one.
+// Latest returns the latest sample, or nil, and makes Refresh take a new one when that is due.
 func (s *Sampler) Latest() *Sample {
 	s.isWanted.Store(true)
 	return s.latest.Load()
 }
 
-// Refresh takes a sample if one is wanted. Otherwise, and after a failure, it drops the last sample,
-// so that no scrape gets an old one.
+// Refresh does nothing within the interval after a sample. After that, it takes one if one is wanted.
+// Otherwise, and after a failure, it drops the last sample, so that no scrape gets an old one. Call it
+// often, so that the first sample follows the first scrape closely.
 func (s *Sampler) Refresh(ctx context.Context) {
+	if time.Since(s.sampledAt) < s.interval {
+		return
+	}
 	if !s.isWanted.Swap(false) {
 		s.latest.Store(nil)
 		return
 	}
+	s.sampledAt = time.Now()
 	sample := new(Sample)
 	if err := s.catalog.EachSpace(ctx, nil, sample.add); err != nil {
 		if sample = nil; ctx.Err() == nil {

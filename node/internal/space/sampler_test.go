@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -20,7 +21,7 @@ func (n growingRepos) EachSpace(_ context.Context, _ func(string) bool, fn func(
 }
 
 func TestSamplesOnlyOnDemandAndKeepsTheLargest(t *testing.T) {
-	s := NewSampler(growingRepos(100), slog.New(slog.DiscardHandler))
+	s := NewSampler(growingRepos(100), time.Hour, slog.New(slog.DiscardHandler))
 	s.Refresh(t.Context())
 	if got := s.Latest(); got != nil {
 		t.Fatalf("sampled before anyone asked: %+v", got)
@@ -29,5 +30,8 @@ func TestSamplesOnlyOnDemandAndKeepsTheLargest(t *testing.T) {
 	got := s.Latest()
 	if got.Repositories != 100 || got.Total.Bytes != 4950 || got.Total.UntaggedImages != 100 || len(got.Largest) != maxLargest || got.Largest[0].Repository != "r99" {
 		t.Errorf("got %+v", got)
+	}
+	if s.Refresh(t.Context()); s.Latest() != got {
+		t.Error("sampled again within the interval")
 	}
 }
