@@ -52,6 +52,16 @@ spawn site "$flotilla" serve --name site --data "$work/data/site" --listen "$sit
   --edge-of "http://$centre" --edge-token-file "$work/token"
 await 30 curl -sf "http://$site/readyz?write" || die "the site is not ready"
 
+# copy FROM TO: one image, from or to a node.
+copy() { skopeo copy --quiet --src-tls-verify=false --dest-tls-verify=false "$1" "$2"; }
+
+# Space is sampled soon after the first scrape, and then rarely, so a repository must exist by then.
+layout "$work/image0" 1 1 amd64
+copy "oci:$work/image0:v1" "docker://${public[1]}/app:v0"
+manage quota set app 1GiB
+manage apply -f - <<<'retention: [{repositories: [app], newest: 100}]'
+free_port && manage webhook add deploy --url "http://127.0.0.1:$port" --registry registry.example
+
 free_port && prometheus=http://127.0.0.1:$port
 cat >"$work/prometheus.yaml" <<END
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -77,9 +87,6 @@ ask_prometheus() {
 # answers QUERY: there is such a number.
 answers() { [[ -n $(ask_prometheus "$1") ]]; }
 await 30 answers 'count(up == 1) == 5' || die "Prometheus does not scrape five nodes; $(tail -n 5 "$work/prometheus.log")"
-
-# copy FROM TO: one image, from or to a node.
-copy() { skopeo copy --quiet --src-tls-verify=false --dest-tls-verify=false "$1" "$2"; }
 
 # What clients do, while Prometheus looks on: push here, pull at the other site, and pull what the mesh mirrors.
 for i in 1 2 3 4 5 6; do

@@ -269,6 +269,14 @@ groups:
         annotations:
           summary: Retention waits for the confirmation of a mass deletion, and frees no space.
           description: flotilla retention status lists the tags.
+      - alert: FlotillaRetentionFailing
+        # The leader runs a pass every ten minutes, so one that succeeds again ends the alert within half an hour.
+        expr: sum by (job) (increase(flotilla_retention_failures_total[30m])) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: The passes of the retention rules have been failing for two hours, so old tags stay.
+          description: The leader's log has the cause, such as clocks that differ.
       - alert: FlotillaAuditLogFails
         expr: flotilla_audit_log_failing == 1
         for: 5m
