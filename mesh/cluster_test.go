@@ -62,6 +62,7 @@ type cluster struct {
 	members  []ring.Node
 	replicas int
 	zoneGoal bool          // the mesh must survive the loss of a zone
+	ring     *ring.Ring    // cached as in gossip.Members, since tests of memory count garbage; nil after a change
 	changed  chan struct{} // closed at the next change
 	waits    int           // calls of Changed
 }
@@ -158,10 +159,12 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 func (c *cluster) Ring() *ring.Ring {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.zoneGoal {
-		return ring.New(c.members, c.replicas).WithZoneSurvival()
+	if c.ring == nil {
+		if c.ring = ring.New(c.members, c.replicas); c.zoneGoal {
+			c.ring = c.ring.WithZoneSurvival()
+		}
 	}
-	return ring.New(c.members, c.replicas)
+	return c.ring
 }
 
 func (c *cluster) Down(id string) bool {
@@ -198,7 +201,7 @@ func (c *cluster) seen() {
 func (c *cluster) change(f func(members []ring.Node) []ring.Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.members = f(slices.Clone(c.members))
+	c.members, c.ring = f(slices.Clone(c.members)), nil
 	close(c.changed)
 	c.changed = make(chan struct{})
 }

@@ -2,6 +2,7 @@ package mesh_test
 
 import (
 	"bytes"
+	"compress/gzip"
 	"encoding/hex"
 	"fmt"
 	"io"
@@ -55,10 +56,14 @@ func largeUpgrade(t *testing.T) (parts [][]byte, squashed []byte) {
 		copy(renewed[at:], bytesOf(uint64(at>>20), 20_000))
 	}
 	copy(renewed[4<<20:], bytesOf(7, 4<<20))
-	for _, part := range [][]byte{old[:2<<20], old[2<<20 : 11<<20], old[11<<20:]} {
-		parts = append(parts, packed(t, part))
+	// The rest is only ever a base, and compressing it would only take time.
+	var rest bytes.Buffer
+	rest.Grow(len(old))
+	z, _ := gzip.NewWriterLevel(&rest, gzip.NoCompression) // the level is valid
+	if _, err := z.Write(old[11<<20:]); err != nil || z.Close() != nil {
+		t.Fatal(err)
 	}
-	return parts, packed(t, renewed)
+	return [][]byte{packed(t, old[:2<<20]), packed(t, old[2<<20:11<<20]), rest.Bytes()}, packed(t, renewed)
 }
 
 // TestMemoryOfDeltas: a node grows by no more than it may while it sends a difference, or makes a

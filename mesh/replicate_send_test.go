@@ -197,7 +197,7 @@ func TestTooFewCopies(t *testing.T) {
 		t.Fatalf("after healing: %v", err)
 	}
 	c.mu.Lock()
-	c.members = nil
+	c.members, c.ring = nil, nil
 	c.mu.Unlock()
 	if err := c.nodes[0].push(t.Context(), content); !errors.Is(err, oci.ErrUnavailable) {
 		t.Errorf("with no members known: %v", err)

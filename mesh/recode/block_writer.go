@@ -1,6 +1,7 @@
 package recode
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -8,6 +9,13 @@ import (
 
 // errEncoderMismatch means that the recipe matched only the start of the layer.
 var errEncoderMismatch = errors.New("the encoder here does not make this layer")
+
+// These errors are allocated once, because an expander meets one with most wrong recipes.
+var (
+	errMatchCrossesBlock = fmt.Errorf("%w: a match crosses the end of a block", errEncoderMismatch)
+	errLiteralHasNoCode  = fmt.Errorf("%w: a literal has no code", errEncoderMismatch)
+	errMatchHasNoCode    = fmt.Errorf("%w: a match has no code", errEncoderMismatch)
+)
 
 // tokenizer splits uncompressed data into the same LZ77 tokens as the encoders of one family.
 type tokenizer interface {
@@ -35,25 +43,32 @@ type blockWriter struct {
 	blockStart    int64          // uncompressed offset at which the current block starts
 	sawFinal      bool           // the final block has ended
 
-	literal     []byte   // data of the current block if it has no matches, otherwise nil
-	freeBuffers [][]byte // large buffers for reuse; see getLiteralBuffer
-	headers     headerCoder
-	header      blockHeader
-	codes       [288 + numDistSymbols]uint32 // Huffman codes of the block being written, each as code<<8 | length
+	isLiteral bool // the current block has no matches
+	// queued has the bytes of the pending blocks in order: of each the data, if it has no matches, and
+	// then the encoded header. The data of the current block follows if isLiteral is set.
+	queued bytes.Buffer
+
+	// A tokenizer is only tested by blocks that are written from its tokens.
+	hasWrittenTokens bool
+	longestLiteral   int // size of the longest block without matches that was written
+
+	headers headerCoder
+	header  blockHeader
+	codes   [288 + numDistSymbols]uint32 // Huffman codes of the block being written, each as code<<8 | length
 }
 
 // pendingBlock is a block whose data has been received. It is written once the tokenizer has emitted
 // its tokens.
 type pendingBlock struct {
-	endOffset     int64 // uncompressed offset of the block's end
-	kind          int
-	final         bool
-	encodedHeader []byte
-	literal       []byte
+	endOffset               int64 // uncompressed offset of the block's end
+	kind                    int
+	final                   bool
+	isLiteral               bool
+	literalSize, headerSize int // bytes in blockWriter.queued
 }
 
 // memorySize estimates the block's memory use in bytes.
-func (e *pendingBlock) memorySize() int { return 100 + cap(e.encodedHeader) + cap(e.literal) }
+func (e *pendingBlock) memorySize() int { return 100 + e.headerSize + e.literalSize }
 
 // Memory limits of a blockWriter. Most encoders end a block after at most 65,535 tokens, and emit a
 // token within as many more. The klauspost family extends a block as long as its codes fit the data,
@@ -68,42 +83,27 @@ func (b *blockWriter) Reset(w io.Writer) {
 	b.w = w
 	b.out.reset()
 	b.tokens, b.scannedTokens, b.scannedOffset, b.inputSize = b.tokens[:0], 0, 0, 0
-	b.pending, b.pendingBytes, b.blockStart, b.sawFinal, b.literal = b.pending[:0], 0, 0, false, nil
+	b.pending, b.pendingBytes, b.blockStart, b.sawFinal = b.pending[:0], 0, 0, false
+	b.isLiteral, b.hasWrittenTokens, b.longestLiteral = false, false, 0
+	b.queued.Reset()
 	b.tokenizer.reset()
 }
 
 func (b *blockWriter) Write(data []byte) (int, error) {
 	b.inputSize += int64(len(data))
-	if b.literal != nil {
-		b.literal = append(b.literal, data...)
+	if b.isLiteral {
+		b.queued.Write(data)
 	}
 	return len(data), b.tokenizer.write(data)
 }
 
-// beginData announces the next size bytes of data. If literal is set, they are a whole block without
-// matches.
-func (b *blockWriter) beginData(literal bool, size int) error {
-	if b.literal != nil || literal && b.inputSize > b.blockStart {
+// beginData announces the next piece of data. If literal is set, it is a whole block without matches.
+func (b *blockWriter) beginData(literal bool) error {
+	if b.isLiteral || literal && b.inputSize > b.blockStart {
 		return fmt.Errorf("%w: more than a whole block", errCorruptLayout)
 	}
-	if literal {
-		b.literal = b.getLiteralBuffer(size)
-	}
+	b.isLiteral = literal
 	return nil
-}
-
-// getLiteralBuffer returns an empty buffer for a block's data. Large buffers are reused, because
-// incompressible data consists of such blocks.
-func (b *blockWriter) getLiteralBuffer(size int) (buf []byte) {
-	switch last := len(b.freeBuffers) - 1; {
-	case size <= maxLiteralBlockSize/2:
-		return make([]byte, 0, size)
-	case last < 0:
-		return make([]byte, 0, maxLiteralBlockSize)
-	default:
-		buf, b.freeBuffers = b.freeBuffers[last], b.freeBuffers[:last]
-		return buf[:0]
-	}
 }
 
 // addTokens receives tokens from the tokenizer, and writes the blocks that they complete.
@@ -124,9 +124,12 @@ func (b *blockWriter) endBlock(payload []byte) error {
 	if len(payload) == 0 || payload[0]>>1 > kindDynamic || b.sawFinal {
 		return fmt.Errorf("%w: a block that cannot be", errCorruptLayout)
 	}
-	block := pendingBlock{endOffset: b.inputSize, kind: int(payload[0] >> 1), final: payload[0]&1 == 1, literal: b.literal}
-	block.encodedHeader = append(block.encodedHeader, payload[1:]...)
-	b.blockStart, b.literal, b.sawFinal = b.inputSize, nil, block.final
+	block := pendingBlock{endOffset: b.inputSize, kind: int(payload[0] >> 1), final: payload[0]&1 == 1, headerSize: len(payload) - 1}
+	if b.isLiteral {
+		block.isLiteral, block.literalSize = true, int(b.inputSize-b.blockStart)
+	}
+	b.queued.Write(payload[1:])
+	b.blockStart, b.isLiteral, b.sawFinal = b.inputSize, false, block.final
 	b.pending = append(b.pending, block)
 	if b.pendingBytes += block.memorySize(); b.pendingBytes > maxPendingBytes {
 		return fmt.Errorf("%w: too many blocks wait for their tokens", errCorruptLayout)
@@ -146,7 +149,7 @@ func (b *blockWriter) writeReadyBlocks() error {
 			return nil
 		}
 		if b.scannedOffset > block.endOffset {
-			return fmt.Errorf("%w: a copy crosses the end of a block", errEncoderMismatch)
+			return errMatchCrossesBlock
 		}
 		if err := b.writeBlock(block, b.tokens[:b.scannedTokens]); err != nil {
 			return err
@@ -154,36 +157,37 @@ func (b *blockWriter) writeReadyBlocks() error {
 		b.tokens = b.tokens[:copy(b.tokens, b.tokens[b.scannedTokens:])]
 		b.scannedTokens = 0
 		b.pendingBytes -= block.memorySize()
-		if cap(block.literal) == maxLiteralBlockSize {
-			b.freeBuffers = append(b.freeBuffers, block.literal)
-		}
 		b.pending = b.pending[:copy(b.pending, b.pending[1:])]
 	}
 	return nil
 }
 
 func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
+	queued := b.queued.Next(block.literalSize + block.headerSize)
+	literal, encodedHeader := queued[:block.literalSize], queued[block.literalSize:]
+	b.longestLiteral = max(b.longestLiteral, len(literal))
+	b.hasWrittenTokens = b.hasWrittenTokens || !block.isLiteral && len(tokens) > 0
 	final := uint64(0)
 	if block.final {
 		final = 1
 	}
 	b.out.writeBits(final|uint64(block.kind)<<1, 3)
 	if block.kind == kindStored {
-		return b.writeStoredBlock(block.literal, len(tokens))
+		return b.writeStoredBlock(literal, len(tokens))
 	}
 	if block.kind == kindDynamic {
 		b.headers.startBlock()
-		if block.literal != nil {
-			b.headers.countLiterals(block.literal)
+		if block.isLiteral {
+			b.headers.countLiterals(literal)
 		} else {
 			b.headers.countTokens(tokens)
 		}
 	}
-	if err := b.prepareHuffmanCodes(block); err != nil {
+	if err := b.prepareHuffmanCodes(block.kind, encodedHeader); err != nil {
 		return err
 	}
-	if block.literal != nil {
-		for _, c := range block.literal {
+	if block.isLiteral {
+		for _, c := range literal {
 			if err := b.writeToken(token(c)); err != nil {
 				return err
 			}
@@ -200,7 +204,7 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 }
 
 func (b *blockWriter) writeStoredBlock(data []byte, tokens int) error {
-	if len(data) > 0xffff || data == nil && tokens > 0 {
+	if len(data) > maxStoredSize || len(data) == 0 && tokens > 0 {
 		return fmt.Errorf("%w: a stored block without its data", errCorruptLayout)
 	}
 	b.out.alignToByte()
@@ -219,10 +223,10 @@ func (b *blockWriter) flushBytes(final bool) error {
 	return err
 }
 
-func (b *blockWriter) prepareHuffmanCodes(block pendingBlock) error {
+func (b *blockWriter) prepareHuffmanCodes(kind int, encodedHeader []byte) error {
 	litLengths, distLengths := fixedLengths[:288], fixedLengths[288:]
-	if block.kind == kindDynamic {
-		if err := b.headers.decode(block.encodedHeader, &b.header); err != nil {
+	if kind == kindDynamic {
+		if err := b.headers.decode(encodedHeader, &b.header); err != nil {
 			return err
 		}
 		if err := b.header.writeTo(&b.out); err != nil {
@@ -242,7 +246,7 @@ func (b *blockWriter) writeToken(t token) error {
 		c := b.codes[t]
 		b.out.writeBits(uint64(c>>8), int(c&0xff))
 		if c == 0 {
-			return fmt.Errorf("%w: a literal has no code", errEncoderMismatch)
+			return errLiteralHasNoCode
 		}
 		return nil
 	}
@@ -259,7 +263,7 @@ func (b *blockWriter) writeToken(t token) error {
 	v |= uint64(t.distance()-int(distanceBase[s])) << n
 	b.out.writeBits(v, n+int(distanceExtra[s]))
 	if c == 0 || d == 0 {
-		return fmt.Errorf("%w: a copy has no code", errEncoderMismatch)
+		return errMatchHasNoCode
 	}
 	return nil
 }

@@ -18,6 +18,7 @@ func (t token) uncompressedSize() int { return max(1, int(t>>16)) }
 const (
 	windowSize       = 32 << 10 // maximum distance of a match
 	maxMatch         = 258      // maximum length of a match
+	maxStoredSize    = 0xffff   // maximum size of a stored block
 	endOfBlock       = 256      // symbol that ends a block
 	numLitLenSymbols = 286      // size of the literal/length alphabet
 	numDistSymbols   = 30

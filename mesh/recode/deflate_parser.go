@@ -9,6 +9,19 @@ import (
 
 var errCorruptDeflate = errors.New("deflate: the stream is broken")
 
+// These errors are allocated once, because an expander meets one at nearly every false signature.
+var (
+	errStoredLength    = fmt.Errorf("%w: a stored block has an invalid length", errCorruptDeflate)
+	errBlockType       = fmt.Errorf("%w: unknown block type", errCorruptDeflate)
+	errTooManyCodes    = fmt.Errorf("%w: too many codes", errCorruptDeflate)
+	errCodeLengthCode  = fmt.Errorf("%w: a code length has an invalid code", errCorruptDeflate)
+	errNothingToRepeat = fmt.Errorf("%w: the code lengths start with a repetition", errCorruptDeflate)
+	errCodeLengthCount = fmt.Errorf("%w: wrong number of code lengths", errCorruptDeflate)
+	errNoEndOfBlock    = fmt.Errorf("%w: a block has no code for its end", errCorruptDeflate)
+	errInvalidCode     = fmt.Errorf("%w: invalid code", errCorruptDeflate)
+	errMatchBeforeData = fmt.Errorf("%w: a match starts before the data", errCorruptDeflate)
+)
+
 // deflateParser parses a DEFLATE stream into tokens and blocks, without expanding matches. The
 // caller feeds it input in pieces of any size, whenever next returns needMore.
 type deflateParser struct {
@@ -121,7 +134,7 @@ func (f *deflateParser) readBlockHeader() error {
 		f.readBits(max(f.n, 0) % 8)
 		n := f.readBits(16)
 		if n^f.readBits(16) != 0xffff {
-			return fmt.Errorf("%w: a stored block of no length", errCorruptDeflate)
+			return errStoredLength
 		}
 		f.storedLeft, f.state = int(n), inStored
 	case kindFixed:
@@ -139,7 +152,7 @@ func (f *deflateParser) readBlockHeader() error {
 		}
 		return f.distance.buildTable(distances)
 	default:
-		return fmt.Errorf("%w: a block of no kind", errCorruptDeflate)
+		return errBlockType
 	}
 	return nil
 }
@@ -149,7 +162,7 @@ func (f *deflateParser) readCodeLengths() (litLengths, distLengths []uint8, err 
 	h := &f.block.header
 	h.numLitLen, h.numDist, h.numCodeLen = int(f.readBits(5))+257, int(f.readBits(5))+1, int(f.readBits(4))+4
 	if h.numLitLen > numLitLenSymbols || h.numDist > numDistSymbols {
-		return nil, nil, fmt.Errorf("%w: too many codes", errCorruptDeflate)
+		return nil, nil, errTooManyCodes
 	}
 	clear(h.codeLenLengths[:])
 	for _, k := range codeLengthOrder[:h.numCodeLen] {
@@ -165,7 +178,7 @@ func (f *deflateParser) readCodeLengths() (litLengths, distLengths []uint8, err 
 		f.refillBits()
 		e := f.literal.lookup(f.acc)
 		if e == 0 {
-			return nil, nil, fmt.Errorf("%w: a code length of no code", errCorruptDeflate)
+			return nil, nil, errCodeLengthCode
 		}
 		f.readBits(int(e & 0xff))
 		s := lengthRun{symbol: uint8(e >> 8)}
@@ -173,14 +186,14 @@ func (f *deflateParser) readCodeLengths() (litLengths, distLengths []uint8, err 
 		value, repeat := s.symbol, max(1, int(runMinRepeat[s.symbol])+int(s.extra))
 		switch {
 		case value == 16 && at == 0:
-			return nil, nil, fmt.Errorf("%w: it repeats nothing", errCorruptDeflate)
+			return nil, nil, errNothingToRepeat
 		case value == 16:
 			value = all[at-1]
 		case value > 16:
 			value = 0
 		}
 		if at+repeat > n || f.n < 0 {
-			return nil, nil, fmt.Errorf("%w: the code lengths have another number", errCorruptDeflate)
+			return nil, nil, errCodeLengthCount
 		}
 		for ; repeat > 0; repeat-- {
 			all[at] = value
@@ -189,7 +202,7 @@ func (f *deflateParser) readCodeLengths() (litLengths, distLengths []uint8, err 
 		h.runs = append(h.runs, s)
 	}
 	if all[endOfBlock] == 0 {
-		return nil, nil, fmt.Errorf("%w: a block without an end", errCorruptDeflate)
+		return nil, nil, errNoEndOfBlock
 	}
 	clear(h.lengths[:])
 	copy(h.lengths[:], all[:h.numLitLen])
@@ -292,5 +305,5 @@ func (f *deflateParser) invalidCodeError() error {
 	if f.n <= 0 {
 		return io.ErrUnexpectedEOF
 	}
-	return fmt.Errorf("%w: bits of no code", errCorruptDeflate)
+	return errInvalidCode
 }

@@ -10,7 +10,7 @@
 //
 //	expand_format.go        the control records of an expanded stream
 //	expand_scan.go          finds embedded DEFLATE streams and their recipes, within limits
-//	expand_headers.go       the zip, gzip and zlib headers that precede such streams
+//	expand_headers.go       the zip, gzip and zlib headers of such streams, and the recipes they allow
 //	expand_stream.go        inflates one embedded stream as far as it can be reproduced
 //	expand_encoder.go       compresses an embedded stream again
 //	expand_lookahead.go     buffers the input of one nesting level

@@ -72,7 +72,7 @@ func (e *streamEncoder) applyNextRecord() (err error) {
 		return fmt.Errorf("%w: record %d in an embedded stream", errCorruptLayout, op)
 	}
 	if e.pieceSize = n; hasBlocks {
-		return blocks.beginData(op == opLiteral, n)
+		return blocks.beginData(op == opLiteral)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package recode
 import (
 	"bufio"
 	"bytes"
-	"encoding/binary"
 )
 
 // An expanded stream is its input with each embedded DEFLATE stream replaced by the inflated data.
@@ -92,7 +91,7 @@ func (e *expandedWriter) writeControl(record ...byte) {
 func (e *expandedWriter) writeLayout(depth int, layout []byte) {
 	for len(layout) > 0 {
 		n := min(len(layout), 1<<16-1)
-		e.writeControl(binary.BigEndian.AppendUint16([]byte{ctlLayout, byte(depth)}, uint16(n))...)
+		e.writeControl(ctlLayout, byte(depth), byte(n>>8), byte(n))
 		e.write(layout[:n])
 		layout = layout[n:]
 	}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
+	"slices"
 )
 
 // Signatures of zip records, from PKWARE's APPNOTE.
@@ -19,7 +20,8 @@ const (
 	noHeader headerKind = iota
 	zipEntryHeader
 	zipEndRecord
-	wrapperHeader // gzip or zlib
+	gzipHeader
+	zlibHeader
 )
 
 // streamHeader describes the bytes that may precede an embedded DEFLATE stream.
@@ -71,7 +73,7 @@ func parseStreamHeader(in *lookahead) streamHeader {
 	case h[0] == 0x78 && h[1]&0x20 == 0 && binary.BigEndian.Uint16(h)%31 == 0:
 		// zlib (RFC 1950), as in the debug sections of programs, squashfs and Java's module images.
 		levels := [4][2]int{{1, 1}, {2, 5}, {6, 6}, {7, 9}}[h[1]>>6]
-		return streamHeader{wrapperHeader, 2, levels[0], levels[1]}
+		return streamHeader{zlibHeader, 2, levels[0], levels[1]}
 	}
 	return streamHeader{size: 1}
 }
@@ -80,9 +82,30 @@ func parseStreamHeader(in *lookahead) streamHeader {
 func gzipStreamHeader(raw []byte) streamHeader {
 	switch raw[8] {
 	case 2:
-		return streamHeader{wrapperHeader, len(raw), 9, 9}
+		return streamHeader{gzipHeader, len(raw), 9, 9}
 	case 4:
-		return streamHeader{wrapperHeader, len(raw), 1, 1}
+		return streamHeader{gzipHeader, len(raw), 1, 1}
 	}
-	return streamHeader{wrapperHeader, len(raw), 5, 9}
+	return streamHeader{gzipHeader, len(raw), 5, 9}
+}
+
+// appendRecipes appends the indexes into embeddedRecipes that h allows, most likely first. Several
+// recipes may reproduce the start of a long stream, and then this order decides.
+func (h streamHeader) appendRecipes(order []int, preferred int) []int {
+	for i, r := range embeddedRecipes {
+		if h.minLevel <= r.Level && r.Level <= h.maxLevel {
+			order = append(order, i)
+		}
+	}
+	rank := func(i int) int {
+		switch {
+		case i == preferred:
+			return -1
+		case h.kind == gzipHeader && embeddedRecipes[i] == Recipe{Family: Go126, Level: 5}:
+			return 1 // Go's default level is 5 for zip, but 6 for gzip
+		}
+		return 0
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return rank(a) - rank(b) })
+	return order
 }

@@ -3,6 +3,8 @@ package recode
 import (
 	"bufio"
 	"io"
+	"slices"
+	"sync"
 )
 
 // Limits of an expander. They keep its output and its work proportional to its input. A stream that
@@ -47,14 +49,38 @@ type archiveState struct {
 	failures int // entries that could not be reproduced, minus those that could
 }
 
+// idleExpanders holds expanders for reuse. A delta expands each of its layers up to twice, and an
+// expander's buffers and encoders take several MiB.
+var idleExpanders = sync.Pool{New: func() any { return newExpander() }}
+
+func newExpander() *expander {
+	x := &expander{out: expandedWriter{w: bufio.NewWriterSize(nil, readSize)}}
+	for depth := range x.levels {
+		x.levels[depth].stream.init(x, depth)
+	}
+	return x
+}
+
 // expand copies r to w, and replaces the embedded DEFLATE streams that it can reproduce by their
 // inflated data. newCollapser reverses it.
 func expand(w io.Writer, r io.Reader) error {
-	x := &expander{out: expandedWriter{w: bufio.NewWriterSize(w, readSize)}}
-	if err := x.scan(0, r); err != nil {
-		return err
+	x := idleExpanders.Get().(*expander)
+	x.reset(w)
+	err := x.scan(0, r)
+	if err == nil {
+		err = x.out.w.Flush()
 	}
-	return x.out.w.Flush()
+	// An idle expander must not keep w and r alive. One that has panicked is not reused.
+	x.reset(nil)
+	x.levels[0].in.reset(nil)
+	idleExpanders.Put(x)
+	return err
+}
+
+// reset prepares x for another input. scan resets each nesting level when it enters it.
+func (x *expander) reset(w io.Writer) {
+	x.out.w.Reset(w)
+	x.out.matched, x.out.err, x.inflated, x.wasted = 0, nil, 0, 0
 }
 
 // scan expands r, which lies within depth open streams.
@@ -98,7 +124,7 @@ func (x *expander) findRecipe(depth int, header streamHeader) (recipe int, ok bo
 	switch header.kind {
 	case zipEndRecord:
 		*archive = archiveState{}
-	case wrapperHeader:
+	case gzipHeader, zlibHeader:
 		recipe, result := x.tryRecipes(depth, header, 0)
 		return recipe, result == probeMatched
 	case zipEntryHeader:
@@ -121,29 +147,52 @@ func (x *expander) tryRecipes(depth int, header streamHeader, preferred int) (in
 	stream := &x.levels[depth].stream
 	earned := maxWasteRatio * x.levels[0].in.discarded
 	x.wasted = max(x.wasted, earned)
-	for i := range embeddedRecipes {
-		recipe := i
-		if i == 0 {
-			recipe = preferred
-		} else if i <= preferred {
-			recipe = i - 1
-		}
-		if level := embeddedRecipes[recipe].Level; level < header.minLevel || level > header.maxLevel {
-			continue
-		}
+	if x.wasted > earned+wasteAllowance {
+		return 0, probeUseless
+	}
+	if header.kind == zlibHeader && !stream.isPlausibleZlibStream() {
+		x.wasted += attemptCost + stream.processed
+		return 0, probeUseless
+	}
+	order := header.appendRecipes(make([]int, 0, len(embeddedRecipes)), preferred)
+	for i, recipe := range order {
 		if x.wasted > earned+wasteAllowance {
 			return 0, probeUseless
 		}
-		result := stream.probe(x, depth, embeddedRecipes[recipe])
-		if result == probeMatched {
-			return recipe, result
-		}
-		x.wasted += attemptCost + stream.processed
-		if result == probeUseless {
-			return 0, result
+		switch x.tryRecipe(stream, recipe) {
+		case probeMatched:
+			return x.preferLikelierRecipe(stream, recipe, order[i+1:])
+		case probeUseless:
+			return 0, probeUseless
 		}
 	}
 	return 0, probeDiffers
+}
+
+// tryRecipe probes the stream with one recipe, and counts a failure as waste.
+func (x *expander) tryRecipe(stream *streamReader, recipe int) probeResult {
+	result := stream.probe(embeddedRecipes[recipe])
+	if result != probeMatched {
+		x.wasted += attemptCost + stream.processed
+	}
+	return result
+}
+
+// preferLikelierRecipe replaces a recipe that has matched by one of untried, if the match has proved
+// nothing and the other one fits the stream's blocks. A wrong recipe would abandon the stream where its
+// data becomes compressible.
+func (x *expander) preferLikelierRecipe(stream *streamReader, recipe int, untried []int) (int, probeResult) {
+	family := stream.likelyFamily()
+	i := slices.IndexFunc(untried, func(other int) bool { return embeddedRecipes[other].Family == family })
+	if i < 0 || family == embeddedRecipes[recipe].Family {
+		return recipe, probeMatched
+	}
+	stream.encoder.release()
+	x.wasted += attemptCost + stream.processed
+	if x.tryRecipe(stream, untried[i]) == probeMatched {
+		return untried[i], probeMatched
+	}
+	return recipe, x.tryRecipe(stream, recipe)
 }
 
 // writeStream writes the stream that findRecipe has started, and expands its data in turn.

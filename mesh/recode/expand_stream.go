@@ -2,7 +2,10 @@ package recode
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"hash"
+	"hash/adler32"
 	"io"
 )
 
@@ -42,6 +45,9 @@ type streamReader struct {
 	split   splitter
 	encoder streamEncoder
 
+	verifier, comparer io.Writer   // verifyPiece and compareOutput
+	checksum           hash.Hash32 // see isPlausibleZlibStream
+
 	newLayout bytes.Buffer // layout for the next piece
 	layout    []byte       // layout of the verified pieces that is not written yet
 	data      []byte       // verified pieces that are not released yet
@@ -62,21 +68,53 @@ type streamProgress struct {
 	err         error // io.EOF once the whole stream is reproduced
 }
 
+func (s *streamReader) init(x *expander, depth int) {
+	s.x, s.depth, s.in = x, depth, &x.levels[depth].in
+	s.verifier, s.comparer, s.checksum = writerFunc(s.verifyPiece), writerFunc(s.compareOutput), adler32.New()
+}
+
+// startSplitter makes the splitter parse a new stream, and write to data and layout.
+func (s *streamReader) startSplitter(data, layout io.Writer, recordBlocks bool) {
+	if s.split.out == nil {
+		s.split.out = make([]byte, 0, maxDataRecordSize)
+	}
+	s.split.data, s.split.layout.w, s.split.layout.err, s.split.recordBlocks = data, layout, nil, recordBlocks
+	s.split.startStream()
+}
+
+// isPlausibleZlibStream reports whether the level's input starts with a DEFLATE stream that is long, or
+// is followed by the Adler-32 checksum of its data. It consumes no input and needs no encoder. A zlib
+// header has only two bytes, so compressed data has a false one every 16 KiB.
+func (s *streamReader) isPlausibleZlibStream() bool {
+	s.checksum.Reset()
+	s.startSplitter(s.checksum, io.Discard, false)
+	defer func() { s.processed = int64(s.split.size) + int64(len(s.split.out)-s.split.unwritten) }()
+	parser, input := &s.split.parser, s.in.peek(readSize)
+	parser.feed(input, len(input) < readSize)
+	for s.split.size == 0 { // until the splitter's buffer has been full
+		switch event, err := parser.next(); {
+		case err != nil, event == gotTokens && s.split.expandTokens(parser.tokens) != nil:
+			return false
+		case event == needMore:
+			return len(input) == readSize
+		case event == gotEnd:
+			end := parser.releaseInput()
+			trailer := s.in.peek(end + adler32.Size)[end:]
+			return s.split.flushData(opData) == nil && len(trailer) == adler32.Size && binary.BigEndian.Uint32(trailer) == s.checksum.Sum32()
+		}
+	}
+	return true
+}
+
 // probe starts the stream at the beginning of a level's input, and tests whether recipe reproduces
 // it. It consumes no input and writes no output.
-func (s *streamReader) probe(x *expander, depth int, recipe Recipe) probeResult {
-	if s.x == nil {
-		s.x, s.depth, s.in = x, depth, &x.levels[depth].in
-		s.split = splitter{data: writerFunc(s.verifyPiece), out: make([]byte, 0, maxDataRecordSize)}
-	}
+func (s *streamReader) probe(recipe Recipe) probeResult {
 	s.streamProgress = streamProgress{layoutLeft: maxLayoutBurst}
 	s.layout, s.data, s.unread = s.layout[:0], s.data[:0], nil
 	s.newLayout.Reset()
-	s.split.layout.w, s.split.layout.err = &s.newLayout, nil
-	s.split.recordBlocks = recipe.Family != Go126
 	s.split.headers.resetForEmbedded(recipe)
-	s.split.startStream()
-	s.encoder.start(&x.encoders, recipe, writerFunc(s.compareOutput))
+	s.startSplitter(s.verifier, &s.newLayout, recipe.Family != Go126)
+	s.encoder.start(&s.x.encoders, recipe, s.comparer)
 	for s.err == nil && s.verified < probeCompressedSize && len(s.data) < probeDataSize {
 		s.err = s.advance()
 	}
@@ -88,6 +126,20 @@ func (s *streamReader) probe(x *expander, depth int, recipe Recipe) probeResult 
 		return probeDiffers
 	}
 	return probeUseless
+}
+
+// likelyFamily returns the family that has most likely made the stream, after a probe has matched.
+// That is the probe's own, unless it has seen only blocks without matches, which every recipe with a
+// layout of blocks reproduces. Then their size points to Klauspost, or else Go126 is worth a probe: it
+// matches only where its encoder ends the blocks alike.
+func (s *streamReader) likelyFamily() Family {
+	switch blocks, ok := s.encoder.encoder.(*blockWriter); {
+	case s.err == io.EOF || !ok || blocks.hasWrittenTokens:
+		return s.encoder.recipe.Family
+	case blocks.longestLiteral >= maxStoredSize:
+		return Klauspost
+	}
+	return Go126
 }
 
 // advance handles the parser's next event.

@@ -133,6 +133,8 @@ func TestEmbeddedStreamsAreOpened(t *testing.T) {
 		"klauspost":                {zipOf(t, klauspostLevel(5), text), true},
 		"gzip file":                {archive(t, member126(t, 6, text)), true},
 		"zlib stream":              {slices.Concat(random(100), wrapped.Bytes(), random(100)), true},
+		"zlib stream at the end":   {wrapped.Bytes(), true},
+		"zlib without checksum":    {slices.Concat(wrapped.Bytes()[:wrapped.Len()-4], random(100)), false},
 		"unknown encoder":          {zipOf(t, unknownAfter(1000), text), false},
 		"after an unknown archive": {slices.Concat(zipOf(t, unknownAfter(100), slices.Repeat([][]byte{text[:500]}, 12)...), jar), true},
 		"truncated":                {jar[:len(jar)/2], false},
@@ -184,6 +186,42 @@ func TestLongEntry(t *testing.T) {
 			t.Errorf("%s: the wrong parts of the entry were opened", name)
 		}
 	}
+}
+
+// TestIncompressibleStart has streams whose first 128 KiB many recipes reproduce. They are opened to
+// their end if they have their encoder's default level.
+func TestIncompressibleStart(t *testing.T) {
+	data := slices.Concat(random(300_000), words(100_000))
+	for name, blob := range map[string][]byte{
+		"Go's zip":  zipOf(t, goLevel(5), data),
+		"Go's gzip": member126(t, 6, data),
+		"klauspost": zipOf(t, klauspostLevel(5), data),
+		"zlib":      compressWithZlib(t, data),
+	} {
+		t.Run(name, func(t *testing.T) {
+			if blob == nil {
+				t.Skip("no python3")
+			}
+			const closeRecord = marker + "\x03"
+			if !bytes.Contains(expandAndCollapse(t, plainExpanded, blob), []byte(closeRecord)) {
+				t.Error("the stream was not opened to its end")
+			}
+		})
+	}
+}
+
+// compressWithZlib returns a stream from zlib itself, or nil if Python is not installed.
+func compressWithZlib(t *testing.T, data []byte) []byte {
+	if _, err := exec.LookPath("python3"); err != nil {
+		return nil
+	}
+	program := exec.CommandContext(t.Context(), "python3", "-c", "import sys, zlib; sys.stdout.buffer.write(zlib.compress(sys.stdin.buffer.read()))")
+	program.Stdin = bytes.NewReader(data)
+	stream, err := program.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stream
 }
 
 func TestDataWithoutStreamsIsUnchanged(t *testing.T) {

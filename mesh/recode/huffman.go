@@ -60,7 +60,8 @@ func (d *huffmanDecoder) buildTable(lengths []uint8) error {
 		link := &d.primary[code&(1<<primaryBits-1)]
 		if *link == 0 {
 			*link = uint32(len(d.secondary))<<8 | secondaryLink
-			d.secondary = append(d.secondary, make([]uint32, 1<<(maxCodeLength-primaryBits))...)
+			var empty [1 << (maxCodeLength - primaryBits)]uint32
+			d.secondary = append(d.secondary, empty[:]...)
 		}
 		for at := code >> primaryBits; at < 1<<(maxCodeLength-primaryBits); at += 1 << (length - primaryBits) {
 			d.secondary[*link>>8+at] = entry

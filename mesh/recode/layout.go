@@ -42,7 +42,8 @@ func (l *layoutWriter) writeRecord(op byte, n int, payload []byte) {
 	if op != opEnd {
 		l.buf = binary.AppendUvarint(l.buf, uint64(n))
 	}
-	_, l.err = l.w.Write(append(l.buf, payload...))
+	l.buf = append(l.buf, payload...)
+	_, l.err = l.w.Write(l.buf)
 }
 
 // layoutReader reads and validates layout records.

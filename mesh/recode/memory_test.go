@@ -4,11 +4,13 @@ import (
 	"archive/zip"
 	"bytes"
 	"cmp"
+	"compress/zlib"
 	"crypto/sha256"
 	"errors"
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -68,11 +70,12 @@ func TestMemoryOfNestedArchives(t *testing.T) {
 		t.Fatal(err)
 	}
 	file := words(1 << 20)
+	compress := precompressed(t, goLevel(1), file)
 	blob, out := io.Pipe()
 	packed, made := sha256.New(), sha256.New()
 	var writing sync.WaitGroup
 	writing.Go(func() {
-		out.CloseWithError(writeNestedZips(io.MultiWriter(out, packed), 2, func(i int) []byte {
+		out.CloseWithError(writeNestedZips(io.MultiWriter(out, packed), 2, compress, func(i int) []byte {
 			if i < mib {
 				return file
 			}
@@ -95,9 +98,9 @@ func TestMemoryOfNestedArchives(t *testing.T) {
 }
 
 // writeNestedZips writes a zip archive within depth others, each of which has one deflated entry.
-func writeNestedZips(out io.Writer, depth int, entry func(int) []byte) error {
+func writeNestedZips(out io.Writer, depth int, compress compressor, entry func(int) []byte) error {
 	if depth == 0 {
-		return writeZip(out, goLevel(1), entry)
+		return writeZip(out, compress, entry)
 	}
 	w := zip.NewWriter(out)
 	w.RegisterCompressor(zip.Deflate, zip.Compressor(goLevel(5)))
@@ -105,7 +108,96 @@ func writeNestedZips(out io.Writer, depth int, entry func(int) []byte) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeNestedZips(f, depth-1, entry), w.Close())
+	return errors.Join(writeNestedZips(f, depth-1, compress, entry), w.Close())
+}
+
+// precompressed returns a compressor for entries that all have the given content, which it compresses once.
+func precompressed(t *testing.T, compress compressor, content []byte) compressor {
+	var stream bytes.Buffer
+	z, err := compress(&stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, z, content)
+	return func(w io.Writer) (io.WriteCloser, error) { return replayWriter{w, stream.Bytes()}, nil }
+}
+
+// replayWriter ignores its input, and writes stream to w when it is closed.
+type replayWriter struct {
+	w      io.Writer
+	stream []byte
+}
+
+func (replayWriter) Write(p []byte) (int, error) { return len(p), nil }
+
+func (r replayWriter) Close() error {
+	_, err := r.w.Write(r.stream)
+	return err
+}
+
+// TestAllocationDoesNotGrow expands and collapses the same input several times in one stream. Once
+// the buffers and encoders exist, nothing more is allocated.
+func TestAllocationDoesNotGrow(t *testing.T) {
+	text := words(20_000)
+	var wrapped bytes.Buffer
+	write(t, zlib.NewWriter(&wrapped), text)
+	unit := slices.Concat(falseZlibHeaders(128<<10), wrapped.Bytes(),
+		zipOf(t, klauspostLevel(5), slices.Repeat([][]byte{text[:1000], random(1000)}, 10)...),
+		zipOf(t, goLevel(5), zipOf(t, goLevel(6), text), random(40_000)))
+	const warmUpUnits, measuredUnits = 4, 8
+	var before, after uint64
+	var parts []io.Reader
+	for i := range warmUpUnits + measuredUnits {
+		if i == warmUpUnits {
+			parts = append(parts, onRead(func() { before = allocatedBytes() }))
+		}
+		parts = append(parts, bytes.NewReader(unit))
+	}
+	parts = append(parts, onRead(func() { after = allocatedBytes() }))
+	w := plainExpanded.NewWriter(io.Discard, bytes.NewReader(nil))
+	if err := errors.Join(plainExpanded.Split(io.MultiReader(parts...), w, io.Discard), w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if after-before > 16<<10 {
+		t.Errorf("%d bytes were allocated for %d more of input", after-before, measuredUnits*len(unit))
+	}
+}
+
+// TestFalseHeadersNeedNoEncoder has as many false zlib headers as 128 MiB of compressed data.
+func TestFalseHeadersNeedNoEncoder(t *testing.T) {
+	blob := falseZlibHeaders(2 << 20)
+	runtime.GC()
+	runtime.GC() // idle expanders have encoders already
+	before := allocatedBytes()
+	if err := plainExpanded.Split(bytes.NewReader(blob), io.Discard, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+	if n := allocatedBytes() - before; n > 1600<<10 {
+		t.Errorf("%d KiB were allocated", n>>10)
+	}
+}
+
+// falseZlibHeaders returns n random bytes with a zlib header every 256.
+func falseZlibHeaders(n int) []byte {
+	b := random(n)
+	for at := 0; at+2 <= n; at += 256 {
+		b[at], b[at+1] = 0x78, []byte{0x01, 0x5e, 0x9c, 0xda}[at/256%4]
+	}
+	return b
+}
+
+// onRead is an empty reader that calls a function when it is read.
+type onRead func()
+
+func (f onRead) Read([]byte) (int, error) {
+	f()
+	return 0, io.EOF
+}
+
+func allocatedBytes() uint64 {
+	var s runtime.MemStats
+	runtime.ReadMemStats(&s)
+	return s.TotalAlloc
 }
 
 func liveBytes() uint64 {

@@ -109,7 +109,7 @@ func (w *recompressor) applyNextRecord() error {
 	case opData, opLiteral:
 		w.dataLeft = n
 		if b, ok := w.encoder.(*blockWriter); ok {
-			err = b.beginData(op == opLiteral, n)
+			err = b.beginData(op == opLiteral)
 		}
 	case opBlock:
 		b, ok := w.encoder.(*blockWriter)

@@ -54,6 +54,7 @@ type splitter struct {
 
 	parser             deflateParser
 	headers            headerCoder
+	payload            []byte // buffer for an opBlock record
 	out                []byte // uncompressed data, including the 32 KiB window that matches refer to
 	unwritten          int    // start of the data in out that has not been written yet
 	hasMatches         bool   // the unwritten data came from at least one match
@@ -146,7 +147,7 @@ func (s *splitter) expandTokens(tokens []token) error {
 		pos := len(out)
 		from, end := pos-t.distance(), pos+t.length()
 		if from < 0 {
-			return fmt.Errorf("%w: a match starts before the data", errCorruptDeflate)
+			return errMatchBeforeData
 		}
 		s.hasMatches = true
 		out = out[:end]
@@ -171,15 +172,15 @@ func (s *splitter) endBlock() error {
 	}
 	s.blockPartlyWritten = false
 	b := &s.parser.block
-	payload := []byte{byte(b.kind) << 1}
+	s.payload = append(s.payload[:0], byte(b.kind)<<1)
 	if b.final {
-		payload[0] |= 1
+		s.payload[0] |= 1
 	}
 	if b.kind == kindDynamic {
-		payload = append(payload, s.headers.encode(&b.header)...)
+		s.payload = append(s.payload, s.headers.encode(&b.header)...)
 	}
 	s.headers.startBlock()
-	s.layout.writeRecord(opBlock, len(payload), payload)
+	s.layout.writeRecord(opBlock, len(s.payload), s.payload)
 	return s.layout.err
 }
 
