@@ -82,9 +82,9 @@ func (m *Meter) count(ctx context.Context) error {
 
 // digestChange says how a batch touches the records of one digest in one repository.
 type digestChange struct {
-	writesRecord     bool // the link or the manifest itself is set or deleted
-	addsReference    bool
-	removesReference bool
+	writesRecord  bool // the link or the manifest itself is set or deleted
+	addsReference bool
+	lastRemoved   string // the greatest manifest whose reference is removed; "" if there is none
 }
 
 // meteredChanges collects the changes of a batch, by repository.
@@ -97,7 +97,7 @@ type repoChanges struct {
 
 // record notes a write of key, if that can change Space.Bytes of a metered repository.
 func (c *meteredChanges) record(meters []*Meter, key []byte, isSet bool) {
-	repo, d, isReference := parseCountedKey(key)
+	repo, d, manifest := parseCountedKey(key)
 	if d == nil {
 		return
 	}
@@ -110,12 +110,12 @@ func (c *meteredChanges) record(meters []*Meter, key []byte, isSet bool) {
 	}
 	change := changes.digests[rawDigest(d)]
 	switch {
-	case !isReference:
+	case manifest == nil:
 		change.writesRecord = true
 	case isSet:
 		change.addsReference = true
 	default:
-		change.removesReference = true
+		change.lastRemoved = max(change.lastRemoved, string(manifest))
 	}
 	changes.digests[rawDigest(d)] = change
 }
@@ -135,21 +135,21 @@ func (c *meteredChanges) addRepo(meters []*Meter, repo string) *repoChanges {
 }
 
 // parseCountedKey splits the key of a link, a manifest or a reference. d is nil for any other key
-// below keyRepo or keyDigest.
-func parseCountedKey(key []byte) (repo, d []byte, isReference bool) {
+// below keyRepo or keyDigest. manifest is the one that references d, and nil unless key is a reference.
+func parseCountedKey(key []byte) (repo, d, manifest []byte) {
 	if key[0] == keyRepo {
 		repo, rest, _ := bytes.Cut(key[1:], []byte{0})
 		if len(rest) > 1 && (rest[0] == kindLink || rest[0] == kindManifest) {
-			return repo, rest[1:], false
+			return repo, rest[1:], nil
 		}
-		return nil, nil, false
+		return nil, nil, nil
 	}
 	end := 1 + rawDigestLen(key[1:])
 	if len(key) <= end || key[end] != kindManifest {
-		return nil, nil, false
+		return nil, nil, nil
 	}
-	repo, _, _ = bytes.Cut(key[end+1:], []byte{0})
-	return repo, key[1:end], true
+	repo, manifest, _ = bytes.Cut(key[end+1:], []byte{0})
+	return repo, key[1:end], manifest
 }
 
 // sharedBlobs holds some blobs that a manifest of their repository references. Successive images share
@@ -200,11 +200,17 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 // growth returns how many bytes the change adds to Space.Bytes. A digest counts while it is stored and
 // referenced, and every manifest references itself. An upload or a shared layer costs one seek.
 func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDigest) (n int64, err error) {
-	references := referenceKey(d, repo, "")
-	wasReferenced, err := hasKeyWithPrefix(before, references)
+	if c == (digestChange{writesRecord: true, addsReference: true}) { // a new manifest needs only point reads, which Bloom filters shorten
+		if oldSize, err := storedSize(before, repo, d); err != nil {
+			return 0, err
+		} else if oldSize == 0 {
+			return storedSize(after, repo, d)
+		}
+	}
+	wasReferenced, err := c.hasReference(before, repo, d)
 	isReferenced := wasReferenced || c.addsReference
-	if err == nil && c.removesReference {
-		isReferenced, err = hasKeyWithPrefix(after, references)
+	if err == nil && c.lastRemoved != "" {
+		isReferenced, err = c.hasReference(after, repo, d)
 	}
 	if err != nil || wasReferenced == isReferenced && !c.writesRecord {
 		return 0, err
@@ -217,6 +223,18 @@ func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDige
 		newSize, err = storedSize(after, repo, d)
 	}
 	return newSize - oldSize, err
+}
+
+// hasReference reports whether a manifest of repo references d. It looks behind the removed references
+// first; see hasKeyAfter.
+func (c digestChange) hasReference(r pebble.Reader, repo string, d rawDigest) (bool, error) {
+	references := referenceKey(d, repo, "")
+	if c.lastRemoved != "" && c.lastRemoved != string(d) { // a deleted manifest seldom has further references
+		if found, err := hasKeyAfter(r, references, c.lastRemoved); found || err != nil {
+			return found, err
+		}
+	}
+	return hasKeyWithPrefix(r, references)
 }
 
 // storedSize returns the size of the manifest or the linked blob d, or 0 if repo has neither.
