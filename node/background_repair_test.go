@@ -118,6 +118,16 @@ func TestRepair(t *testing.T) {
 	images := c.pushMany(9, 20<<10, all...)
 	d := images["app0"].layer()
 	c.await("all copies", c.placed(all, images, false))
+	// The pulls of one row queue checks in the background. Such a check may find the damage of the next
+	// row first, and counts it only after the file has gone.
+	awaitBadBlobs := func(i int, want int64) {
+		c.await("the damage is counted", func() error {
+			if n := c.nodes[i].disk.Stats().BlobsBad; n != want {
+				return fmt.Errorf("%d bad blobs found, want %d", n, want)
+			}
+			return nil
+		})
+	}
 	for _, row := range []struct {
 		name string
 		take func(t *testing.T, i int)
@@ -130,16 +140,13 @@ func TestRepair(t *testing.T) {
 		}},
 		{"a check finds a flipped byte", func(t *testing.T, i int) {
 			c.flip(i, d)
-			if err := c.nodes[i].disk.Check(t.Context(), d); err == nil {
-				t.Error("the flipped byte is good enough")
-			}
+			_ = c.nodes[i].disk.Check(t.Context(), d) // the count shows its result
+			awaitBadBlobs(i, 1)
 		}},
 		{"scrubbing finds a flipped byte", func(t *testing.T, i int) {
 			c.flip(i, d)
 			c.nodes[i].scrubBlobs(t.Context())
-			if n := c.nodes[i].disk.Stats().BlobsBad; n != 2 {
-				t.Errorf("%d bad blobs found, want 2", n)
-			}
+			awaitBadBlobs(i, 2)
 		}},
 		{"the folder is wiped while the node runs, which ends it", func(t *testing.T, i int) {
 			if err := os.RemoveAll(filepath.Join(c.cfgs[i].Data, "blobs")); err != nil {
