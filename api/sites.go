@@ -160,13 +160,9 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 }
 
 func decodeSiteBody(r *http.Request, limit int64, into any) error {
-	requireMinBodyRate(r, limit)
-	body, err := io.ReadAll(io.LimitReader(r.Body, limit+1))
+	body, err := readBodyUpTo(r, limit)
 	if err != nil {
 		return err
-	}
-	if int64(len(body)) > limit {
-		return oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
 	}
 	if err := json.Unmarshal(body, into); err != nil {
 		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects").Wrap(err)

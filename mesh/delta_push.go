@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // deltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value
@@ -19,7 +21,7 @@ const deltaOfferHeader = "Flotilla-Delta-Offer"
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 	zone, cause, other := dl.b.remoteZoneAndCause(r)
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
-	if !other || err != nil || dl.b.isUnresponsive(callerID(r.Context())) {
+	if !other || err != nil || dl.b.isUnresponsive(peer.Caller(r.Context())) {
 		return false
 	}
 	dl.isPush, dl.isLowPriority = cause == CausePush, r.Header.Get(lowPriorityHeader) != ""

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
@@ -286,7 +287,7 @@ func (b *Blobs) serveChainStep(w http.ResponseWriter, r *http.Request) error {
 	if err := json.NewDecoder(io.LimitReader(r.Body, maxMessageSize)).Decode(&s); err != nil {
 		return oci.ErrUnsupported.Because("the report of a download cannot be parsed")
 	}
-	s.Node = callerID(r.Context())
+	s.Node = peer.Caller(r.Context())
 	n, known := b.members.Ring().Node(s.Node)
 	switch {
 	case !known || s.Node == b.id || s.At < 0:

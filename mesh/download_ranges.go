@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 const (
@@ -240,7 +242,7 @@ func (dl *download) openRange(ctx context.Context, node string, fetch *rangeFetc
 
 // openAheadForPeer opens the growing copy for a node of this zone that requests a range ahead of it.
 func (b *Blobs) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
-	if _, isRemote := b.remoteZoneOf(callerID(ctx)); !q.mayBeAhead || q.end == 0 || isRemote {
+	if _, isRemote := b.remoteZoneOf(peer.Caller(ctx)); !q.mayBeAhead || q.end == 0 || isRemote {
 		return nil, 0, false
 	}
 	f, size, ok := b.local.Follow(ctx, q.digest, -1)

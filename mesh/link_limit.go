@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 const (
@@ -233,7 +234,7 @@ func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 	if err := json.Unmarshal(body, &req); err != nil || req.Bytes <= 0 || req.Cause.priority() < 0 || req.Waited < 0 || req.Came < 0 {
 		return oci.ErrUnsupported.Because("the request for an allowance cannot be parsed")
 	}
-	if asker, known := b.members.Ring().Node(callerID(r.Context())); !known || asker.Zone != b.zone || req.From == b.zone || !b.isKnownZone(req.From) {
+	if asker, known := b.members.Ring().Node(peer.Caller(r.Context())); !known || asker.Zone != b.zone || req.From == b.zone || !b.isKnownZone(req.From) {
 		return oci.ErrUnsupported.Because("this node does not limit the rate from zone %.40q", req.From)
 	}
 	select {

@@ -237,7 +237,7 @@ func (b *Blobs) announceSilentZone(ctx context.Context, zone string) {
 // serveSilentZone handles the request of announceSilentZone.
 func (b *Blobs) serveSilentZone(w http.ResponseWriter, r *http.Request) error {
 	zone := r.URL.Query().Get("zone")
-	if caller, known := b.members.Ring().Node(callerID(r.Context())); !known || caller.Zone != b.zone || zone == b.zone || !b.isKnownZone(zone) {
+	if caller, known := b.members.Ring().Node(peer.Caller(r.Context())); !known || caller.Zone != b.zone || zone == b.zone || !b.isKnownZone(zone) {
 		return oci.ErrUnsupported.Because("only a node of this zone can report another zone as silent, not %.40q", zone)
 	}
 	b.silentZones.add(zone)

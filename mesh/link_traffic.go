@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -152,7 +153,7 @@ func (b *Blobs) setCauseHeader(h http.Header, node string, cause Cause) *atomic.
 // is in this zone or sent no cause. A sender without the header is too old to know rate limits, and
 // would take throttling for a failure.
 func (b *Blobs) remoteZoneAndCause(r *http.Request) (zone string, cause Cause, ok bool) {
-	zone, other := b.remoteZoneOf(callerID(r.Context()))
+	zone, other := b.remoteZoneOf(peer.Caller(r.Context()))
 	cause = Cause(r.Header.Get(causeHeader))
 	return zone, cause, other && cause.priority() >= 0
 }

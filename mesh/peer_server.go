@@ -57,9 +57,6 @@ func WithCaller(ctx context.Context, id string) context.Context {
 	return peer.WithCaller(ctx, id)
 }
 
-// callerID returns the node ID that WithCaller stored, or "".
-func callerID(ctx context.Context) string { return peer.Caller(ctx) }
-
 // serveBlob sends a blob, a range of it or a delta to a peer. It serves a complete copy, or a
 // growing one that already has more bytes than the requested offset. It starts a download only for a
 // node of this zone that considers this one the gateway.

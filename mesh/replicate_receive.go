@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -136,7 +137,7 @@ func (b *Blobs) answerEmptyOffer(r *http.Request, d digest.Digest) error {
 		if !dl.acceptsDeltaOffer(r) {
 			return oci.ErrBlobUnknown
 		}
-		from = &pullFromOfferer{download: dl, offerer: callerID(r.Context())}
+		from = &pullFromOfferer{download: dl, offerer: peer.Caller(r.Context())}
 	}
 	if !dl.isRepair && r.Header.Get(lowPriorityHeader) == "" {
 		b.unthrottle(d)
@@ -173,7 +174,7 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 		return dl.currentCause() // CausePull, once a client waits for a low-priority copy
 	})
 	defer body.Close()
-	from, known := b.members.Ring().Node(callerID(r.Context()))
+	from, known := b.members.Ring().Node(peer.Caller(r.Context()))
 	if !known || r.Header.Get(senderHeader) == "" || r.ContentLength <= tinyBlobSize { // an older sender, or a blob too small to follow
 		return b.local.Put(r.Context(), d, r.ContentLength, body)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 const (
@@ -249,7 +250,7 @@ func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
 		n, isMember := members.Node(id)
 		return !isMember || n.Zone != b.zone || id == b.id
 	}
-	if isOutsider(callerID(r.Context())) {
+	if isOutsider(peer.Caller(r.Context())) {
 		return chain, oci.ErrUnsupported.Because("only a node of this zone can stage a copy")
 	}
 	chain.id, chain.nodes = r.PathValue("id"), slices.DeleteFunc(splitIDs(query.Get("next")), isOutsider)

@@ -72,7 +72,7 @@ func (b *Blobs) serveUploadMove(w http.ResponseWriter, r *http.Request) error {
 	const maxUploadIDLength = 128
 	query := r.URL.Query()
 	to := oci.Upload{Repo: query.Get("repo"), ID: query.Get("to")}
-	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != callerID(r.Context()) || len(to.ID) > maxUploadIDLength {
+	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != peer.Caller(r.Context()) || len(to.ID) > maxUploadIDLength {
 		return oci.ErrUploadInvalid.Because("an upload can move only to the live member that asks for it")
 	}
 	mover, ok := b.local.(uploadMover)

@@ -50,7 +50,7 @@ func (c *Client) RestoreBestEffort(ctx context.Context, archive io.Reader) (admi
 }
 
 func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bool) (restored admin.Restored, _ error) {
-	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: switchQuery("best-effort", isBestEffort), body: io.NopCloser(archive)})
+	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: switchQuery("best-effort", isBestEffort), body: io.NopCloser(archive), waitsForCopies: true})
 	if err != nil {
 		return restored, err
 	}
@@ -112,6 +112,7 @@ func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredMan
 // callTransfer sends a request that may wait for blobs to be copied, and whose response
 // has no body.
 func (c *Client) callTransfer(ctx context.Context, r request) error {
+	r.waitsForCopies = true
 	body, err := c.callStream(ctx, r)
 	if err != nil {
 		return err

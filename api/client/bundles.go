@@ -33,7 +33,7 @@ func (c *Client) ImportBundle(ctx context.Context, archive io.Reader, opts admin
 		}
 	}
 	body := &failureRecorder{r: archive}
-	result, err := callSlowJSON[admin.BundleImport](ctx, c, request{method: http.MethodPost, path: importPath, query: query, body: body})
+	result, err := callSlowJSON[admin.BundleImport](ctx, c, request{method: http.MethodPost, path: importPath, query: query, body: body, waitsForCopies: true})
 	return result, body.explain(err)
 }
 

@@ -23,8 +23,7 @@ const (
 	apiPrefix      = "/flotilla/v1"
 	defaultTimeout = time.Minute
 
-	// These factors stretch Config.Timeout for callStream. A restore, an import or a push pauses while a blob is
-	// copied to other zones.
+	// These factors stretch Config.Timeout for callStream. The larger is for request.waitsForCopies.
 	backupTimeoutFactor, restoreTimeoutFactor = 10, 60
 
 	// maxResponseSize bounds a buffered response, because the server may not be a flotilla node.
@@ -109,6 +108,8 @@ type request struct {
 
 	// tokenOptional marks calls that the mesh may allow without an operator token.
 	tokenOptional bool
+	// waitsForCopies marks transfers that pause while a blob is copied to other zones, such as a restore or a push.
+	waitsForCopies bool
 }
 
 // callJSON sends a request and decodes the JSON response.
@@ -145,7 +146,7 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 // It returns the body of a 2xx response, which the caller closes.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
 	factor := time.Duration(backupTimeoutFactor)
-	if strings.HasPrefix(r.path, restorePath) || r.path == importPath || strings.HasPrefix(r.path, "/v2/") {
+	if r.waitsForCopies {
 		factor = restoreTimeoutFactor
 	}
 	return c.openResponse(ctx, r, factor*min(c.config.Timeout, math.MaxInt64/factor))
