@@ -32,6 +32,10 @@ const (
 // connection, so on a slow link the window limits their total per round trip.
 const http2ReceiveWindow = 4<<20 - 1
 
+// http2HeaderTableSize limits the response headers that HTTP/2 remembers for each connection, in bytes. The
+// default of 4 KiB fills with dates and request IDs, which never repeat, and then takes three times that in memory.
+const http2HeaderTableSize = 512
+
 // receiveWindowFor returns the HTTP/2 window for Go's memory limit. The server buffers a full window
 // for each connection whose upload outruns the disk, and the garbage collector cannot free that. With
 // little memory, 128 such connections get a quarter of it.
@@ -72,8 +76,10 @@ func newServer(h http.Handler, log *slog.Logger) *http.Server {
 		ReadHeaderTimeout: readHeaderTimeout,
 		IdleTimeout:       idleConnTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window},
-		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		HTTP2: &http.HTTP2Config{
+			MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window, MaxEncoderHeaderTableSize: http2HeaderTableSize,
+		},
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 }
 

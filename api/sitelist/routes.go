@@ -21,6 +21,10 @@ const (
 	WaitParameter = "wait" // a duration such as 50s; the centre shortens it to MaxWait
 )
 
+// HeaderTableSize limits the request headers that a site makes its centre remember with HTTP/2, in bytes. It
+// holds those of a poll and a report. A larger table would fill with old hashes, for each of thousands of sites.
+const HeaderTableSize = 1 << 10
+
 // Intervals of polls and reports.
 const (
 	DefaultWait = 50 * time.Second // below the 60 s after which most proxies cut a silent request

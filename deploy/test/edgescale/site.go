@@ -58,6 +58,7 @@ func newSite(name string, config *tls.Config, addresses []string) *site {
 	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
 	s := &site{name: name, secret: sitelist.NewSecret(), baseURL: "https://" + addresses[0], transport: &http.Transport{
 		TLSClientConfig: config, ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout, IdleConnTimeout: 30 * time.Second,
+		HTTP2: &http.HTTP2Config{MaxEncoderHeaderTableSize: sitelist.HeaderTableSize},
 		DialContext: func(ctx context.Context, network, _ string) (conn net.Conn, err error) {
 			for _, i := range rand.Perm(len(addresses)) {
 				if conn, err = dialer.DialContext(ctx, network, addresses[i]); err == nil {

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -25,6 +27,7 @@ type Catalog interface {
 	Status() metadata.Status
 	Sync(ctx context.Context) error
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
+	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	ViewTags(fn func(*metadata.TagView) error) error
 	SiteRecords(keys []string) ([]metadata.Setting, error)
 	ChangeSites(ctx context.Context, actor string, changes ...metadata.SiteChange) (everywhere bool, err error)
@@ -63,6 +66,7 @@ type Centre struct {
 	evaluationDue               chan struct{}
 
 	enrolments chan *enrolment
+	burst      atomic.Pointer[burst] // the latest; never nil
 
 	contactsMu sync.Mutex
 	contacts   map[string]*observation // what this node has heard, by site name
@@ -84,6 +88,7 @@ func New() *Centre {
 		contacts: map[string]*observation{}, syncSlots: make(chan struct{}, maxSyncingPolls), stopping: make(chan struct{}),
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
+	c.burst.Store(&burst{})
 	c.compressors.New = func() any { return gzip.NewWriter(nil) }
 	c.hasLeader.Store(true)
 	c.OnTags("")

@@ -8,11 +8,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
 	maxQueuedEnrolments = 4 * maxSitesPerEntry
 	enrolmentTimeout    = 30 * time.Second // of one batch
+
+	// Enrolments less than burstGap apart are a burst. Each batch waits for further requests, for a share of the
+	// burst's age: a single site does not wait, and thousands need few entries, which rarely conflict over their token.
+	burstGap          = 2 * time.Second
+	burstAgePerLinger = 20
+	maxLinger         = 500 * time.Millisecond
 )
 
 // enrolment is a request that waits for its batch. response and err are valid once done is closed.
@@ -21,6 +28,17 @@ type enrolment struct {
 	response sitelist.EnrolResponse
 	err      error
 	done     chan struct{}
+}
+
+// burst is a series of batches of enrolments. It is immutable.
+type burst struct{ began, lastBatch time.Time }
+
+// ageAt returns how long the burst has lasted, or 0 if it has ended.
+func (b burst) ageAt(now time.Time) time.Duration {
+	if now.Sub(b.lastBatch) >= burstGap {
+		return 0
+	}
+	return now.Sub(b.began)
 }
 
 // Enrol implements api.SiteServer. Requests that arrive while an entry is committed share the next one.
@@ -47,13 +65,24 @@ func (c *Centre) runEnrolments(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case first := <-c.enrolments:
-			batch := []*enrolment{first}
-			for len(batch) < maxSitesPerEntry && len(c.enrolments) > 0 {
-				batch = append(batch, <-c.enrolments)
-			}
-			c.enrolBatch(ctx, batch)
+			now := time.Now()
+			age := c.burst.Load().ageAt(now)
+			c.enrolBatch(ctx, c.collectBatch(ctx, first, min(age/burstAgePerLinger, maxLinger)))
+			c.burst.Store(&burst{began: now.Add(-age), lastBatch: time.Now()})
 		}
 	}
+}
+
+// collectBatch returns first with the requests that are queued or arrive within linger, up to a full entry.
+func (c *Centre) collectBatch(ctx context.Context, first *enrolment, linger time.Duration) []*enrolment {
+	if 1+len(c.enrolments) < maxSitesPerEntry {
+		backoff.Sleep(ctx, linger) // if ctx has ended, the batch fails with that
+	}
+	batch := []*enrolment{first}
+	for len(batch) < maxSitesPerEntry && len(c.enrolments) > 0 {
+		batch = append(batch, <-c.enrolments)
+	}
+	return batch
 }
 
 // enrolBatch decides and commits the enrolments, and then answers them.

@@ -116,6 +116,21 @@ func TestEnrolmentsShareEntriesAndNeverExceedTheUses(t *testing.T) {
 	}
 }
 
+func TestABurstOfEnrolmentsAgesUntilItPauses(t *testing.T) {
+	now := time.Now()
+	b := burst{began: now.Add(-time.Minute), lastBatch: now}
+	if none, running, ended := (burst{}).ageAt(now), b.ageAt(now.Add(time.Second)), b.ageAt(now.Add(burstGap)); none != 0 || running != 61*time.Second || ended != 0 {
+		t.Errorf("the ages are %s, %s and %s", none, running, ended)
+	}
+	c := New()
+	for range maxSitesPerEntry {
+		c.enrolments <- &enrolment{}
+	}
+	if batch := c.collectBatch(t.Context(), &enrolment{}, time.Hour); len(batch) != maxSitesPerEntry { // a full batch does not wait
+		t.Errorf("the batch has %d requests", len(batch))
+	}
+}
+
 func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "v1", "till", "")

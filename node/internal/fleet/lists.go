@@ -84,7 +84,9 @@ func (e *evaluation) listFor(s *site) siteList {
 // that poll other nodes.
 func (c *Centre) recordLists(e *evaluation) {
 	var sites []*site
-	_ = c.directory.read(func(r *records) { sites = slices.Collect(maps.Values(r.sites)) }) // requests report the error
+	_ = c.directory.read(func(r *records) { // requests report the error
+		sites = slices.AppendSeq(make([]*site, 0, len(r.sites)), maps.Values(r.sites))
+	})
 	for _, s := range sites {
 		e.listFor(s)
 	}

@@ -26,7 +26,9 @@ func (c *Centre) runSummaries(ctx context.Context) {
 		if status.Leader == "" {
 			continue
 		}
-		c.storeSummaries(ctx, minSummaryAge)
+		if age := c.burst.Load().ageAt(time.Now()); age == 0 || age > minSummaryAge { // enrolments come first, because sites wait for them
+			c.storeSummaries(ctx, minSummaryAge)
+		}
 		if now := c.cfg.Now(); status.Leader == c.cfg.ID && !now.Before(nextOfflineCheck) && c.markOfflineSites(ctx) < maxSummariesPerEntry {
 			nextOfflineCheck = now.Add(offlineCheckInterval)
 		}
