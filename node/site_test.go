@@ -37,6 +37,7 @@ type headOffice struct {
 	bytes    atomic.Int64 // in both directions between the sites and the proxy
 	polls    atomic.Int64
 	requests atomic.Int64 // of the registry API
+	blobs    atomic.Int64 // those of requests that are for a blob
 }
 
 type meteredListener struct {
@@ -72,7 +73,9 @@ func newHeadOffice(t *testing.T) *headOffice {
 		if r.SetURL(h.target.Load()); r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
 		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
-			h.requests.Add(1)
+			if h.requests.Add(1); strings.Contains(r.In.URL.Path, "/blobs/") {
+				h.blobs.Add(1)
+			}
 		}
 	}})
 	h.proxy.Listener, h.proxy.EnableHTTP2, h.proxy.Config.ErrorLog = meteredListener{h.proxy.Listener, &h.bytes}, true, silent
@@ -220,6 +223,15 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	const packetHeaders = 4 * 52 // of the request, the response and their acknowledgements
 	if t.Logf("an idle poll takes %d bytes", perPoll); (perPoll+packetHeaders)*8 > 150*int64(sitelist.DefaultWait.Seconds()) {
 		t.Error("that is more than 150 bit/s")
+	}
+
+	t.Log("a new image needs only requests for its blobs")
+	others := h.requests.Load() - h.blobs.Load()
+	extra := newImage(1000)
+	h.publish("pos/printer", "stable", extra)
+	h.awaitShop(admin.SiteComplete, "", extra)
+	if n := h.requests.Load() - h.blobs.Load() - others; n > 0 {
+		t.Errorf("there were %d others", n)
 	}
 
 	t.Log("a release moves two tags at once, and crosses as a delta")

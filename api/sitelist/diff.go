@@ -46,7 +46,7 @@ func Patch(base, received List) (List, error) {
 		byName[image.Name()] = image
 	}
 	whole := received
-	whole.Base, whole.Removed, whole.Images = "", nil, make([]Image, 0, len(byName))
+	whole.Base, whole.Removed, whole.Manifests, whole.Images = "", nil, nil, make([]Image, 0, len(byName))
 	for _, image := range byName {
 		whole.Images = append(whole.Images, image)
 	}

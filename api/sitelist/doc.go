@@ -5,10 +5,11 @@
 // The protocol sends state, not events, so a site that missed any number of changes needs only the
 // current list. Readers ignore unknown fields.
 //
-//	list.go      the list, its hash, and how it is decoded and validated
-//	diff.go      the difference between two lists
-//	settings.go  when and how fast a site copies
-//	enrol.go     enrolment, names of sites, and their credentials
-//	report.go    what a site tells its centre
-//	routes.go    paths, parameters and intervals
+//	list.go       the list, its hash, and how it is decoded and validated
+//	diff.go       the difference between two lists
+//	manifests.go  the manifests that come with a difference
+//	settings.go   when and how fast a site copies
+//	enrol.go      enrolment, names of sites, and their credentials
+//	report.go     what a site tells its centre
+//	routes.go     paths, parameters and intervals
 package sitelist

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -44,6 +45,8 @@ type List struct {
 	// Images is sorted by repository and tag. A difference has only the new and changed ones.
 	Images  []Image `json:"images"`
 	Removed []Name  `json:"removed,omitempty"` // only in a difference
+	// Manifests has some of those that the new images need, and only in a difference.
+	Manifests []Manifest `json:"manifests,omitempty"`
 }
 
 // Name identifies an entry of a list.
@@ -77,6 +80,15 @@ type Image struct {
 
 // Name returns the image's repository and tag.
 func (i Image) Name() Name { return Name{Repo: i.Repo, Tag: i.Tag} }
+
+// ParsePlatforms returns the platforms of an entry that List.Check has validated.
+func (i Image) ParsePlatforms() (platforms []v1.Platform) {
+	for _, text := range i.Platforms {
+		p, _ := oci.ParsePlatform(text)
+		platforms = append(platforms, p)
+	}
+	return platforms
+}
 
 // Equal reports whether all fields are equal.
 func (i Image) Equal(other Image) bool {
@@ -145,13 +157,13 @@ func Decode(r io.Reader) (List, error) {
 	}
 	// Entries without a size count them first: a body of "{}," would otherwise take forty times its size.
 	var outline struct {
-		Format          int
-		Images, Removed []struct{}
+		Format                     int
+		Images, Removed, Manifests []struct{}
 	}
 	if err := json.Unmarshal(body, &outline); err != nil {
 		return List{}, fmt.Errorf("the site list is not valid JSON: %w", err)
 	}
-	if err := checkOutline(outline.Format, len(outline.Images), len(outline.Removed)); err != nil {
+	if err := checkOutline(outline.Format, len(outline.Images), len(outline.Removed), len(outline.Manifests)); err != nil {
 		return List{}, err
 	}
 	var l List
@@ -164,19 +176,22 @@ func Decode(r io.Reader) (List, error) {
 	return l, nil
 }
 
-func checkOutline(format, images, removed int) error {
+func checkOutline(format, images, removed, manifests int) error {
 	if format != Format {
 		return fmt.Errorf("the site list has format %d, and this version of flotilla reads format %d", format, Format)
 	}
 	if n := max(images, removed); n > MaxImages {
 		return fmt.Errorf("the site list has %d tags, more than the limit of %d", n, MaxImages)
 	}
+	if manifests > MaxManifests {
+		return fmt.Errorf("the site list has %d manifests, more than the limit of %d", manifests, MaxManifests)
+	}
 	return nil
 }
 
 // Check validates a list or a difference. For a whole list it also verifies the hash.
 func (l List) Check() error {
-	if err := checkOutline(l.Format, len(l.Images), len(l.Removed)); err != nil {
+	if err := checkOutline(l.Format, len(l.Images), len(l.Removed), len(l.Manifests)); err != nil {
 		return err
 	}
 	switch {
@@ -186,6 +201,8 @@ func (l List) Check() error {
 		return fmt.Errorf("the site list has an invalid hash %.80q or base %.80q", l.Hash, l.Base)
 	case l.Base == "" && len(l.Removed) > 0:
 		return fmt.Errorf("the site list removes %d tags but has no base", len(l.Removed))
+	case l.Base == "" && len(l.Manifests) > 0:
+		return fmt.Errorf("the site list has %d manifests but no base", len(l.Manifests))
 	}
 	if err := cmp.Or(l.Settings.Check(), checkImages(l.Images), checkNames(l.Removed)); err != nil {
 		return fmt.Errorf("the site list is invalid: %w", err)

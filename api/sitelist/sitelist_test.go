@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // listOf returns a whole list with one image for each TAG=CONTENT.
@@ -46,6 +48,28 @@ func TestDiffAndPatch(t *testing.T) {
 	}
 }
 
+func TestManifestsOfADifferenceAreVerifiedAndNotKept(t *testing.T) {
+	body := `{"schemaVersion":2,"manifests":[],"annotations":{"a":"<ü>"}}`
+	base, next := listOf("a=1"), listOf("a="+body)
+	sent := Diff(base, next)
+	sent.Manifests = []Manifest{{Repo: "pos/till", MediaType: oci.TypeIndex, Body: body}}
+	diff, err := Decode(bytes.NewReader(encode(sent)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if parsed, got, err := diff.FindManifest("pos/till", next.Images[0].Digest); string(got) != body || parsed.MediaType != oci.TypeIndex {
+		t.Errorf("%q, %v", got, err)
+	}
+	for d, repo := range map[digest.Digest]string{next.Images[0].Digest: "pos/menu", base.Images[0].Digest: "pos/till", "md5:0": "pos/till"} {
+		if _, _, err := diff.FindManifest(repo, d); err == nil {
+			t.Errorf("found %s@%s", repo, d)
+		}
+	}
+	if got, err := Patch(base, diff); !reflect.DeepEqual(got, next) {
+		t.Errorf("%+v, %v", got, err)
+	}
+}
+
 func TestDecodeRefusesInvalidLists(t *testing.T) {
 	valid := string(encode(listOf("a=1", "b=1")))
 	if _, err := Decode(strings.NewReader(`{"newer":true,` + valid[1:])); err != nil {
@@ -57,6 +81,8 @@ func TestDecodeRefusesInvalidLists(t *testing.T) {
 		"match its hash":     strings.Replace(valid, `"tag":"b"`, `"tag":"c"`, 1),
 		"listed twice":       strings.Replace(valid, `"tag":"b"`, `"tag":"a"`, 1),
 		"invalid repository": strings.Replace(valid, "pos/till", "../till", 1),
+		"but no base":        `{"manifests":[{}],` + valid[1:],
+		"17 manifests":       `{"format":1,"manifests":[{}` + strings.Repeat(",{}", MaxManifests) + "]}",
 		"more than the":      `{"format":1,"images":[{}` + strings.Repeat(",{}", MaxImages) + "]}",
 	} {
 		if _, err := Decode(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {

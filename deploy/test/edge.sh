@@ -172,7 +172,7 @@ case_moved_tag() {
 }
 
 # One shop on each kind of link loses its node when half of the image has come. Headers and repeated packets take 0.06 of
-# the 0.1 that is allowed, and up to 0.6 MiB are in transit, so an image of 12 MiB would miss the bound.
+# the 0.1 that is allowed, and up to 0.6 MiB are in transit, so an image of 12 MiB would sometimes miss the bound.
 case_power_cut() {
   local shop size=$((24 << 20)) crossed victims=(7 1 5) # the fastest first
   local -A crossed_at_cut=()

@@ -148,13 +148,13 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 }
 
 // offerDelta sends q, whose deltaHeader may repeat a header. nginx answers 400 to a repeated
-// If-None-Match, so after that status the values go in one line; see Config.FoldsDeltaHeaders.
+// If-None-Match, so after that status the values go in one line; see Config.IsCurrentMesh.
 func (r *Registry) offerDelta(ctx context.Context, q request) (*http.Response, error) {
 	folded, isRepeated := http.Header{}, false
 	for name, values := range q.deltaHeader {
 		folded[name], isRepeated = []string{strings.Join(values, ", ")}, isRepeated || len(values) > 1
 	}
-	if !r.cfg.FoldsDeltaHeaders && !r.refusesRepeatedHeaders.Load() {
+	if !r.cfg.IsCurrentMesh && !r.refusesRepeatedHeaders.Load() {
 		if resp, err := r.do(ctx, q); !isRepeated || statusCode(err) != http.StatusBadRequest {
 			return resp, err
 		}

@@ -39,6 +39,9 @@ func (r *Registry) IsMesh(ctx context.Context) bool {
 	if r.cfg.Mesh == "" {
 		return false
 	}
+	if r.cfg.IsCurrentMesh && !r.detector.isKnown.Load() {
+		return true
+	}
 	u := *r.base
 	u.Path += "/v2/"
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)

@@ -128,6 +128,9 @@ func TestBasesPassAProxyThatRefusesRepeatedHeaders(t *testing.T) {
 	for folds, wantRefused := range map[bool]int64{false: 1, true: 0} {
 		var refused atomic.Int64
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if folds && r.URL.Path == "/v2/" {
+				t.Error("a known mesh was probed")
+			}
 			if len(r.Header.Values("If-None-Match")) > 1 {
 				refused.Add(1)
 				w.WriteHeader(http.StatusBadRequest)
@@ -137,7 +140,7 @@ func TestBasesPassAProxyThatRefusesRepeatedHeaders(t *testing.T) {
 			w.Header().Set("Offered", r.Header.Get("If-None-Match"))
 		}))
 		defer server.Close()
-		r, err := upstream.New(upstream.Config{URL: server.URL, Mesh: "this mesh", FoldsDeltaHeaders: folds})
+		r, err := upstream.New(upstream.Config{URL: server.URL, Mesh: "this mesh", IsCurrentMesh: folds})
 		if err != nil {
 			t.Fatal(err)
 		}

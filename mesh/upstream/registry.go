@@ -45,9 +45,9 @@ type Config struct {
 	// each request first. One that it fails to answer is sent over this client's own connections. It is
 	// not used with a ReceiveWindow or a client certificate, which its connections lack.
 	Borrowed http.RoundTripper
-	// FoldsDeltaHeaders offers all delta bases in one header line from the first request on. It is for a
-	// mesh that is known to read them so; older versions need a line for each.
-	FoldsDeltaHeaders bool
+	// IsCurrentMesh says that the registry is known to be a mesh of this version or a later one. The first
+	// request then offers delta bases without a probe, and in one header line; older versions need a line for each.
+	IsCurrentMesh bool
 
 	// Username and Password are the account. If they and Helper are empty, requests are anonymous.
 	// As with Docker's credential helpers, the username "<token>" marks the password as a refresh

@@ -83,6 +83,9 @@ type ListLimits struct {
 	PrefersDeltas bool
 	// Borrowed is optional, and has open connections to the centre; see upstream.Config.
 	Borrowed http.RoundTripper
+	// FindManifest is optional, and returns a verified manifest that the centre has sent unasked. After an
+	// error, the manifest is requested.
+	FindManifest func(repo string, d digest.Digest) (oci.Manifest, []byte, error)
 }
 
 // ListCopier copies images from a site's centre. This node downloads all blobs itself, so that one
@@ -159,7 +162,16 @@ func (c *ListCopier) bindContext(ctx context.Context) (_ context.Context, releas
 func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
 	ctx, release := c.bindContext(ctx)
 	defer release()
-	diff, err := newTagCopier(c.session, repo, copyRule{isSync: true, isRun: true}).diffListed(ctx, root, platforms)
+	images := newTagCopier(c.session, repo, copyRule{isSync: true, isRun: true})
+	images.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+		if c.limits.FindManifest != nil {
+			if parsed, body, err := c.limits.FindManifest(repo, d); err == nil {
+				return parsed, body, nil
+			}
+		}
+		return images.readOrFetchManifest(ctx, d)
+	}
+	diff, err := images.diffListed(ctx, root, platforms)
 	if err != nil {
 		return diff, err
 	}

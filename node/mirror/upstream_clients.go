@@ -44,7 +44,7 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClien
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version}
-	cfg.ReceiveWindow, cfg.Borrowed, cfg.FoldsDeltaHeaders = receiveWindowFor(list.Rate), list.Borrowed, isCentre(u)
+	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, isCentre(u)
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

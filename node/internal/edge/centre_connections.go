@@ -10,11 +10,17 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // lentSilenceTimeout closes a lent connection on which nothing arrives. It stands in for the pings
 // with which the copier finds that one of its own is dead.
 const lentSilenceTimeout = 25 * time.Second
+
+// lentWindow is the least TCP window of a lent connection. The default of 64 KiB grows only while data arrives
+// in order, so each packet that is lost in the first seconds would stop the sender for a round trip.
+const lentWindow = 1 << 20
 
 var errNoLentConnection = errors.New("no connection of a poll is free")
 
@@ -47,6 +53,7 @@ func (c *centreConnections) newPool() *connectionPool {
 	p.transport = &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: c.tls.Clone(), ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout,
 		IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10, DialContext: p.dial,
+		HTTP2: &http.HTTP2Config{MaxEncoderHeaderTableSize: sitelist.HeaderTableSize},
 	}
 	return p
 }
@@ -58,6 +65,7 @@ func (c *centreConnections) lend() {
 	p.isLent.Store(true)
 	for _, conn := range p.listOpen() {
 		conn.extendDeadline() // also of the read that is waiting
+		growReceiveBuffer(conn.Conn, lentWindow)
 	}
 	c.lent.Store(p)
 }

@@ -180,6 +180,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	if c.copier == nil && from.pausedBy == nil {
 		c.copier, from.pausedBy = c.cfg.NewCopier(mirror.ListLimits{
 			Rate: next.rate, Allow: c.checkMayCopy, PrefersDeltas: next.isScarce, Borrowed: c.centre.connections,
+			FindManifest: c.findManifest,
 		})
 	}
 	from.copier = c.copier

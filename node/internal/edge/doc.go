@@ -20,6 +20,7 @@
 //	enrol.go               the site's secret and name
 //	centre_client.go       requests to the centre, and why they fail
 //	centre_connections.go  their connections, and the loan of one to the copier
+//	receive_buffer_*.go    the TCP window of that connection
 //	poll.go                long polls, their wait and their retries
 //	copy_loop.go           when a pass starts, stops and is repeated
 //	schedule.go            windows and budgets, by the centre's clock

@@ -194,7 +194,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return err
 	}
 	for _, image := range images {
-		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, parsePlatforms(image))
+		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
 		if err != nil || len(diff.Unlinked) > 0 || checkChildren(image, diff) != nil {
 			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
 		}

@@ -8,7 +8,6 @@ import (
 	"sync"
 
 	"github.com/opencontainers/go-digest"
-	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -58,7 +57,7 @@ func (p *pass) checkMayChange(repo string) error {
 
 // startImage gets the manifests of an image, returns their digests, and starts the copies of its blobs.
 func (c *entryCopy) startImage(ctx context.Context, image sitelist.Image) ([]digest.Digest, error) {
-	platforms := parsePlatforms(image)
+	platforms := image.ParsePlatforms()
 	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
 	// A child that was absent at the centre before is not requested again.
 	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.ledger.wasCopied(image) && checkChildren(image, diff) == nil)
@@ -158,13 +157,4 @@ func (c *entryCopy) startAttachments(ctx context.Context, subject digest.Digest)
 		attached = slices.Concat(attached, manifests)
 	}
 	return attached, nil
-}
-
-// parsePlatforms returns the platforms of an entry, which List.Check has validated.
-func parsePlatforms(image sitelist.Image) (platforms []v1.Platform) {
-	for _, text := range image.Platforms {
-		p, _ := oci.ParsePlatform(text)
-		platforms = append(platforms, p)
-	}
-	return platforms
 }

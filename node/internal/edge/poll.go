@@ -7,6 +7,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -30,6 +33,15 @@ type linkState struct {
 	isRevoked   bool
 	reconnects  int // counts the answers that followed a break, after which the centre may have lost its reports
 	wait        time.Duration
+	received    sitelist.List // only the manifests that came with the last list
+}
+
+// findManifest is mirror.ListLimits.FindManifest.
+func (f *follower) findManifest(repo string, d digest.Digest) (oci.Manifest, []byte, error) {
+	f.mu.Lock()
+	received := f.received
+	f.mu.Unlock()
+	return received.FindManifest(repo, d)
 }
 
 // unusableListError means that the centre has answered, but the site cannot use the list.
@@ -165,6 +177,9 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	if list.Settings.Rate == 0 && sitelist.HashImages(list.Images) != sitelist.HashImages(have.Images) {
 		p.centre.connections.lend()
 	}
+	p.mu.Lock()
+	p.received = sitelist.List{Manifests: received.Manifests}
+	p.mu.Unlock()
 	isOlder, err := p.cfg.Applier.acceptList(ctx, list, ApplyOptions{}, p.clock.now())
 	switch {
 	case err != nil:

@@ -10,6 +10,7 @@
 //	evaluate.go   which tags each pin selects
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	poll.go       long polls, and the encoding of their answers
+//	manifests.go  the manifests that go with an answer
 //	reports.go    what this node has heard from sites, and detection of clones
 //	summaries.go  stores some of that in Raft, and marks silent sites as offline
 //	survey.go     what all nodes have heard

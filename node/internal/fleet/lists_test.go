@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -44,11 +46,14 @@ func TestPollsFollowTheirOwnList(t *testing.T) {
 		t.Fatalf("after a move: %+v", diff)
 	}
 	image := diff.Images[0].Digest
+	if _, _, err := diff.FindManifest("pos/till", image); err != nil {
+		t.Errorf("the new manifest does not come with the list: %v", err)
+	}
 	sbom := image
 	signed := change(func() { sbom = m.push("pos/till", "", "sbom", image) })
 	nested := change(func() { m.push("pos/till", "", "signature of the sbom", sbom) })
-	if a, b := signed.Images[0].Referrers, nested.Images[0].Referrers; a == "" || a == b {
-		t.Errorf("hashes of referrers: %q, %q", a, b)
+	if a, b := signed.Images[0].Referrers, nested.Images[0].Referrers; a == "" || a == b || len(signed.Manifests) > 0 {
+		t.Errorf("hashes of referrers: %q, %q; manifests: %v", a, b, signed.Manifests)
 	}
 	signature := oci.ReferrersTag(image) + ".sig"
 	if diff = change(func() { m.push("pos/till", signature, "signature", "") }); len(diff.Images) != 2 || diff.Images[0].Tag != signature || diff.Images[0].Group != "" {
@@ -77,6 +82,33 @@ func TestPollsFollowTheirOwnList(t *testing.T) {
 	m.nodes[1].Stop(t.Context())
 	if got := m.want(<-unconcerned, 204, ""); len(got.header) > 2 {
 		t.Errorf("an empty answer has the headers %v", got.header)
+	}
+}
+
+func TestManifestsInADifferenceAreLimited(t *testing.T) {
+	m := newTestMesh(t, 0)
+	var children []string
+	for _, arch := range []string{"amd64", "arm64"} {
+		children = append(children, fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%%d,"platform":{"os":"linux","architecture":%q}}`,
+			oci.TypeImage, m.push("pos/till", arch, arch, ""), arch))
+	}
+	size := len(m.send(0, "GET", "/v2/pos/till/manifests/amd64", basic("root", rootPassword), "").body)
+	collect := func(padding int, repo string, settings sitelist.Settings, platforms ...string) int {
+		index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[`+strings.Join(children, ",")+`]}`, size, size) + strings.Repeat(" ", padding)
+		m.want(m.send(0, "PUT", "/v2/pos/till/manifests/stable", basic("root", rootPassword), index, "Content-Type", oci.TypeIndex), 201, "")
+		diff := sitelist.List{Settings: settings, Images: []sitelist.Image{{Repo: repo, Tag: "stable", Digest: digest.FromString(index), Platforms: platforms}}}
+		return len(m.nodes[0].collectManifests(t.Context(), diff, &content{}))
+	}
+	got := []int{
+		collect(0, "pos/till", sitelist.Settings{}),
+		collect(0, "pos/till", sitelist.Settings{}, "linux/arm64"),
+		collect(sitelist.MaxManifestBytes, "pos/till", sitelist.Settings{}),
+		collect(0, "pos/menu", sitelist.Settings{}),
+		collect(0, "pos/till", sitelist.Settings{Budget: 1 << 30}),
+		collect(0, "pos/till", sitelist.Settings{Window: "01:00-02:00"}),
+	}
+	if want := []int{3, 2, 0, 0, 0, 0}; !slices.Equal(got, want) {
+		t.Errorf("got %v manifests, want %v", got, want)
 	}
 }
 

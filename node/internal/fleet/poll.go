@@ -37,7 +37,7 @@ func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Dur
 			return nil, err
 		}
 		if list.hash != have {
-			return c.encodeList(e, s, list, s.lists.find(have))
+			return c.encodeList(ctx, e, s, list, s.lists.find(have))
 		}
 		select {
 		case <-e.superseded:
@@ -106,7 +106,7 @@ type encodingKey struct {
 
 // encodeList returns a list as JSON in gzip: as a difference if base is known, and otherwise whole. All
 // sites that make the same step share the bytes.
-func (c *Centre) encodeList(e *evaluation, s *site, list, base siteList) ([]byte, error) {
+func (c *Centre) encodeList(ctx context.Context, e *evaluation, s *site, list, base siteList) ([]byte, error) {
 	centre, err := c.centreID()
 	if err != nil {
 		return nil, err
@@ -121,6 +121,7 @@ func (c *Centre) encodeList(e *evaluation, s *site, list, base siteList) ([]byte
 	}
 	if base.content != nil {
 		answer = sitelist.Diff(sitelist.List{Hash: base.hash, Images: base.content.images}, answer)
+		answer.Manifests = c.collectManifests(context.WithoutCancel(ctx), answer, base.content) // other polls share the result
 	}
 	var encoded bytes.Buffer
 	w := c.compressors.Get().(*gzip.Writer)
