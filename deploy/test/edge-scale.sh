@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
 # Lets simulated sites follow a centre of three real nodes over TLS, and says whether each target is met.
 #
-#   edge-scale.sh [SITES...]    the numbers of sites, smallest first; by default 1000 10000
+#   edge-scale.sh [[FEW] MANY]    the numbers of sites; by default 1000 10000
+#
+# With two numbers, the centres run side by side, and their costs are compared. The speed of a machine drifts, so costs that
+# were measured a minute apart would say little.
 #
 # EDGE_IDLE (100) is the idle time in seconds: two polls of each site. Times need an idle machine; CPU times suffer less
 # from a busy one. 10,000 sites need a limit of 20,000 open files.
@@ -9,8 +12,35 @@ set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 (($# > 0)) || set -- 1000 10000
-idle=${EDGE_IDLE:-100} password='a secret of root' missed=0
+(($# <= 2 && $1 < ${2:-$1 + 1})) || die "usage: edge-scale.sh [[FEW] MANY]"
+few=$1 many=${*: -1} idle=${EDGE_IDLE:-100} password='a secret of root' missed=0
 declare -A cost=() # by "SITES WHAT"
+
+# Centre 0 has many sites, and the others few. Centre 1 is measured throughout. The rest serve only the enrolment, which a
+# centre can do once: together, the small centres take as long for it as the large one.
+measured=(0) small_centres=0
+(($# == 1)) || measured=(1 0) small_centres=$((many / few < 10 ? many / few : 10))
+commands=() answers=() tokens=() # by centre
+
+# select_centre NUMBER: the centre that the other functions work on.
+select_centre() {
+  centre=$1 sites=$(($1 == 0 ? many : few))
+  nodes=($((3 * $1 + 1)) $((3 * $1 + 2)) $((3 * $1 + 3)))
+}
+
+# for_measured COMMAND...: runs it for each of the centres that are measured throughout.
+for_measured() {
+  local number
+  for number in "${measured[@]}"; do
+    select_centre "$number"
+    "$@"
+  done
+}
+
+# administer COMMAND...: one of flotilla's commands at the centre.
+administer() {
+  FLOTILLA_SERVER=https://${public[nodes[0]]} FLOTILLA_SECRET_FILE=$work/data/${nodes[0]}/mesh.secret "$flotilla" "$@"
+}
 
 # row WHAT VALUE [LIMIT]: prints one result, which must not exceed the limit.
 row() {
@@ -40,64 +70,99 @@ memory_mib() { sum_of_nodes statm "int(\$2 * $(getconf PAGESIZE) / 1048576)"; }
 simulate() {
   local before
   before=$(cpu_seconds)
-  say "$1" >&"$commands"
-  read -ra answer <&"$answers" || die "the simulation ended; $(tail -n 5 "$work/sites.log")"
+  say "$1" >&"${commands[centre]}"
+  read -ra answer <&"${answers[centre]}" || die "the simulation ended; $(tail -n 5 "$work/sites$centre.log")"
   cpu=$(calculate "$(cpu_seconds) - $before")
 }
 
+# record FILE COMMAND: simulates the command, and appends its seconds and its CPU to a file of this number of sites.
+record() {
+  simulate "$2"
+  say "${answer[0]} $cpu" >>"$work/$1.$sites"
+}
+slowest_of() { awk '$1 > max { max = $1 } END { print max + 0 }' "$work/$1.$sites"; }
+count_of() { wc -l <"$work/$1.$sites"; }
+
+# mean_cpu_of FILE. A median would leave out the garbage collections, which only some of the samples have.
+mean_cpu_of() { awk '{ sum += $2 } END { printf "%.3f\n", sum / NR }' "$work/$1.$sites"; }
+
 # count_incomplete: prints how many sites the centre does not count as serving the newest image.
 count_incomplete() {
-  { manage where pos/app-0:stable --site 'shop-*' --json || true; } | jq '.sites - .complete'
+  { administer where pos/app-0:stable --site 'shop-*' --json || true; } | jq '.sites - .complete'
 }
 
 start_centre() {
+  local to from fifo=$work/fifo$centre
   mesh_start
-  manage user add root --admin --password-stdin <<<"$password" >/dev/null
-  mkfifo "$work/commands" "$work/answers"
-  "$work/edgescale" "$FLOTILLA_CA" "$password" "$sites" "${public[@]}" <"$work/commands" >"$work/answers" 2>"$work/sites.log" &
-  pid[sites]=$!
-  exec {commands}>"$work/commands" {answers}<"$work/answers"
+  administer user add root --admin --password-stdin <<<"$password" >/dev/null
+  mkfifo "$fifo.commands" "$fifo.answers"
+  "$work/edgescale" "$FLOTILLA_CA" "$password" "$sites" "${public[@]:nodes[0]:3}" <"$fifo.commands" >"$fifo.answers" 2>"$work/sites$centre.log" &
+  pid[sites$centre]=$!
+  exec {to}>"$fifo.commands" {from}<"$fifo.answers"
+  commands[centre]=$to answers[centre]=$from
   simulate fill
-  manage pin add --site 'shop-*' --repo 'pos/**' --tag stable >/dev/null 2>"$work/pin.log" || die "$(<"$work/pin.log")"
+  administer pin add --site 'shop-*' --repo 'pos/**' --tag stable >/dev/null 2>"$work/pin.log" || die "$(<"$work/pin.log")"
+  tokens[centre]=$(administer edge token add shops --names 'shop-*' --uses "$sites" --allow 'pos/**' --json | jq -r .token)
 }
 
-# measure_changes takes the mean of several changes, because a garbage collection costs as much as one. It must follow the
-# idle time, in which the centre stores the first report of each site.
-measure_changes() {
-  local changes=8 i before slowest=0
-  before=$(cpu_seconds)
-  for ((i = 0; i < changes; i++)); do
-    simulate change
-    slowest=$(calculate "(${answer[0]} > $slowest ? ${answer[0]} : $slowest)")
+# stop_centre [SIGNAL]
+stop_centre() {
+  local i
+  end "sites$centre" || true
+  for i in "${nodes[@]}"; do
+    end "node$i" "$@" || (($# > 0)) || die "node $i ended with status $?; $(tail -n 5 "$work/node$i.log")"
   done
-  cost_row "CPU of a change and its reports, s" "$(calculate "($(cpu_seconds) - $before) / $changes")"
-  row "the slowest of $changes more changes reaches 99 %, s" "$slowest" 10
 }
 
-measure_following() {
-  local token before
-  token=$(manage edge token add shops --names 'shop-*' --uses "$sites" --allow 'pos/**' --json | jq -r .token)
-  simulate "enrol $token"
-  row "enrolment, first list and report of all sites, s" "${answer[0]}" 300
-  cost_row "CPU of the enrolment, s" "$cpu"
+# enrol_all enrols the sites of the large centre, and meanwhile those of one small centre after the other.
+enrol_all() {
+  local number
+  select_centre 0
+  record enrolments "enrol ${tokens[0]}" &
+  pid[enrolment]=$!
+  for ((number = small_centres; number > 0; number--)); do
+    select_centre "$number"
+    record enrolments "enrol ${tokens[number]}"
+    ((number == 1)) || stop_centre KILL
+  done
+  wait "${pid[enrolment]}"
+  unset "pid[enrolment]"
+}
+
+report_enrolment() {
+  row "enrolment, first list and report of all sites, slowest of $(count_of enrolments), s" "$(slowest_of enrolments)" 300
+  cost_row "CPU of the enrolment, s" "$(mean_cpu_of enrolments)"
   simulate change
   row "the first change reaches 99 %, s" "${answer[0]}" 10
   row "the first change reaches all, s" "${answer[1]}"
   row "sites that the centre counts as incomplete" "$(count_incomplete)" 0
-  before=$(cpu_seconds)
-  sleep "$idle"
-  cost_row "idle CPU, % of a core" "$(calculate "100 * ($(cpu_seconds) - $before) / $idle")" 50
+}
+
+begin_idle() { cpu_before_idle[centre]=$(cpu_seconds); }
+report_idle() {
+  cost_row "idle CPU, % of a core" "$(calculate "100 * ($(cpu_seconds) - ${cpu_before_idle[centre]}) / $idle")" 50
   cost_row "idle memory, MiB" "$(memory_mib)" 1228
-  measure_changes
-  before=$EPOCHREALTIME
-  manage edge list >/dev/null
+}
+
+# take_turn_of_changes must follow the idle time, in which the centre stores the first report of each site. A small centre
+# makes three changes, so that the turns take about as long.
+take_turn_of_changes() {
+  local i
+  for ((i = 0; i < (centre == 0 ? 1 : 3); i++)); do record changes change; done
+}
+
+report_changes() {
+  local before=$EPOCHREALTIME
+  administer edge list >/dev/null
   row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")"
+  cost_row "CPU of a change and its reports, s" "$(mean_cpu_of changes)"
+  row "the slowest of $(count_of changes) more changes reaches 99 %, s" "$(slowest_of changes)" 10
 }
 
 # measure_restart restarts the leader. Clients pull at the other nodes throughout, and at that one once it is ready.
 measure_restart() {
   local leader i before
-  leader=$(manage status --json | jq -r '.leader as $l | .members[] | select(.id == $l) | .name | ltrimstr("node")') || [[ -n $leader ]]
+  leader=$(administer status --json | jq -r '.leader as $l | .members[] | select(.id == $l) | .name | ltrimstr("node")') || [[ -n $leader ]]
   for i in "${nodes[@]}"; do ((i == leader)) || simulate "pull ${public[i]}"; done
   before=$EPOCHREALTIME
   end "node$leader" || die "node $leader ended with status $?; $(tail -n 5 "$work/node$leader.log")"
@@ -107,17 +172,11 @@ measure_restart() {
   simulate settle
   row "restart of the leader until all sites are back, s" "$(calculate "$EPOCHREALTIME - $before")"
   row "failed pulls meanwhile, of ${answer[1]}" "${answer[2]}" 0
-  head -n 5 "$work/sites.log" >&2
+  head -n 5 "$work/sites$centre.log" >&2
   simulate change
   row "then a change reaches 99 %, s" "${answer[0]}" 10
   row "sites that the centre then counts as incomplete" "$(count_incomplete)" 0
-}
-
-stop_centre() {
-  end sites || true
-  exec {commands}>&- {answers}<&-
-  rm "$work/commands" "$work/answers"
-  mesh_stop
+  stop_centre
 }
 
 [[ -n ${FLOTILLA:-} ]] || build_all
@@ -126,18 +185,23 @@ authority centre
 certificate centre node serverAuth IP:127.0.0.1
 scheme=https asking=(--cacert "$work/centre.crt") every=(--tls-cert "$work/node.crt" --tls-key "$work/node.key")
 export FLOTILLA_CA=$work/centre.crt
+for ((number = 0; number <= small_centres; number++)); do
+  select_centre "$number"
+  start_centre
+done
 
 say "| sites | measure (CPU and memory of all three nodes) | value | target | |"
 say "| ---: | --- | ---: | --- | --- |"
-for sites; do
-  start_centre
-  measure_following
-  measure_restart
-  stop_centre
-  ((sites > $1)) || continue
-  for what in "CPU of the enrolment, s" "CPU of a change and its reports, s" "idle CPU, % of a core" "idle memory, MiB"; do
-    row "${what%,*}, as a multiple of that with $1 sites" "$(calculate "${cost[$sites $what]} / ${cost[$1 $what]}")" "$(calculate "$sites / $1")"
-  done
+enrol_all
+for_measured report_enrolment
+for_measured begin_idle
+sleep "$idle"
+for_measured report_idle
+for ((turn = 0; turn < 10; turn++)); do for_measured take_turn_of_changes; done
+for_measured report_changes
+for_measured measure_restart
+for what in "CPU of the enrolment, s" "CPU of a change and its reports, s" "idle CPU, % of a core" "idle memory, MiB"; do
+  (($# == 1)) || row "${what%,*}, as a multiple of that with $few sites" "$(calculate "${cost[$many $what]} / ${cost[$few $what]}")" "$(calculate "$many / $few")"
 done
 ((missed == 0)) || die "targets missed: $missed"
 say "all targets are met"
