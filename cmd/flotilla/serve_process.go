@@ -43,18 +43,22 @@ func abortOnPanic() { debug.SetTraceback("crash") }
 // chooseGCPercent returns how far the heap may grow beyond its live size. That size is usually a few MiB,
 // so Go's default of 100 collects about 30 times per second under manifest requests; halving that saves
 // an eighth of their CPU time. With many images or thousands of sites, collections are rare and memory
-// matters more.
-func chooseGCPercent(liveBytes uint64) int {
-	const headroom, minPercent, maxPercent, step = 32 << 20, 60, 200, 20
-	percent := 100 * headroom / max(liveBytes, 1)
+// matters more. Large stacks mean many connections, whose state is slow to scan, so they get one step more.
+func chooseGCPercent(heapBytes, stackBytes uint64) int {
+	const headroom, maxPercent, step, largeStacks = 32 << 20, 200, 20, 4 << 20
+	minPercent := uint64(60)
+	if stackBytes >= largeStacks {
+		minPercent += step
+	}
+	percent := 100 * headroom / max(heapBytes+stackBytes, 1)
 	return int(min(max(percent/step*step, minPercent), maxPercent))
 }
 
-// readLiveBytes returns the size of the heap and the stacks at the last collection.
-func readLiveBytes() uint64 {
+// readLiveBytes returns the sizes of the heap and of the stacks at the last collection.
+func readLiveBytes() (heap, stacks uint64) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
 	metrics.Read(samples)
-	return samples[0].Value.Uint64() + samples[1].Value.Uint64()
+	return samples[0].Value.Uint64(), samples[1].Value.Uint64()
 }
 
 // tuneGC applies chooseGCPercent until stop is called. GOGC in the environment takes precedence.
