@@ -3,11 +3,11 @@
 #
 #   edge-scale.sh [[FEW] MANY]    the numbers of sites; by default 1000 10000
 #
-# With two numbers, the centres run side by side, and their costs are compared. The speed of a machine drifts, so costs that
-# were measured a minute apart would say little.
+# With two numbers, one centre with many sites runs beside up to ten with few, and their costs are compared. So both sizes are
+# measured at the same time and for equally long, however the machine's speed drifts.
 #
 # EDGE_IDLE (100) is the idle time in seconds: two polls of each site. Times need an idle machine; CPU times suffer less
-# from a busy one. 10,000 sites need a limit of 20,000 open files.
+# from a busy one. 10,000 sites need a limit of 20,000 open files, and the default numbers 8 GiB of memory.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -16,11 +16,10 @@ source "$(dirname "$0")/lib.sh"
 few=$1 many=${*: -1} idle=${EDGE_IDLE:-100} password='a secret of root' missed=0
 declare -A cost=() # by "SITES WHAT"
 
-# Centre 0 has many sites, and the others few. Centre 1 is measured throughout. The rest serve only the enrolment, which a
-# centre can do once: together, the small centres take as long for it as the large one.
-measured=(0) small_centres=0
-(($# == 1)) || measured=(1 0) small_centres=$((many / few < 10 ? many / few : 10))
-commands=() answers=() tokens=() # by centre
+# Centre 0 has many sites, and the others few. The table has rows for one centre of each size, with the samples of all.
+reported=(0) small_centres=0
+(($# == 1)) || reported=(1 0) small_centres=$((many / few < 10 ? many / few : 10))
+commands=() answers=() tokens=() cpu_before_idle=() # by centre
 
 # select_centre NUMBER: the centre that the other functions work on.
 select_centre() {
@@ -28,10 +27,17 @@ select_centre() {
   nodes=($((3 * $1 + 1)) $((3 * $1 + 2)) $((3 * $1 + 3)))
 }
 
-# for_measured COMMAND...: runs it for each of the centres that are measured throughout.
-for_measured() {
+# for_reported COMMAND..., for_all COMMAND...: run it for each of these centres.
+for_reported() {
   local number
-  for number in "${measured[@]}"; do
+  for number in "${reported[@]}"; do
+    select_centre "$number"
+    "$@"
+  done
+}
+for_all() {
+  local number
+  for ((number = small_centres; number >= 0; number--)); do
     select_centre "$number"
     "$@"
   done
@@ -75,16 +81,20 @@ simulate() {
   cpu=$(calculate "$(cpu_seconds) - $before")
 }
 
-# record FILE COMMAND: simulates the command, and appends its seconds and its CPU to a file of this number of sites.
-record() {
-  simulate "$2"
-  say "${answer[0]} $cpu" >>"$work/$1.$sites"
-}
-slowest_of() { awk '$1 > max { max = $1 } END { print max + 0 }' "$work/$1.$sites"; }
+# sample NAME VALUE: adds a value to the samples of that name for this number of sites.
+sample() { say "$2" >>"$work/$1.$sites"; }
+max_of() { sort -g "$work/$1.$sites" | tail -n 1; }
 count_of() { wc -l <"$work/$1.$sites"; }
 
-# mean_cpu_of FILE. A median would leave out the garbage collections, which only some of the samples have.
-mean_cpu_of() { awk '{ sum += $2 } END { printf "%.3f\n", sum / NR }' "$work/$1.$sites"; }
+# mean_of NAME. A median would leave out the garbage collections, which only some of the samples have.
+mean_of() { awk '{ sum += $1 } END { printf "%.4g\n", sum / NR }' "$work/$1.$sites"; }
+
+# measure NAME COMMAND: simulates the command, and samples its time and its CPU.
+measure() {
+  simulate "$2"
+  sample "$1-time" "${answer[0]}"
+  sample "$1-cpu" "$cpu"
+}
 
 # count_incomplete: prints how many sites the centre does not count as serving the newest image.
 count_incomplete() {
@@ -105,58 +115,43 @@ start_centre() {
   tokens[centre]=$(administer edge token add shops --names 'shop-*' --uses "$sites" --allow 'pos/**' --json | jq -r .token)
 }
 
-# stop_centre [SIGNAL]
-stop_centre() {
-  local i
-  end "sites$centre" || true
-  for i in "${nodes[@]}"; do
-    end "node$i" "$@" || (($# > 0)) || die "node $i ended with status $?; $(tail -n 5 "$work/node$i.log")"
-  done
-}
-
 # enrol_all enrols the sites of the large centre, and meanwhile those of one small centre after the other.
 enrol_all() {
   local number
   select_centre 0
-  record enrolments "enrol ${tokens[0]}" &
+  measure enrolment "enrol ${tokens[0]}" &
   pid[enrolment]=$!
   for ((number = small_centres; number > 0; number--)); do
     select_centre "$number"
-    record enrolments "enrol ${tokens[number]}"
-    ((number == 1)) || stop_centre KILL
+    measure enrolment "enrol ${tokens[number]}"
   done
   wait "${pid[enrolment]}"
   unset "pid[enrolment]"
 }
 
 report_enrolment() {
-  row "enrolment, first list and report of all sites, slowest of $(count_of enrolments), s" "$(slowest_of enrolments)" 300
-  cost_row "CPU of the enrolment, s" "$(mean_cpu_of enrolments)"
-  simulate change
-  row "the first change reaches 99 %, s" "${answer[0]}" 10
-  row "the first change reaches all, s" "${answer[1]}"
+  row "enrolment, first list and report of all sites, slowest of $(count_of enrolment-time), s" "$(max_of enrolment-time)" 300
+  cost_row "CPU of the enrolment, s" "$(mean_of enrolment-cpu)"
+  row "the first change reaches 99 %, s" "$(max_of first-change-time)" 10
   row "sites that the centre counts as incomplete" "$(count_incomplete)" 0
 }
 
 begin_idle() { cpu_before_idle[centre]=$(cpu_seconds); }
-report_idle() {
-  cost_row "idle CPU, % of a core" "$(calculate "100 * ($(cpu_seconds) - ${cpu_before_idle[centre]}) / $idle")" 50
-  cost_row "idle memory, MiB" "$(memory_mib)" 1228
+end_idle() {
+  sample idle-cpu "$(calculate "100 * ($(cpu_seconds) - ${cpu_before_idle[centre]}) / $idle")"
+  sample idle-memory "$(memory_mib)"
 }
-
-# take_turn_of_changes must follow the idle time, in which the centre stores the first report of each site. A small centre
-# makes three changes, so that the turns take about as long.
-take_turn_of_changes() {
-  local i
-  for ((i = 0; i < (centre == 0 ? 1 : 3); i++)); do record changes change; done
+report_idle() {
+  cost_row "idle CPU, % of a core" "$(mean_of idle-cpu)" 50
+  cost_row "idle memory, MiB" "$(mean_of idle-memory)" 1228
 }
 
 report_changes() {
   local before=$EPOCHREALTIME
   administer edge list >/dev/null
   row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")"
-  cost_row "CPU of a change and its reports, s" "$(mean_cpu_of changes)"
-  row "the slowest of $(count_of changes) more changes reaches 99 %, s" "$(slowest_of changes)" 10
+  cost_row "CPU of a change and its reports, s" "$(mean_of change-cpu)"
+  row "the slowest of $(count_of change-time) more changes reaches 99 %, s" "$(max_of change-time)" 10
 }
 
 # measure_restart restarts the leader. Clients pull at the other nodes throughout, and at that one once it is ready.
@@ -176,7 +171,12 @@ measure_restart() {
   simulate change
   row "then a change reaches 99 %, s" "${answer[0]}" 10
   row "sites that the centre then counts as incomplete" "$(count_incomplete)" 0
-  stop_centre
+}
+
+stop_centre() {
+  local i
+  end "sites$centre" || true
+  for i in "${nodes[@]}"; do end "node$i" || die "node $i ended with status $?; $(tail -n 5 "$work/node$i.log")"; done
 }
 
 [[ -n ${FLOTILLA:-} ]] || build_all
@@ -185,21 +185,22 @@ authority centre
 certificate centre node serverAuth IP:127.0.0.1
 scheme=https asking=(--cacert "$work/centre.crt") every=(--tls-cert "$work/node.crt" --tls-key "$work/node.key")
 export FLOTILLA_CA=$work/centre.crt
-for ((number = 0; number <= small_centres; number++)); do
-  select_centre "$number"
-  start_centre
-done
+for_all start_centre
 
 say "| sites | measure (CPU and memory of all three nodes) | value | target | |"
 say "| ---: | --- | ---: | --- | --- |"
 enrol_all
-for_measured report_enrolment
-for_measured begin_idle
+for_all measure first-change change
+for_reported report_enrolment
+for_all begin_idle
 sleep "$idle"
-for_measured report_idle
-for ((turn = 0; turn < 10; turn++)); do for_measured take_turn_of_changes; done
-for_measured report_changes
-for_measured measure_restart
+for_all end_idle
+for_reported report_idle
+# The changes follow the idle time, in which a centre stores the first report of each site.
+for ((turn = 0; turn < 10; turn++)); do for_all measure change change; done
+for_reported report_changes
+for_reported measure_restart
+for_all stop_centre
 for what in "CPU of the enrolment, s" "CPU of a change and its reports, s" "idle CPU, % of a core" "idle memory, MiB"; do
   (($# == 1)) || row "${what%,*}, as a multiple of that with $few sites" "$(calculate "${cost[$many $what]} / ${cost[$few $what]}")" "$(calculate "$many / $few")"
 done
