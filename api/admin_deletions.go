@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/http"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -46,6 +47,8 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if err := json.Unmarshal(body, &request); err != nil || len(request.Targets) == 0 {
 		return oci.ErrUnsupported.Because("the request body must be JSON with at least one target").Wrap(err)
 	}
+	sender := requestStateFrom(r)
+	sender.auditAttrs = append(sender.auditAttrs, describeTargets(request.Targets))
 	for i := range request.Targets {
 		if err := s.authorizeDeletion(w, r, &request.Targets[i]); err != nil {
 			return err
@@ -62,7 +65,6 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if request.Plan != "" && !deletion.Everywhere {
 		addWarningHeader(w, notEverywhereWarning)
 	}
-	sender := requestStateFrom(r)
 	sender.auditAttrs = append(sender.auditAttrs, describeDeletion(deletion, request.Plan == "")...)
 	return writeJSON(w, http.StatusOK, deletion)
 }
@@ -79,6 +81,17 @@ func (s *server) authorizeDeletion(w http.ResponseWriter, r *http.Request, t *ad
 		}
 	}
 	return nil
+}
+
+// describeTargets returns the field for the audit log that also a refused or half-done deletion has.
+func describeTargets(targets []admin.DeletionTarget) slog.Attr {
+	var repos []string
+	for _, t := range targets {
+		if repo := truncateForLog(t.Repository); len(repos) < maxAuditedNames && !slices.Contains(repos, repo) {
+			repos = append(repos, repo)
+		}
+	}
+	return slog.Any("repositories", repos)
 }
 
 // describeDeletion returns the fields for the audit log. The history has all names.

@@ -148,10 +148,14 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	})
 }
 
-// toPromotion lists the image last, so that a reader of the history finds its signatures in place.
+// toPromotion lists the image last, so that a reader of the history finds its signatures in place. Call
+// it just before the commit: copying blobs may take minutes, and a tag may become immutable meanwhile.
 func (p *promotionPlan) toPromotion() metadata.Promotion {
 	op := metadata.Promotion{From: p.from, To: p.to, Blobs: p.blobs}
 	for _, m := range slices.Backward(p.manifests) {
+		for i, tag := range p.tags[m.Digest] {
+			p.tags[m.Digest][i].IsImmutable = p.server.Auth.Immutable(p.to, tag.Name)
+		}
 		op.Manifests = append(op.Manifests, metadata.PromotedManifest{Digest: m.Digest, Tags: p.tags[m.Digest]})
 	}
 	return op

@@ -60,11 +60,10 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 	if err != nil {
 		return nil, err
 	}
-	tag := metadata.PromotedTag{Name: req.Tag, IsImmutable: s.Auth.Immutable(p.to, req.Tag)}
-	if old, err := s.Catalog.TagHere(p.to, req.Tag); err == nil && tag.IsImmutable && old.Digest != "" && old.Digest != root {
+	if old, err := s.Catalog.TagHere(p.to, req.Tag); err == nil && old.Digest != "" && old.Digest != root && s.Auth.Immutable(p.to, req.Tag) {
 		return nil, oci.ErrDenied.Because("tag %s is immutable", req.Tag) // before any blob is fetched
 	}
-	p.result.Digest, p.imageManifests, p.tags[root] = root, len(p.manifests), []metadata.PromotedTag{tag}
+	p.result.Digest, p.imageManifests, p.tags[root] = root, len(p.manifests), []metadata.PromotedTag{{Name: req.Tag}}
 	progress.Begin(ctx, "finding signatures and other attachments")
 	for i := 0; i < len(p.manifests); i++ {
 		if err := p.addAttachmentsOf(ctx, p.manifests[i].Digest); err != nil {
@@ -191,7 +190,7 @@ func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Dig
 		if p.isMirrored && tag == oci.ReferrersTag(subject) { // the mirror has read it for listReferrers
 			continue
 		}
-		if err := p.addAttachmentTag(ctx, tag); err != nil && !isManifestMissing(err) {
+		if err := p.addAttachmentTag(ctx, subject, tag); err != nil && !isManifestMissing(err) {
 			return err
 		}
 	}
@@ -204,15 +203,25 @@ func (p *promotionPlan) listReferrers(ctx context.Context, subject digest.Digest
 		p.warn(warning)
 		return all, err
 	}
-	page, err := p.server.Catalog.Referrers(ctx, p.from, subject, "", metadata.Page{N: metadata.MaxPromotedManifests})
-	return page.Items, err
+	var all []oci.Descriptor
+	var size int64
+	for next := (metadata.Page{N: metadata.MaxPromotedManifests}); ; { // large annotations make a page shorter
+		page, err := p.server.Catalog.Referrers(ctx, p.from, subject, "", next)
+		for _, referrer := range page.Items {
+			all, size, next.Last = append(all, referrer), size+referrer.Size, referrer.Digest.String()
+		}
+		exceedsLimits := len(all) >= metadata.MaxPromotedManifests || size > metadata.MaxPromotedBytes // addManifest refuses these
+		if err != nil || !page.More || exceedsLimits {
+			return all, err
+		}
+	}
 }
 
 // addAttachmentTag adds the manifest under a tag such as sha256-HEX.sig. Such a tag holds all of an
 // image's signatures, so the target's own is replaced only by one that has all its entries.
-func (p *promotionPlan) addAttachmentTag(ctx context.Context, tag string) error {
+func (p *promotionPlan) addAttachmentTag(ctx context.Context, subject digest.Digest, tag string) error {
 	d, err := p.resolve(ctx, oci.Reference{Tag: tag})
-	if err != nil || tag == p.result.Tag {
+	if err != nil || tag == p.result.Tag || d == subject { // a tag on the image itself attaches nothing
 		return err
 	}
 	old, err := p.server.Catalog.TagHere(p.to, tag)
@@ -235,7 +244,7 @@ func (p *promotionPlan) addAttachmentTag(ctx context.Context, tag string) error 
 	if err := p.addImage(ctx, d); err != nil {
 		return err
 	}
-	p.tags[d] = append(p.tags[d], metadata.PromotedTag{Name: tag, IsImmutable: p.server.Auth.Immutable(p.to, tag), Replaces: &old.Digest})
+	p.tags[d] = append(p.tags[d], metadata.PromotedTag{Name: tag, Replaces: &old.Digest})
 	return nil
 }
 

@@ -28,6 +28,7 @@ type confirmingBlobs struct {
 	mu         sync.Mutex
 	isZoneDown bool
 	confirmed  []digest.Digest
+	onConfirm  func()
 }
 
 func (*confirmingBlobs) HasLiveCopy(context.Context, digest.Digest) bool { return true }
@@ -37,6 +38,9 @@ func (b *confirmingBlobs) ConfirmInTwoZones(_ context.Context, list func() ([]di
 	defer b.mu.Unlock()
 	if b.isZoneDown {
 		return oci.ErrUnavailable
+	}
+	if b.onConfirm != nil {
+		b.onConfirm()
 	}
 	b.confirmed, err = list()
 	return err
@@ -132,6 +136,26 @@ func TestPromotionTakesAllParts(t *testing.T) {
 		n.do(t, "GET", "/v2/prod/manifests/v2", nil, nil).want(t, 404, nil)
 		promote(200, sign("prod", "ci", "release"))
 		promote(200, sign("dev", "ci", "release", "audit"))
+	})
+
+	t.Run("referrers of several pages, but no tag of the image's own digest", func(t *testing.T) {
+		body := n.image(t, "dev", "annotated", "")
+		ownTag := oci.ReferrersTag(digest.FromString(body))
+		put("dev", ownTag, oci.TypeImage, body)
+		for i := range 14 {
+			put("dev", "", oci.TypeImage, n.image(t, "dev", "note", `,"annotations":{"a":"`+strings.Repeat("x", 250<<10+i)+`"},"subject":`+descriptor(oci.TypeImage, body)))
+		}
+		if got := n.do(t, "POST", promotePath, nil, promotion("dev", ownTag, "prod", "v3")).want(t, 200, nil); !strings.Contains(got.body, `"attachments":14`) {
+			t.Errorf("got %s", got.body)
+		}
+		n.do(t, "GET", "/v2/prod/manifests/"+ownTag, nil, nil).want(t, 404, nil)
+	})
+
+	t.Run("a tag that becomes immutable meanwhile stays", func(t *testing.T) {
+		blobs.mu.Lock()
+		blobs.onConfirm = func() { n.apply(t, `immutable: [{repositories: [prod], tags: [v1]}]`) }
+		blobs.mu.Unlock()
+		n.do(t, "POST", promotePath, nil, promotion("dev", "other", "prod", "v1")).refused(t, 403, "DENIED")
 	})
 }
 
