@@ -61,6 +61,8 @@ type Relations struct {
 	Children []digest.Digest
 	Subject  digest.Digest // the manifest that it refers to, or ""
 	Attached []Attached    // its referrers, and the manifests under its attachment tags
+
+	UntaggedSince time.Time // when it was last pushed by digest, or lost a tag or an index; zero if it has a tag
 }
 
 // Relations returns the relations of the manifest d, or ErrManifestUnknown.
@@ -95,11 +97,17 @@ func (v *TagView) Relations(repo string, d digest.Digest) (r Relations, err erro
 		}
 		return true, nil
 	})
-	return r, errors.Join(err, scanPrefix(v.snapshot, repoKey(repo, kindManifestTag, string(id)), func(tag, stamp []byte) (bool, error) {
+	err = errors.Join(err, scanPrefix(v.snapshot, repoKey(repo, kindManifestTag, string(id)), func(tag, stamp []byte) (bool, error) {
 		details, err := decodeTagDetails(string(tag), []byte(id), stamp, v.historyStart)
 		r.Tags = append(r.Tags, details)
 		return true, err
 	}))
+	if err != nil || len(r.Tags) > 0 {
+		return r, err
+	}
+	since, _, err := untaggedSince(v.snapshot, repo, id)
+	r.UntaggedSince = fromLogTime(since)
+	return r, err
 }
 
 // ExclusiveSizes returns for each of the manifests its own size, plus that of the blobs that no

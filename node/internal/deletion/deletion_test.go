@@ -147,6 +147,7 @@ func TestDelete(t *testing.T) {
 	for repo, run := range map[string]func(*fixture){
 		"attachments": deleteWithAttachments, "pattern": deletePattern, "untagged": deleteUntagged, "repository": deleteRepository,
 		"refusals": refuseTargets, "races": refuseAfterChanges, "batches": deleteInBatches,
+		"running-push": keepPlatformOfRunningPush, "own-digest": keepImageTaggedWithOwnDigest, "overlap": selectOverlappingPatterns,
 	} {
 		t.Run(repo, func(t *testing.T) { run(&fixture{T: t, Catalog: catalog, repo: repo}) })
 	}
@@ -206,6 +207,39 @@ func deleteUntagged(f *fixture) {
 	f.want("amd new sbom pushing", "latest")
 	f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "0"})
 	f.want("amd new sbom", "latest")
+}
+
+func keepPlatformOfRunningPush(f *fixture) {
+	f.push("amd")
+	f.push("arm")
+	f.push("old", "latest", "child=amd", "child=arm")
+	f.push("new", "latest")
+	f.push("amd") // its new index is still to come
+	if r := f.remove(admin.DeletionTarget{Untagged: true}); r.KeptRecent != 1 || r.KeptManifests != 0 {
+		f.Errorf("got %+v", r)
+	}
+	f.want("amd new", "latest")
+}
+
+func keepImageTaggedWithOwnDigest(f *fixture) {
+	f.push("amd", cosignTag("amd", ""))
+	f.push("index", "child=amd")
+	f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "0"})
+	f.want("amd", cosignTag("amd", ""))
+	f.remove(image("amd"))
+	f.want("")
+}
+
+func selectOverlappingPatterns(f *fixture) {
+	f.push("a", "pr-1", "pr-2")
+	p := &repoPlan{isSelected: map[string]bool{}}
+	f.must(f.ViewTags(func(view *metadata.TagView) error {
+		p.graph = newGraph(view, f.repo, nil)
+		return errors.Join(p.selectTags(0, "*"), p.selectTags(1, "pr-*"))
+	}))
+	if len(p.selectedTags) != 2 {
+		f.Errorf("the plan holds %v", p.selectedTags)
+	}
 }
 
 func deleteRepository(f *fixture) {

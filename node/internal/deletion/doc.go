@@ -7,5 +7,5 @@
 //
 // A preview stores nothing. It returns a hash of the tags and manifests that would go, and the deletion
 // is refused unless a second plan has the same hash. Catalog.DeleteAll checks that plan once more when
-// its entry is applied, so a concurrent push never loses a manifest.
+// its entry is applied, so a tag or an index that was pushed meanwhile never loses a manifest.
 package deletion

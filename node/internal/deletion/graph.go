@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -23,6 +24,11 @@ type graph struct {
 	discovered   []digest.Digest          // the keys of manifests, in a repeatable order
 	subjectOfTag map[string]digest.Digest // the attachment tags of manifests
 	ignoredTags  map[string]bool          // tags that count as removed already
+
+	// A manifest is recent if it was pushed by digest, or lost its tag, after recentAfter, and is not in
+	// hadTag. Both are zero unless a target selects untagged images.
+	recentAfter time.Time
+	hadTag      map[digest.Digest]bool
 }
 
 type manifest struct {
@@ -68,7 +74,7 @@ func (g *graph) resolve(ctx context.Context) (err error) {
 			return cmp.Or(err, context.Cause(ctx))
 		}
 		for _, a := range m.Attached {
-			if a.Tag != "" {
+			if a.Tag != "" && a.Digest != d { // some tools tag an image with its own digest, as sha256-HEX
 				g.subjectOfTag[a.Tag] = d
 			}
 		}
@@ -78,7 +84,7 @@ func (g *graph) resolve(ctx context.Context) (err error) {
 		progress.Set(ctx, int64(i+1), int64(len(g.discovered)))
 	}
 	for queue := slices.Clone(g.discovered); len(queue) > 0; queue = queue[1:] {
-		if m := g.manifests[queue[0]]; !m.isRoot && !m.isKept && g.isNeeded(m) {
+		if m := g.manifests[queue[0]]; !m.isRoot && !m.isKept && (g.isNeeded(m) || g.mayAwaitIndex(queue[0])) {
 			m.isKept, queue = true, append(queue, m.dependents()...)
 		}
 	}
@@ -90,6 +96,20 @@ func (g *graph) isNeeded(m *manifest) bool {
 	return m.Subject != "" && !g.isDeleted(m.Subject) ||
 		slices.ContainsFunc(m.Parents, func(parent digest.Digest) bool { return !g.isDeleted(parent) }) ||
 		slices.ContainsFunc(m.Tags, func(tag metadata.TagDetails) bool { return !g.ignoredTags[tag.Name] && !g.goesWithImage(tag.Name) })
+}
+
+func (g *graph) isRecent(d digest.Digest, untaggedSince time.Time) bool {
+	return !g.recentAfter.IsZero() && untaggedSince.After(g.recentAfter) && !g.hadTag[d]
+}
+
+// mayAwaitIndex reports whether d is recent, and more so than an untagged index that lists it. A running
+// push may then have sent it again, as the unchanged platform of a new index.
+func (g *graph) mayAwaitIndex(d digest.Digest) bool {
+	m := g.manifests[d]
+	return g.isRecent(d, m.UntaggedSince) && slices.ContainsFunc(m.Parents, func(parent digest.Digest) bool {
+		index := g.manifests[parent]
+		return index != nil && len(index.Tags) == 0 && m.UntaggedSince.After(index.UntaggedSince)
+	})
 }
 
 // goesWithImage reports whether tag is a mutable attachment tag of a deleted manifest.

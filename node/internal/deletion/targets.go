@@ -54,7 +54,7 @@ func planTargets(ctx context.Context, view *metadata.TagView, isImmutable TagFil
 			} else if !exists {
 				return nil, oci.ErrNameUnknown.Because("there is no repository %s", target.Repository)
 			}
-			p = &repoPlan{graph: newGraph(view, target.Repository, isImmutable), results: results, isTaken: map[string]bool{}}
+			p = &repoPlan{graph: newGraph(view, target.Repository, isImmutable), results: results, isSelected: map[string]bool{}, isTaken: map[string]bool{}}
 			plans[target.Repository] = p
 		}
 		results[i].Repository = target.Repository
@@ -77,6 +77,7 @@ type repoPlan struct {
 	results []admin.DeletionResult // of the whole request
 
 	selectedTags []selectedTag
+	isSelected   map[string]bool // the names of selectedTags
 	isTaken      map[string]bool // tags that have a step
 	steps        []step
 }
@@ -122,7 +123,9 @@ func (p *repoPlan) selectTags(target int, pattern string) error {
 		p.results[target].Digest = tags[0].Digest
 	}
 	for _, tag := range tags {
-		p.selectedTags = append(p.selectedTags, selectedTag{tag, target})
+		if !isPattern || !p.isSelected[tag.Name] { // many overlapping patterns must not multiply the memory
+			p.selectedTags, p.isSelected[tag.Name] = append(p.selectedTags, selectedTag{tag, target}), true
+		}
 	}
 	return nil
 }
@@ -130,18 +133,21 @@ func (p *repoPlan) selectTags(target int, pattern string) error {
 // selectUntagged returns the untagged images that are old enough, and counts the others.
 func (p *repoPlan) selectUntagged(ctx context.Context, olderThan string, now time.Time) (images []digest.Digest, recent int, err error) {
 	age := pushGrace
-	var hadTag map[digest.Digest]bool
+	p.recentAfter, p.hadTag = time.Time{}, nil
 	if olderThan != "" {
 		age, err = settings.ParseDuration(olderThan)
 	} else {
-		hadTag, err = p.view.ImagesThatLostTags(p.repo, now.Add(-age))
+		p.hadTag, err = p.view.ImagesThatLostTags(p.repo, now.Add(-age))
 	}
 	if err != nil {
 		return nil, 0, err
 	}
+	if age > 0 {
+		p.recentAfter = now.Add(-age)
+	}
 	all, err := p.view.UntaggedImages(ctx, p.repo)
 	for _, m := range all {
-		if age > 0 && m.Since.After(now.Add(-age)) && !hadTag[m.Digest] {
+		if p.isRecent(m.Digest, m.Since) {
 			recent++
 		} else {
 			images = append(images, m.Digest)
@@ -229,8 +235,11 @@ func (p *repoPlan) planKeptManifest(m *manifest) {
 			p.addTagStep(tag, m.target)
 		}
 	}
-	if isTied {
+	switch {
+	case isTied && p.isNeeded(m):
 		p.results[m.target].KeptManifests++
+	case isTied:
+		p.results[m.target].KeptRecent++
 	}
 }
 
