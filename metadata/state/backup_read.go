@@ -19,6 +19,7 @@ type BackupBlob struct {
 // BackupRepository is one repository of a backup.
 type BackupRepository struct {
 	Tags      map[string]digest.Digest
+	TagTimes  map[string]int64 // log time at which each tag was set; 0 for a tag from below level 6
 	Manifests map[digest.Digest]BackupManifest
 	Blobs     map[digest.Digest]int64 // sizes of the linked blobs
 }
@@ -56,7 +57,10 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 // ReadBackupRepository returns the repository repo of the stream. Its maps are empty if the backup
 // has no such repository.
 func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
-	r := BackupRepository{Tags: map[string]digest.Digest{}, Manifests: map[digest.Digest]BackupManifest{}, Blobs: map[digest.Digest]int64{}}
+	r := BackupRepository{
+		Tags: map[string]digest.Digest{}, TagTimes: map[string]int64{},
+		Manifests: map[digest.Digest]BackupManifest{}, Blobs: map[digest.Digest]int64{},
+	}
 	if err := scanStream(stream, repoPrefix(repo), r.addRecord); err != nil {
 		return BackupRepository{}, err
 	}
@@ -64,7 +68,7 @@ func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, erro
 }
 
 // addRecord decodes a record whose key lacks the repository's prefix. Indexes are skipped, because
-// storing the manifests again rebuilds them.
+// storing the manifests again rebuilds them; only the times of tags are taken from one.
 func (r BackupRepository) addRecord(key, value []byte) error {
 	if len(key) == 0 {
 		return ErrRecord
@@ -75,6 +79,10 @@ func (r BackupRepository) addRecord(key, value []byte) error {
 	case kindTag:
 		d = formatDigest(value)
 		r.Tags[string(key[1:])] = d
+	case kindManifestTag:
+		n := 1 + rawDigestLen(key[1:])
+		d = formatDigest(key[1:n])
+		r.TagTimes[string(key[n:])], err = decodeStampTime(value, 0)
 	case kindLink:
 		var l linkRecord
 		d = formatDigest(key[1:])

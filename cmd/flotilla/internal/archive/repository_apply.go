@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,12 +30,22 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 		}
 		onProgress(len(r.isRestored))
 	}
-	for i := range r.Tags {
-		if err := r.restoreTag(ctx, &r.Tags[i]); err != nil {
-			return fmt.Errorf("restore the tag %s: %w", r.Tags[i].Tag, err)
+	for _, tag := range r.listOldestFirst() {
+		if err := r.restoreTag(ctx, tag); err != nil {
+			return fmt.Errorf("restore the tag %s: %w", tag.Tag, err)
 		}
 	}
 	return nil
+}
+
+// listOldestFirst returns the tags in the order in which they were set. Restored tags get new times,
+// and a retention rule that keeps the newest images must find the same ones as before.
+func (r *RepositoryRestore) listOldestFirst() (tags []*TagRestore) {
+	for i := range r.Tags {
+		tags = append(tags, &r.Tags[i])
+	}
+	slices.SortStableFunc(tags, func(a, b *TagRestore) int { return cmp.Compare(r.backup.TagTimes[a.Tag], r.backup.TagTimes[b.Tag]) })
+	return tags
 }
 
 // unrestorableError is the reason why one blob or manifest cannot be restored. Other errors end the
