@@ -321,6 +321,10 @@ func TestMixedLevels(t *testing.T) {
 			_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}})
 			return err
 		},
+		"deletion": func() error {
+			_, err := n.DeleteAll(ctx, SettingsMark{}, Deletion{Repo: "r", Manifests: []digest.Digest{blob}})
+			return err
+		},
 		"standing": func() error { _, err := n.write(ctx, &wire.Command{Op: &wire.Command_Standing{}}); return err },
 		"settings": func() error { _, err := n.Change(ctx, "x", Change{Key: "k", Value: []byte("v")}); return err },
 		"recover":  func() error { _, err := n.write(ctx, &wire.Command{Op: &wire.Command_Recover{}}); return err },

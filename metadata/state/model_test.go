@@ -104,6 +104,8 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		}
 	case *wire.Command_Promote:
 		return m.promote(op.Promote, c.Actor), 0
+	case *wire.Command_Deletion:
+		return m.deleteAll(op.Deletion, c.Actor), 0
 	case *wire.Command_Untag:
 		at := [2]string{op.Untag.Repo, op.Untag.Tag}
 		d, ok := m.tags[at]
@@ -423,7 +425,11 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	}
 	repo := pick("repo", modelRepos...)
 	var op any
-	switch rapid.IntRange(0, 16).Draw(t, "op") {
+	lastOp := 16
+	if m.level() >= LevelZones { // below it, no member proposes the others
+		lastOp = 19
+	}
+	switch rapid.IntRange(0, lastOp).Draw(t, "op") {
 	case 0, 1:
 		link := pushed(repo, pick("blob", append(modelBlobs, "m0")...))
 		link.Provisional = rapid.Bool().Draw(t, "provisional")
@@ -481,6 +487,10 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = drawChange(t, m)
 	case 16:
 		op = drawSiteChanges(t, m)
+	case 17, 18:
+		op = drawDeletion(t, m)
+	case 19:
+		op = drawPromotion(t, m)
 	}
 	c := command(rapid.SampledFrom([]int{0, 1, 5, 16, -10, 60, 60 * 13}).Draw(t, "clock"), op)
 	c.RequestId = pick("request", "", "", "r1", "r2", "r3")

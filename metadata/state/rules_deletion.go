@@ -85,6 +85,11 @@ func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
 			return r, badTag
 		}
 	}
+	for _, tag := range slices.Concat(op.Tags, op.Kept) {
+		if _, ok := parseDigest(tag.Digest); !ok {
+			return r, badDigest
+		}
+	}
 	for _, text := range op.Manifests {
 		d, ok := parseDigest(text)
 		if !ok || r.isDeleted[d] {

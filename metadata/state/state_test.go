@@ -171,6 +171,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Untag{Untag: op}
 	case *wire.Unmanifest:
 		c.Op = &wire.Command_Unmanifest{Unmanifest: op}
+	case *wire.Deletion:
+		c.Op = &wire.Command_Deletion{Deletion: op}
 	case *wire.Member:
 		c.Op = &wire.Command_Member{Member: op}
 	case *wire.Standing:
