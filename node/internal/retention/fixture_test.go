@@ -1,6 +1,7 @@
 package retention
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -42,6 +43,9 @@ type testMesh struct {
 	passTime time.Time // the last result of ConfirmedTime
 	atSite   map[digest.Digest]bool
 	serial   int
+
+	onExpiry      func(*metadata.ExpiryRules) // if set, changes the rules of each expiry pass
+	untaggedLimit time.Duration               // if set, the longest retention of untagged images but forever
 }
 
 type commitFunc func(metadata.SettingsMark, metadata.Deletion) error
@@ -112,7 +116,7 @@ func (n *testNode) start() {
 	m.must(err)
 	n.service = New()
 	n.Catalog, err = metadata.Open(metadata.Config{
-		Dir: n.dir, ID: n.member.ID, Listener: ln, Client: &http.Client{Transport: n}, Now: n.now, Untagged: n.service,
+		Dir: n.dir, ID: n.member.ID, Listener: ln, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m},
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			addr, _ := m.node(id).addresses()
 			if addr == "" {
@@ -171,6 +175,29 @@ func (n *testNode) serviceConfig() Config {
 			return func(_ string, d digest.Digest, _ time.Time) bool { return n.mesh.atSite[d] }, nil
 		},
 	}
+}
+
+// hookedRules lets a test change what the expiry of untagged images is told.
+type hookedRules struct {
+	service *Service
+	mesh    *testMesh
+}
+
+func (r hookedRules) KeepUntagged(repo string) time.Duration {
+	return r.limit(r.service.KeepUntagged(repo))
+}
+
+func (r hookedRules) limit(keep time.Duration) time.Duration {
+	return min(keep, cmp.Or(r.mesh.untaggedLimit, keep))
+}
+
+func (r hookedRules) PrepareExpiry(ctx context.Context) (metadata.ExpiryRules, error) {
+	rules, err := r.service.PrepareExpiry(ctx)
+	rules.Shortest = r.limit(rules.Shortest)
+	if r.mesh.onExpiry != nil {
+		r.mesh.onExpiry(&rules)
+	}
+	return rules, err
 }
 
 // hookedCatalog lets a test act between a decision and its log entry.

@@ -41,26 +41,6 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// TestModelFindsPlantedBugs weakens the log entries of a pass, and expects the model to notice.
-func TestModelFindsPlantedBugs(t *testing.T) {
-	for name, bug := range map[string]func(*model, *metadata.SettingsMark, *metadata.Deletion){
-		"newer images are not checked": func(_ *model, _ *metadata.SettingsMark, d *metadata.Deletion) { d.Kept = nil },
-		"the revision of the rules is not checked": func(m *model, mark *metadata.SettingsMark, _ *metadata.Deletion) {
-			*mark, _ = m.leader().MarkSettings(m.Context())
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			m := newModel(t, 1, 1)
-			m.plantedBug = bug
-			if err := m.run(3000); err == nil || !strings.Contains(err.Error(), "was removed") {
-				t.Fatalf("got %v, want a tag that was removed wrongly", err)
-			} else {
-				t.Log(err)
-			}
-		})
-	}
-}
-
 type modelTag struct {
 	digest digest.Digest
 	set    time.Time
@@ -94,7 +74,7 @@ type model struct {
 	hasWaited    bool // the clocks have shown an hour after rulesChanged
 	counts       map[string]int
 	failure      error
-	plantedBug   func(*model, *metadata.SettingsMark, *metadata.Deletion)
+	bug          plantedBug
 }
 
 func (r modelRule) matchesRepo(repo string) bool {
@@ -280,6 +260,9 @@ func (m *model) run(steps int) error {
 			m.runPass()
 		case n < 76:
 			_, _ = m.leader().Expire(m.Context()) // fails if the leader's clock is wrong
+			if m.bug.afterExpiry != nil {
+				m.bug.afterExpiry(m, repo)
+			}
 		case n < 94:
 			m.stepClocks()
 		default:
@@ -405,8 +388,8 @@ func (m *model) runPass() {
 			isDisturbed = true
 			m.disturb(d)
 		}
-		if m.plantedBug != nil {
-			m.plantedBug(m, &mark, &d)
+		if m.bug.onEntry != nil {
+			m.bug.onEntry(m, &mark, &d)
 		}
 		err := commit(mark, d)
 		if errors.Is(err, oci.ErrConflict) {
