@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Upgrades a mesh of three real processes, node by node, from the released build to the build of this tree, while clients push
 # and pull. The mesh holds everything that the release can hold; nothing of it may be lost or change, and logins, uploads and
-# commands of either build go on working. Then a backup that the release made is restored into a new mesh. What the release
-# offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level held, and
-# goes back to the release with everything that was pushed meanwhile.
+# commands of either build go on working. Retention, quotas, webhooks, promotion and the new forms of rm are refused until the last
+# node is upgraded, and then work. Then a backup that the release made is restored into a new mesh. What the release offered
+# (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level held, and goes back
+# to the release with everything that was pushed meanwhile.
 #
 # The check runs once for each released commit, built from the git history. RELEASES names other commits, and RELEASED names
 # one binary to use instead.
@@ -246,7 +247,7 @@ same() {
 }
 
 # The clients that are at work during the upgrade. They take 503, and no answer from the node that restarts; another answer than
-# they should get stands in $work/wrong. They end when $work/over exists.
+# they should get stands in $work/wrong. They end when $work/over exists, and push nothing while $work/paused does.
 
 # judge WHAT NODE AWAY STATUS WANT: fails where the request is to be repeated.
 judge() {
@@ -259,6 +260,7 @@ judge() {
 pushing() {
   local n node away code blob body file=$work/pushing
   for ((n = 1; ; n++)); do
+    while [[ -e $work/paused && ! -e $work/over ]]; do sleep 0.1; done
     [[ ! -e $work/over ]] || return 0
     node=$((RANDOM % 3 + 1)) away=$(<"$work/away")
     say "content $n $RANDOM" >"$file"
@@ -356,6 +358,93 @@ mixed() {
   commands "$today" "$(($1 % 3 + 1))"
   [[ ! -e $work/wrong ]] || { cat "$work/wrong" && return 1; }
   say "$(wc -l <"$work/acknowledged") blobs and names at every node, old and new; $(wc -l <"$work/pulls") pulls, $(wc -l <"$work/repeated") requests repeated" >"$work/summary"
+}
+
+# push_unlisted NODE REPOSITORY TAG: pushes an image that the other checks do not expect, so it may be deleted.
+push_unlisted() {
+  local work=$work/unlisted
+  mkdir -p "$work"
+  push "$@"
+}
+
+# has_tags REPOSITORY TAG...: every node lists exactly these tags.
+has_tags() {
+  local node
+  for node in "${nodes[@]}"; do
+    get "http://${public[node]}/v2/$1/tags/list" "$work/list" || return
+    equal "$(jq -r '.tags | join(" ")' "$work/list")" "${*:2}" || return
+  done
+}
+
+# replicas_agree: all nodes are at the same log entry, and have the same metadata there.
+replicas_agree() {
+  local node hashes
+  hashes=$(for node in "${nodes[@]}"; do ask -sf "http://${public[node]}/flotilla/v1/statehash" || say null; done | jq -cS . | sort -u)
+  [[ $hashes == '{'*'}' && $hashes != *$'\n'* ]] || { say "the replicas are at: $hashes" && return 1; }
+}
+
+# refused COMMAND...: the command fails, and names the upgrade as the cause.
+refused() {
+  if manage "$@" >"$work/refusal" 2>&1; then say "$* was accepted: $(<"$work/refusal")" && return 1; fi
+  grep -E 'feature level 7|run this release|earlier release' "$work/refusal" || { say "$*: $(<"$work/refusal")" && return 1; }
+}
+
+# policies_refused NODE: while node 3 runs the release, neither it nor this upgraded node starts what the release cannot apply.
+policies_refused() {
+  local node to
+  push_unlisted 3 aging/app "old$1"
+  for node in "$1" 3; do
+    to=(--server "http://${public[node]}")
+    refused apply -f "$work/retention.yaml" "${to[@]}"
+    refused quota set 'aging/**' 1KiB "${to[@]}"
+    refused webhook add upgrade --url "http://${public[1]}/" "${to[@]}"
+    refused rm --yes 'aging/app:old*' "${to[@]}"
+    refused rm --yes --untagged aging/app "${to[@]}"
+    refused rm --yes --all aging/app "${to[@]}"
+    refused tag aging/app:old1 aging/copy:v1 "${to[@]}"
+    push_unlisted "$node" aging/app single
+    manage rm --yes aging/app:single
+  done
+  send 404 "${asking[@]}" "http://${public[$1]}/v2/aging/copy/tags/list"
+  await 30 replicas_agree || replicas_agree
+  say "old and new nodes refuse retention, quotas, webhooks, promotion and rm of many, and have the same metadata" >"$work/summary"
+}
+
+# policies_work: the upgraded mesh does all that it refused, with the images that the release took.
+policies_work() {
+  # Any URL that answers a POST with 2xx can receive events, so the start of an upload does.
+  manage webhook add upgrade --url "http://root:a%20secret%20of%20root@${public[2]}/v2/events/blobs/uploads/" --repo aging/copy
+  manage tag aging/app:old1 aging/copy:v1
+  walk "${public[3]}" aging/copy v1
+  await 30 has_delivered || { manage webhook status && return 1; }
+  manage webhook remove upgrade
+
+  manage quota set 'aging/**' 1KiB
+  get "http://${public[1]}/v2/aging/app/manifests/old1" "$work/another"
+  say ' ' >>"$work/another" # the same image by another digest
+  send 403 "${asking[@]}" -X PUT --data-binary "@$work/another" -H "Content-Type: $image.manifest.v1+json" "http://${public[3]}/v2/aging/app/manifests/another"
+  grep -F 'quota exceeded' "$sent"
+  manage quota remove 'aging/**'
+
+  manage rm --yes 'aging/copy:v*'
+  manage rm --yes --all aging/copy
+  send 404 "${asking[@]}" "http://${public[2]}/v2/aging/copy/tags/list"
+  manage rm --yes --untagged --older-than 0 aging/app --json | jq -e '.[0].manifests | length == 4'
+
+  push_unlisted 1 aging/app new
+  manage apply -f "$work/retention.yaml" --confirm-deletions 2
+  manage retention status --json | jq -e '.state == "waiting" and .due == 2'
+  has_tags aging/app new old1 old2
+  await 30 replicas_agree || replicas_agree
+  say "promotion, a webhook, a quota and rm work, and retention waits for its hour" >"$work/summary"
+}
+has_delivered() { manage webhook status --json | jq -e '.webhooks[0].delivered > 0'; }
+
+# retention_works: once the hour is over, the tags go that the release has set.
+retention_works() {
+  await 60 has_tags aging/app new || { manage retention status && return 1; }
+  await 30 replicas_agree || replicas_agree
+  say "retention removed the tags that the release had set, and all nodes have the same metadata" >"$work/summary"
 }
 
 # offers BINARY [COMMAND...]: its commands and their flags, as --help lists them.
@@ -476,13 +565,24 @@ undone() {
   say "the release serves all $(wc -l <"$work/pushed") blobs and names at every node" >"$work/summary"
 }
 
-# build_hasty FILE: builds this tree with seconds for the day after which links that nothing uses are dropped.
+# build_hasty FILE: builds this tree with seconds for the day after which links that nothing uses are dropped, and for the waits
+# of retention.
 build_hasty() {
-  local source=$root/metadata/state/query.go
-  sed 's/^\tLinkAge = 24 \* time.Hour/\tLinkAge = 6 * time.Second/' "$source" >"$1.go"
-  ! cmp -s "$source" "$1.go" || die "$source does not say how old a link gets where this check expects it"
-  printf '{"Replace":{"%s":"%s"}}' "$source" "$1.go" >"$1.json"
+  {
+    edit_for_overlay metadata/state/query.go 's/^\tLinkAge = 24 \* time.Hour/\tLinkAge = 6 * time.Second/'
+    edit_for_overlay node/internal/retention/service.go 's/^const defaultLinkAge = .*/const defaultLinkAge = 6 * time.Second/'
+    edit_for_overlay node/background.go 's/\("apply retention rules",\) [^,]*/\1 time.Second/'
+  } >"$1.edits"
+  jq -s '{Replace: add}' "$1.edits" >"$1.json"
   CGO_ENABLED=0 go build -C "$root" -trimpath -overlay "$1.json" -o "$1" ./cmd/flotilla
+}
+
+# edit_for_overlay FILE SED-SCRIPT: writes an edited copy of a source file, and prints its entry for go's -overlay.
+edit_for_overlay() {
+  local copy=$work/overlay.${1//\//.}
+  sed "$2" "$root/$1" >"$copy"
+  ! cmp -s "$root/$1" "$copy" || die "$1 lacks the line that this check changes with $2"
+  printf '{"%s":"%s"}\n' "$root/$1" "$copy"
 }
 
 # upgrade_each_release runs this script again for each release, with the binaries that all runs share.
@@ -530,6 +630,7 @@ fields >"$work/fields.released"
 figures >"$work/figures.released"
 try before-upgrade commands "$today" 3
 
+say 'retention: [{repositories: [aging/app], newest: 1}]' >"$work/retention.yaml"
 cp "$work/pushed" "$work/acknowledged"
 touch "$work"/{pulls,repeated}
 spawn pushing pushing
@@ -539,6 +640,9 @@ for node in "${nodes[@]}"; do
   restart "$node"
   try "node$node-upgraded" mixed "$node"
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
+  touch "$work/paused" # replicas can be compared only at the same log entry
+  if ((node < 3)); then try "node$node-policies" policies_refused "$node"; fi
+  rm "$work/paused"
 done
 touch "$work/over"
 end pushing 0 && end pulling 0
@@ -548,10 +652,12 @@ fields >"$work/fields.today"
 figures >"$work/figures.today"
 try fields kept fields
 try figures kept figures
+try policies policies_work
 own[3]=--voter=false
 flotilla=$hasty
 for node in "${nodes[@]}"; do restart "$node"; done
 try newest newest
+try retention retention_works
 mesh_stop
 
 flotilla=$today own=() asking=()
