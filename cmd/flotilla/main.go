@@ -92,7 +92,8 @@ func run(ctx context.Context, args []string) int {
 
 // explainUnknownRoute adds the likely cause if the node lacks the route of a command.
 func explainUnknownRoute(err error) error {
-	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Message == oci.ErrNotFound.Message {
+	const firstReleaseMessage = "there is nothing at this address"
+	if refusal, ok := errors.AsType[*client.Error](err); ok && (refusal.Message == oci.ErrNotFound.Message || refusal.Message == firstReleaseMessage) {
 		return fmt.Errorf("%w; the node may run an earlier release: upgrade it, or choose another with --server", err)
 	}
 	return err
