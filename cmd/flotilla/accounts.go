@@ -121,17 +121,13 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool {
-				// Accounts from an htpasswd file, and accounts of an unknown kind, are listed as
-				// users.
-				return a.Kind != kind && (kind != admin.UserAccount || a.Kind == admin.RobotAccount)
-			})
+			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool { return commandKind(a) != kind })
 			if err := printResult(c, asJSON, list, printAccounts); err != nil {
 				return err
 			}
 			for _, a := range list.Accounts {
 				if a.Kind == kind && a.Ending(time.Now()) {
-					fmt.Fprintf(c.ErrOrStderr(), "%s %s; flotilla robot rotate %s issues a new secret with the same lifetime\n", a.Name, formatExpiry(a.Expires), a.Name)
+					fmt.Fprintf(c.ErrOrStderr(), "warning: %s %s; flotilla robot rotate %s issues a new secret with the same lifetime\n", a.Name, formatExpiry(a.Expires), a.Name)
 				}
 			}
 			return nil
@@ -141,6 +137,26 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
+}
+
+// commandKind returns which of the commands user and robot manages an account. Accounts from an htpasswd
+// file, and accounts of an unknown kind, count as users.
+func commandKind(a admin.Account) admin.AccountKind {
+	if a.Kind == admin.RobotAccount {
+		return admin.RobotAccount
+	}
+	return admin.UserAccount
+}
+
+// fetchAccountKind returns the commandKind of a stored account, or "" if the node lists none of that name.
+func (r *remote) fetchAccountKind(ctx context.Context, name string) (admin.AccountKind, error) {
+	list, err := r.client().Accounts(ctx)
+	for _, a := range list.Accounts {
+		if a.Name == name && a.Kind != admin.FileAccount {
+			return commandKind(a), nil
+		}
+	}
+	return "", err
 }
 
 func printAccounts(out io.Writer, list admin.AccountList) error {
@@ -211,6 +227,8 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			return reportAccount(c, asJSON, made, func(made admin.MadeAccount) {
 				if made.Secret != "" {
 					fmt.Fprintln(c.OutOrStdout(), made.Secret)
+				} else {
+					fmt.Fprintf(c.ErrOrStderr(), "the %s of %s was replaced\n", credentialNoun(kind), args[0])
 				}
 				if made.Account.Name != "" {
 					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
@@ -246,6 +264,11 @@ The last administrator cannot be made an ordinary account.`,
 			if !c.Flags().Changed("admin") {
 				return usageError{errors.New("--admin or --admin=false is required")}
 			}
+			if actual, err := r.fetchAccountKind(c.Context(), args[0]); err != nil {
+				return err
+			} else if actual != "" && actual != kind {
+				return fmt.Errorf("%s is a %s, not a %s; use flotilla %[2]s update", args[0], actual, kind)
+			}
 			updated, err := r.client().SetAdmin(c.Context(), args[0], isAdmin)
 			if err != nil {
 				return err
@@ -267,29 +290,56 @@ The last administrator cannot be made an ordinary account.`,
 
 func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
-	var yes, asJSON bool
+	var confirm confirmation
+	var asJSON bool
 	c := &cobra.Command{
-		Use:   "remove NAME",
-		Short: "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working immediately",
-		Args:  oneArgument("name"),
-		RunE: func(c *cobra.Command, args []string) error {
-			if r.login != nil && r.login.Account == args[0] && !yes {
-				return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", args[0])}
-			}
-			done, err := r.client().RemoveAccount(c.Context(), args[0], yes)
-			if client.StatusCode(err) == http.StatusConflict {
-				return fmt.Errorf("%w; add --yes to remove it anyway", err)
-			}
-			if err != nil {
-				return err
-			}
-			return reportDone(c, asJSON, done)
-		},
+		Use:     "remove NAME",
+		Aliases: []string{"rm"},
+		Short:   "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working immediately",
+		Args:    oneArgument("name"),
+		RunE:    func(c *cobra.Command, args []string) error { return r.removeAccount(c, kind, args[0], confirm, asJSON) },
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "allow removing your own account, or the last one; without accounts, anyone may do everything")
+	confirm.addFlags(c, "never ask, and allow removing your own account or the last one; without accounts, anyone may do everything")
 	return c
+}
+
+// removeAccount removes an account of either kind, as released scripts may expect. If it is not of the
+// expected kind, the command warns, and on a terminal asks first.
+func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, name string, confirm confirmation, asJSON bool) error {
+	if r.login != nil && r.login.Account == name && !confirm.yes && !confirm.dryRun {
+		return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", name)}
+	}
+	kind, err := r.fetchAccountKind(c.Context(), name)
+	if err != nil {
+		return err
+	}
+	isUnexpected := kind != "" && kind != expected
+	if isUnexpected {
+		printWarnings(c, []string{fmt.Sprintf("%s is a %s, not a %s; the command for it is flotilla %[2]s remove", name, kind, expected)})
+	}
+	switch {
+	case confirm.dryRun && kind == "":
+		return fmt.Errorf("there is no account %q", name)
+	case confirm.dryRun:
+		return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed. Its %s and tokens would stop working.", kind, name, credentialNoun(kind)))
+	case isUnexpected && !confirm.yes && isInteractive(c):
+		if err := confirmOnTerminal(c); err != nil {
+			return err
+		}
+	}
+	done, err := r.client().RemoveAccount(c.Context(), name, confirm.yes)
+	if client.StatusCode(err) == http.StatusConflict {
+		return fmt.Errorf("%w; add --yes to remove it anyway", err)
+	}
+	if err == nil {
+		err = confirmChange(c, asJSON, done, fmt.Sprintf("the %s %s was removed", cmp.Or(kind, expected), name))
+	}
+	if err != nil {
+		return err
+	}
+	return finishChange(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
 }
 
 func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, printText func(admin.MadeAccount)) error {
@@ -303,7 +353,7 @@ func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, 
 	}
 	if made.Account.Admin { // the first account, which ends anonymous pulls, is always an administrator
 		list, _ := r.client().Upstreams(c.Context()) // the account was added, so a failure here is not the command's
-		printNotes(c, "warning: ", describeUnexpectedLogins(list))
+		printWarnings(c, describeUnexpectedLogins(list))
 	}
 	return err
 }
@@ -329,32 +379,14 @@ func reportAccount(c *cobra.Command, asJSON bool, made admin.MadeAccount, printT
 	if err != nil {
 		return err
 	}
-	printNotes(c, "this existing rule applies to the account: ", made.Rules)
-	return checkAppliedEverywhere(made.Everywhere)
+	return finishChange(c, prefixAll("this existing rule applies to the account: ", made.Rules), made.Everywhere)
 }
 
-// reportDone prints the result of removing an account or revoking tokens.
-func reportDone(c *cobra.Command, asJSON bool, done admin.Done) error {
-	if err := printResult(c, asJSON, done, printNothing); err != nil {
-		return err
-	}
-	printNotes(c, "this rule still names the account, and will apply to a new account of that name: ", done.Rules)
-	return checkAppliedEverywhere(done.Everywhere)
-}
-
-// printNotes writes each text to standard error on its own line, after prefix.
-func printNotes(c *cobra.Command, prefix string, texts []string) {
+func prefixAll(prefix string, texts []string) (prefixed []string) {
 	for _, text := range texts {
-		fmt.Fprintln(c.ErrOrStderr(), prefix+text)
+		prefixed = append(prefixed, prefix+text)
 	}
-}
-
-// checkAppliedEverywhere returns an error if a committed change has not reached all live nodes.
-func checkAppliedEverywhere(everywhere bool) error {
-	if everywhere {
-		return nil
-	}
-	return errors.New("done, but not yet applied on every node")
+	return prefixed
 }
 
 func addPasswordStdinFlag(c *cobra.Command, stdin *bool) {

@@ -83,3 +83,28 @@ func TestCtrlCAtThePassword(t *testing.T) {
 		t.Error("the terminal still hides what is typed")
 	}
 }
+
+// TestRemovalOfOtherKindAsks: on a terminal, user remove asks before it removes a robot, and only then.
+func TestRemovalOfOtherKindAsks(t *testing.T) {
+	r := newRegistry(t)
+	for _, name := range []string{"first", "ci", "other"} {
+		r.streams("robot add " + name)
+	}
+	for _, row := range []struct {
+		line, answer string
+		code         int
+	}{
+		{"user remove ci", "n\n", exitFailed},
+		{"user remove ci", "y\n", 0},
+		{"robot remove other", "", 0},
+	} {
+		person, program := terminal(t)
+		if _, err := io.WriteString(person, row.answer); err != nil {
+			t.Fatal(err)
+		}
+		got := runInProcess(t, r.addr, r.secret, program, row.line)
+		if got.code != row.code || strings.Contains(got.stderr, "Proceed?") != (row.answer != "") {
+			t.Errorf("%s, answered with %q: %+v", row.line, row.answer, got)
+		}
+	}
+}

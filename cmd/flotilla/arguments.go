@@ -18,6 +18,17 @@ func noArguments(c *cobra.Command, args []string) error {
 	return nil
 }
 
+// refuseUndeclaredArguments gives noArguments to c and its subcommands unless they have a check. Cobra
+// would ignore the arguments.
+func refuseUndeclaredArguments(c *cobra.Command) {
+	if c.Args == nil {
+		c.Args = noArguments
+	}
+	for _, sub := range c.Commands() {
+		refuseUndeclaredArguments(sub)
+	}
+}
+
 // oneArgument requires exactly one positional argument. what names it in the error.
 func oneArgument(what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {

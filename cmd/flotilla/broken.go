@@ -18,7 +18,8 @@ import (
 
 func brokenCommand() *cobra.Command {
 	var r remote
-	var rollback, yes, asJSON bool
+	var confirm confirmation
+	var rollback, asJSON bool
 	c := &cobra.Command{
 		Use:   "broken [PATTERN]",
 		Short: "List the images that cannot be pulled, and move their tags back",
@@ -37,7 +38,7 @@ one tag or image.`,
   flotilla broken 'team/**:latest' --rollback`,
 		Args: atMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if yes && !rollback {
+			if confirm.yes && !rollback {
 				return usageError{errors.New("--yes needs --rollback")}
 			}
 			filter, err := r.parseImageFilter(c.Context(), args)
@@ -49,7 +50,7 @@ one tag or image.`,
 				return err
 			}
 			if rollback {
-				return r.rollBackTags(c, list, yes, asJSON)
+				return r.rollBackTags(c, list, confirm, asJSON)
 			}
 			return printResult(c, asJSON, list, printBrokenWithAdvice)
 		},
@@ -57,7 +58,7 @@ one tag or image.`,
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	confirm.addFlags(c, "do not ask for confirmation")
 	return c
 }
 
@@ -145,13 +146,17 @@ type rollbackResult struct {
 
 // rollBackTags shows the list and, once confirmed, moves back the tags that can be. A tag that has
 // changed since the list was made is reported, and does not stop the others.
-func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, yes, asJSON bool) error {
+func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm confirmation, asJSON bool) error {
 	out, moves := messageWriter(c, asJSON), planRollbacks(list)
 	if err := printBroken(out, list); err != nil {
 		return err
 	}
-	if len(moves) > 0 && !yes {
-		fmt.Fprintf(out, "%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.\n", pluralize(len(moves), "tag"))
+	if len(moves) > 0 && !confirm.yes {
+		preview := fmt.Sprintf("%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.", pluralize(len(moves), "tag"))
+		if confirm.dryRun {
+			return confirm.stopWithPreview(c, asJSON, preview)
+		}
+		fmt.Fprintln(out, preview)
 		if err := confirmOnTerminal(c); err != nil {
 			return err
 		}

@@ -58,7 +58,8 @@ func bundleInventoryCommand() *cobra.Command {
 func bundleKeyCommand() *cobra.Command {
 	var r remote
 	var keyFile string
-	var replace, yes, asJSON bool
+	var confirm confirmation
+	var replace, asJSON bool
 	c := &cobra.Command{
 		Use:   "key",
 		Short: "Print the public key with which this mesh signs bundles",
@@ -69,9 +70,11 @@ is encrypted with the mesh's secret, and is in backups.`,
 			if replace && keyFile != "" {
 				return usageError{errors.New("--replace changes the mesh's own key, and cannot be used with --key-file")}
 			}
-			if replace && !yes {
-				fmt.Fprintln(messageWriter(c, asJSON), "The signing key would be discarded. Each site must trust the new key before it can import another bundle.")
-				return errNotConfirmed
+			if confirm.dryRun && !replace { // even reading the key may create it
+				return usageError{errors.New("--dry-run needs --replace")}
+			}
+			if replace && !confirm.yes {
+				return confirm.stopWithPreview(c, asJSON, "The signing key would be discarded. Each site must trust the new key before it can import another bundle.")
 			}
 			key, err := findPublicKey(c.Context(), &r, keyFile, replace)
 			if err != nil {
@@ -87,7 +90,7 @@ is encrypted with the mesh's secret, and is in backups.`,
 	addJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&keyFile, "key-file", "", "print the public key of this private key instead; needs no node")
 	c.Flags().BoolVar(&replace, "replace", false, "discard the mesh's key, and create a new one")
-	c.Flags().BoolVar(&yes, "yes", false, "confirm --replace")
+	confirm.addFlags(c, "confirm --replace")
 	return c
 }
 

@@ -42,18 +42,21 @@ func checkPushCommand() *cobra.Command {
 		Short: "Push an image of this program, and pull it again",
 		Long: `Push an image that contains this program as REPOSITORY:latest, pull it, and compare the
 bytes. The push uses the mesh's secret. The registry API does not accept that, so the
-pull is anonymous or uses --user. It is skipped if it needs a login and has none.`,
+pull is anonymous or uses --username. It is skipped if it needs a login and has none.`,
 		Args: oneArgument("repository"),
 		RunE: func(c *cobra.Command, args []string) error {
+			if c.Flags().Changed("username") != c.Flags().Changed("password-file") {
+				return usageError{errors.New("--username and --password-file must be given together")}
+			}
 			ctx, cancel := context.WithTimeout(c.Context(), checkTimeout)
 			defer cancel()
 			return o.run(ctx, c.OutOrStdout(), args[0])
 		},
 	}
 	o.addFlags(c)
-	c.Flags().StringVar(&o.user, "user", "", "account for the pull")
-	c.Flags().StringVar(&o.passwordFile, "password-file", "", "file with the password of --user")
-	c.MarkFlagsRequiredTogether("user", "password-file")
+	c.Flags().StringVar(&o.user, "username", "", "account for the pull")
+	addFlagAlias(c.Flags(), "user", "username")
+	c.Flags().StringVar(&o.passwordFile, "password-file", "", "file with the password of --username")
 	return c
 }
 

@@ -5,7 +5,11 @@
 //	main.go               the list of commands, and exit codes; start here
 //	arguments.go          checks of positional arguments
 //	suggest.go            "did you mean" for mistyped commands and settings
-//	output.go             text and JSON output, and shared formatting
+//	output.go             results, confirmations and warnings, and shared formatting
+//	output_json.go        JSON output, which adds the standard fields to those of the admin API
+//	frames.go             what the list, status and remove commands of all settings share
+//	confirm.go            --yes, --dry-run and the prompt
+//	flag_alias.go         second names of flags
 //	duration_flag.go      duration flags that accept days
 //	data_flag.go          --data, which refuses a second directory
 //	user_*.go             switching from root to the node's user

@@ -92,11 +92,10 @@ func applyCommand(short string) *cobra.Command {
 			if err := printResult(c, asJSON, done, printApplied); err != nil {
 				return err
 			}
-			printNotes(c, "warning: ", done.Warnings)
-			if opts.DryRun {
-				fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
+			if err = finishChange(c, done.Warnings, done.Everywhere); opts.DryRun {
+				fmt.Fprintln(c.ErrOrStderr(), dryRunNote)
 			}
-			return checkAppliedEverywhere(done.Everywhere)
+			return err
 		},
 	}
 	r.addFlags(c)

@@ -5,10 +5,18 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/spf13/pflag"
 )
 
 // dayDuration is a flag value for a duration that also accepts days, such as 90d, 1.5d or 1d12h.
 type dayDuration time.Duration
+
+// addDurationFlag adds a flag that sets *d, and starts with the given default.
+func addDurationFlag(f *pflag.FlagSet, d *time.Duration, name string, initial time.Duration, usage string) {
+	*d = initial
+	f.Var((*dayDuration)(d), name, usage)
+}
 
 var leadingDays = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)d([0-9].*)?$`)
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -44,6 +45,7 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
 	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
 	c.Flags().StringVar(&f.window, "window", "", `part of the day in which a site copies, such as 22:00-06:00; "" is the whole day`)
+	addFlagAlias(c.Flags(), "hours", "window")
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
 	c.Flags().StringVar(&f.rate, "rate", "", "bytes per second that a site copies at most, such as 256KiB; 0 is no limit")
 	c.Flags().StringVar(&f.budget, "budget", "", "bytes per day that a site copies at most, such as 2GiB; 0 is no limit")
@@ -96,8 +98,7 @@ func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error
 	if err != nil {
 		return err
 	}
-	printNotes(c, "warning: ", token.Warnings)
-	return checkAppliedEverywhere(token.Everywhere)
+	return finishChange(c, token.Warnings, token.Everywhere)
 }
 
 // enrolmentRequest holds what the commands that print an enrolment token have in common.
@@ -159,10 +160,17 @@ func edgeTokenCommand() *cobra.Command {
 		Args:  noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	remove := siteChangeCommand("remove NAME", "Remove a token; the sites that it has enrolled stay", oneName("name of the token"), "",
-		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
-			return mesh.RemoveSiteToken(c.Context(), name)
-		})
+	remove := remover[change]{
+		noun: "token",
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			list, err := mesh.SiteTokens(ctx)
+			return slices.ContainsFunc(list.Tokens, func(t admin.SiteToken) bool { return t.Name == name }), err
+		},
+		send: func(mesh *client.Client, ctx context.Context, name string) (change, error) {
+			done, err := mesh.RemoveSiteToken(ctx, name)
+			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
+		},
+	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a token; the sites that it has enrolled stay", Args: oneName("name of the token")})
 	c.AddCommand(edgeTokenAddCommand(), listCommand("List the tokens", (*client.Client).SiteTokens, printSiteTokens), remove)
 	return c
 }
@@ -207,30 +215,26 @@ func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
 	return w.Flush()
 }
 
-// siteChangeCommand builds a command with one argument, which args checks. It prints verb and the number
-// of sites, or nothing if verb is empty.
-func siteChangeCommand(use, short string, args cobra.PositionalArgs, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
+// siteChangeCommand builds a command whose argument is a pattern of sites. It prints verb and their number.
+func siteChangeCommand(use, short, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,
-		Args:  args,
+		Args:  oneArgument("name or pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := send(c, r.client(), args[0])
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, done, func(out io.Writer, done admin.SitesChanged) (err error) {
-				if verb != "" {
-					_, err = fmt.Fprintln(out, verb, pluralize(done.Sites, "site"))
-				}
+			if err := printResult(c, asJSON, done, func(out io.Writer, done admin.SitesChanged) error {
+				_, err := fmt.Fprintln(out, verb, pluralize(done.Sites, "site"))
 				return err
 			}); err != nil {
 				return err
 			}
-			printNotes(c, "warning: ", done.Warnings)
-			return checkAppliedEverywhere(done.Everywhere)
+			return finishChange(c, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)
@@ -241,7 +245,7 @@ func siteChangeCommand(use, short string, args cobra.PositionalArgs, verb string
 func edgeSetCommand() *cobra.Command {
 	var profile siteProfileFlags
 	var withLabels, removeLabels []string
-	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", oneArgument("name or pattern of sites"), "changed",
+	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", "changed",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			edit, err := profile.edit(c)
 			if err != nil {
@@ -269,18 +273,28 @@ func addLabelSelectorFlag(c *cobra.Command, labels *[]string) {
 }
 
 func edgeRemoveCommand() *cobra.Command {
-	c := siteChangeCommand("remove NAME", "Remove a site, and revoke its credential", oneName("name of the site"), "",
-		func(c *cobra.Command, mesh *client.Client, name string) (admin.SitesChanged, error) {
-			return mesh.RemoveSite(c.Context(), name)
-		})
-	c.Long = `Remove a site, and revoke its credential. Its waiting request and its downloads end at
-once. The site keeps serving the images that it has.`
-	return c
+	return remover[change]{
+		noun: "site",
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			_, err := mesh.Site(ctx, name)
+			return err == nil, err
+		},
+		send: func(mesh *client.Client, ctx context.Context, name string) (change, error) {
+			done, err := mesh.RemoveSite(ctx, name)
+			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
+		},
+	}.complete(&cobra.Command{
+		Use:   "remove NAME",
+		Short: "Remove a site, and revoke its credential",
+		Long: `Remove a site, and revoke its credential. Its waiting request and its downloads end at
+once. The site keeps serving the images that it has.`,
+		Args: oneName("name of the site"),
+	})
 }
 
 func edgeResumeCommand() *cobra.Command {
 	var labels []string
-	c := siteChangeCommand("resume PATTERN", "Let held sites apply their current list", oneArgument("name or pattern of sites"), "resumed",
+	c := siteChangeCommand("resume PATTERN", "Let held sites apply their current list", "resumed",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			return mesh.ResumeSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
 		})

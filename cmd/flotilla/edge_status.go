@@ -11,11 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 func edgeStatusCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "At a site: show how it follows its centre",
@@ -24,21 +23,13 @@ why, and its limits. Run it at the site; it works while the centre cannot be rea
 
 The exit code is 0 if the site is complete, copying, or waiting for its window or
 budget, and 1 in any other state.`,
-		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			status, err := r.client().EdgeStatus(c.Context())
-			if err == nil {
-				err = printResult(c, asJSON, status, printEdgeStatus)
-			}
-			if err != nil || status.State == admin.EdgeComplete || status.State == admin.EdgeCopying || status.State == admin.EdgeWaiting {
-				return err
-			}
-			return fmt.Errorf("the site is %s", status.State)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return reportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, func(s admin.EdgeStatus) error {
+		if s.State == admin.EdgeComplete || s.State == admin.EdgeCopying || s.State == admin.EdgeWaiting {
+			return nil
+		}
+		return fmt.Errorf("the site is %s", s.State)
+	})
 }
 
 func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -15,7 +16,8 @@ import (
 
 func gcCommand() *cobra.Command {
 	var r remote
-	var dryRun, yes, deleted, asJSON bool
+	var confirm confirmation
+	var deleted, asJSON bool
 	keep := ""
 	c := &cobra.Command{
 		Use:   "gc",
@@ -36,15 +38,17 @@ manifest, are always kept.
 Without --yes, --deleted and --keep-untagged only show what would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
-			case deleted && (dryRun || keep != ""):
-				return usageError{errors.New("--deleted cannot be used together with --dry-run or --keep-untagged")}
+			case deleted && keep != "":
+				return usageError{errors.New("--deleted and --keep-untagged cannot be used together")}
 			case deleted:
-				return r.purgeDeleted(c, yes, asJSON)
-			case keep != "" && dryRun:
-				return usageError{errors.New("--dry-run and --keep-untagged cannot be used together")}
+				return r.purgeDeleted(c, confirm, asJSON)
 			case keep != "":
-				return r.setUntaggedRetention(c, keep, yes, asJSON)
-			case dryRun:
+				d, err := r.setUntaggedRetention(c, keep, confirm, asJSON)
+				if err != nil {
+					return err
+				}
+				return printResult(c, asJSON, retentionResult{d}, printRetention)
+			case confirm.dryRun:
 				g, err := r.client().Garbage(c.Context(), client.NoLimit)
 				if err != nil {
 					return err
@@ -56,10 +60,9 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be deleted and why, and delete nothing")
-	c.Flags().StringVar(&keep, "keep-untagged", "", "how long the whole mesh keeps manifests without a tag, such as 720h, or forever")
+	c.Flags().StringVar(&keep, "keep-untagged", "", "how long the whole mesh keeps manifests without a tag, such as 30d, or forever; same as flotilla settings set keep-untagged")
 	c.Flags().BoolVar(&deleted, "deleted", false, "free the space of deleted images now")
-	c.Flags().BoolVar(&yes, "yes", false, "apply --keep-untagged or --deleted")
+	confirm.addFlags(c, "apply --keep-untagged or --deleted")
 	return c
 }
 
@@ -99,16 +102,17 @@ func printCollected(out io.Writer, g admin.Garbage) error {
 	return nil
 }
 
-// purgeDeleted implements gc --deleted. Without yes it only prints how much would be freed.
-func (r *remote) purgeDeleted(c *cobra.Command, yes, asJSON bool) error {
-	if !yes {
+// purgeDeleted implements gc --deleted. Without --yes it only prints how much would be freed.
+func (r *remote) purgeDeleted(c *cobra.Command, confirm confirmation, asJSON bool) error {
+	if !confirm.yes {
 		g, err := r.client().Garbage(c.Context(), 0)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(messageWriter(c, asJSON), "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
-		r.fetchUntaggedTotal(c.Context()).print(messageWriter(c, asJSON))
-		return errNotConfirmed
+		var preview strings.Builder
+		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
+		r.fetchUntaggedTotal(c.Context()).print(&preview)
+		return confirm.stopWithPreview(c, asJSON, strings.TrimSpace(preview.String()))
 	}
 	done, err := r.client().PurgeDeleted(c.Context())
 	if err != nil {
@@ -131,41 +135,40 @@ func printPendingGarbage(out io.Writer, g admin.Garbage) {
 	}
 }
 
-// setUntaggedRetention implements gc --keep-untagged. Any value other than "forever" deletes
-// manifests, and therefore needs yes.
-func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, yes, asJSON bool) error {
-	d := time.Duration(0)
+// setUntaggedRetention sets keep-untagged, and returns its new value. Any value other than "forever"
+// deletes manifests, and therefore needs --yes.
+func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm confirmation, asJSON bool) (d time.Duration, _ error) {
 	if keep != "forever" {
 		if err := (*dayDuration)(&d).Set(keep); err != nil || d < 0 {
-			return usageError{fmt.Errorf("--keep-untagged %q: must be a duration such as 720h, or forever", keep)}
+			return 0, usageError{fmt.Errorf("keep-untagged %q: must be a duration such as 30d, or forever", keep)}
 		}
 	}
-	if d > 0 && !yes {
-		s, err := r.client().Status(c.Context())
-		if err != nil {
-			return err
-		}
-		now := "they are kept forever"
-		if s.Cluster.UntaggedAfter > 0 {
-			now = "they are kept for " + s.Cluster.UntaggedAfter.String()
-		}
-		fmt.Fprintf(messageWriter(c, asJSON), "Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
+	if !confirm.dryRun && (d == 0 || confirm.yes) {
+		return d, r.client().SetUntaggedRetention(c.Context(), d)
+	}
+	s, err := r.client().Status(c.Context())
+	if err != nil {
+		return 0, err
+	}
+	preview := "Manifests without a tag would be kept forever."
+	if d > 0 {
+		preview = fmt.Sprintf("Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
 			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted immediately, and could no longer be pulled by digest. Currently %s.\n", r.displayServer(), d, now)
-		return errNotConfirmed
+			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.displayServer(), d)
 	}
-	if err := r.client().SetUntaggedRetention(c.Context(), d); err != nil {
-		return err
+	return 0, confirm.stopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
+}
+
+// formatRetention returns "forever" or a phrase such as "for 720h0m0s".
+func formatRetention(d time.Duration) string {
+	if d > 0 {
+		return "for " + d.String()
 	}
-	return printResult(c, asJSON, retentionResult{d}, printRetention)
+	return "forever"
 }
 
 func printRetention(out io.Writer, k retentionResult) error {
-	span := "forever"
-	if k.UntaggedAfter > 0 {
-		span = "for " + k.UntaggedAfter.String()
-	}
-	_, err := fmt.Fprintln(out, "manifests without a tag are now kept", span)
+	_, err := fmt.Fprintln(out, "manifests without a tag are now kept", formatRetention(k.UntaggedAfter))
 	return err
 }
 

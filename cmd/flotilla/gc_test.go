@@ -40,7 +40,8 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 		{"", "flotilla gc --deleted\n", "", "POST /flotilla/v1/gc"},
 		{"--deleted", "Up to 7.0 MiB", "add --yes", "GET /flotilla/v1/gc?n=0"},
 		{"--deleted --yes", "repositories dropped 4 blobs; 2.0 MiB freed on all disks in total\nnot finished at ship", "", "POST /flotilla/v1/gc?deleted="},
-		{"--deleted --dry-run", "", "cannot be used together", ""},
+		{"--deleted --dry-run --yes", "Up to 7.0 MiB", "", "GET /flotilla/v1/gc?n=0"},
+		{"--deleted --keep-untagged 30d", "", "cannot be used together", ""},
 	} {
 		asked = nil
 		var out bytes.Buffer

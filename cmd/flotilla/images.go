@@ -54,11 +54,12 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 					return err
 				}
 			}
-			if len(all.Images) == 0 && len(args) > 0 && !asJSON {
-				return fmt.Errorf("no image matches %s", args[0])
+			var noMatch error
+			if len(all.Images) == 0 && len(args) > 0 {
+				noMatch = fmt.Errorf("no image matches %s", args[0])
 			}
 			applyOrder(order, all.Images, inspect.SortRepositories)
-			return printResult(c, asJSON, all, printImages)
+			return printMatches(c, asJSON, all, printImages, noMatch)
 		},
 	}
 	order.addFlags(c, inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags)
@@ -236,7 +237,7 @@ command prints the commands that restore them, unless they are mirrored.`,
 		Args: atMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
-				return usageError{errors.New("--last must be 1 or more")}
+				return usageError{errors.New("--limit or --last must be 1 or more")}
 			}
 			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
@@ -251,7 +252,8 @@ command prints the commands that restore them, unless they are mirrored.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().IntVar(&n, "last", 50, "number of changes to show, at most 10000")
+	c.Flags().IntVar(&n, "limit", 50, "number of changes to show, at most 10000")
+	addFlagAlias(c.Flags(), "last", "limit")
 	return c
 }
 
@@ -294,7 +296,7 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 		return err
 	}
 	if list.More {
-		fmt.Fprintln(out, "there are older changes; --last shows more")
+		fmt.Fprintln(out, "there are older changes; --limit shows more")
 	}
 	lines := undoCommands(list.Changes)
 	if len(lines) > 0 {

@@ -54,7 +54,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			case download != "":
 				return r.downloadFile(c.Context(), c.OutOrStdout(), details, download)
 			case asJSON:
-				return printEscapedJSON(c.OutOrStdout(), details)
+				return printJSON(c.OutOrStdout(), details)
 			}
 			for _, warning := range details.Warnings {
 				fmt.Fprintln(c.ErrOrStderr(), "warning:", inspect.Escape(warning, ""))

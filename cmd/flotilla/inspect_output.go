@@ -2,40 +2,16 @@ package main
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"unicode"
-	"unicode/utf16"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 )
-
-// printEscapedJSON prints v as JSON. Unlike encoding/json, it also escapes the control characters above
-// ASCII, which terminals interpret too.
-func printEscapedJSON(out io.Writer, v any) error {
-	encoded, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	var b strings.Builder
-	for _, r := range string(encoded) {
-		if unicode.IsGraphic(r) {
-			b.WriteRune(r)
-			continue
-		}
-		for _, unit := range utf16.AppendRune(nil, r) {
-			fmt.Fprintf(&b, `\u%04x`, unit)
-		}
-	}
-	_, err = fmt.Fprintln(out, b.String())
-	return err
-}
 
 // escapedTable writes aligned rows. It escapes every cell, because the texts come from an image.
 type escapedTable struct{ *tabwriter.Writer }

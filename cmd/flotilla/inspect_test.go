@@ -45,7 +45,7 @@ func TestInspectEscapes(t *testing.T) {
 	}
 	var text, encoded, content strings.Builder
 	for out, err := range map[*strings.Builder]error{
-		&text: printImageDetails(&text, details), &encoded: printEscapedJSON(&encoded, details), &content: copyEscaped(&content, strings.NewReader(evil)),
+		&text: printImageDetails(&text, details), &encoded: printJSON(&encoded, details), &content: copyEscaped(&content, strings.NewReader(evil)),
 	} {
 		if err != nil || strings.ContainsAny(out.String(), "\x1b\u009b\u202e\r\x7f\U000e0001") || !strings.Contains(out.String(), `[2J\u009b\u202e`) {
 			t.Errorf("%v: %q", err, out)

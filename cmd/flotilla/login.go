@@ -140,7 +140,7 @@ func loginCommand() *cobra.Command {
 		Long: `Log in to a mesh. Later commands use this server and account, so an administrator
 needs no copy of the mesh's secret. The account and its password are stored in a file
 that only you can read, until you run flotilla logout.`,
-		Example: `  flotilla login https://registry.example --user ann`,
+		Example: `  flotilla login https://registry.example --username ann`,
 		Args:    atMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -201,7 +201,8 @@ that only you can read, until you run flotilla logout.`,
 	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore saved logins
 		return setFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"})
 	}
-	c.Flags().StringVarP(&account, "user", "u", "", "account name (default: prompt for it)")
+	c.Flags().StringVarP(&account, "username", "u", "", "account name (default: prompt for it)")
+	addFlagAlias(c.Flags(), "user", "username")
 	addPasswordStdinFlag(c, &stdin)
 	return c
 }
@@ -229,7 +230,7 @@ func promptCredentials(c *cobra.Command, account *string, stdin bool) (password 
 	terminal := term.IsTerminal(int(os.Stdin.Fd()))
 	if *account == "" {
 		if stdin || !terminal {
-			return "", usageError{errors.New("--user is required with --password-stdin, or without a terminal")}
+			return "", usageError{errors.New("--username is required with --password-stdin, or without a terminal")}
 		}
 		fmt.Fprint(c.ErrOrStderr(), "Account: ")
 		line, err := bufio.NewReader(io.LimitReader(os.Stdin, 1024)).ReadString('\n')

@@ -62,11 +62,7 @@ func rootCommand() *cobra.Command {
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	for _, c := range root.Commands() {
-		if c.Args == nil {
-			c.Args = noArguments
-		}
-	}
+	refuseUndeclaredArguments(root)
 	addCompletionCommand(root)
 	return root
 }
@@ -77,14 +73,17 @@ func run(ctx context.Context, args []string) int {
 	root := rootCommand()
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
-	if err == nil {
-		return 0
-	}
-	if !errors.As(err, new(loggedError)) {
+	if err != nil && !errors.As(err, new(loggedError)) {
 		fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(explainUnknownRoute(err).Error(), "\n", "; "))
 	}
-	var usage usageError
-	if errors.As(err, &usage) {
+	return exitCodeOf(err)
+}
+
+func exitCodeOf(err error) int {
+	switch {
+	case err == nil:
+		return 0
+	case errors.As(err, new(usageError)):
 		return exitUsage
 	}
 	return exitFailed
@@ -108,6 +107,3 @@ func (u usageError) Unwrap() error { return u.error }
 type loggedError struct{ error }
 
 func (l loggedError) Unwrap() error { return l.error }
-
-// errNotConfirmed ends a command that has only printed what it would do.
-var errNotConfirmed = errors.New("no changes made; add --yes to proceed")

@@ -263,8 +263,8 @@ func TestBadStarts(t *testing.T) {
 		{"a recovery without voters", []string{"recover"}, exitUsage, "--voters"},
 		{"a recovery of nothing", []string{"recover", "--voters", "a", "--data", data0 + "/none"}, exitFailed, "none"},
 		{"a recovery of a node that runs", []string{"recover", "--voters", "a", "--data", data0}, exitFailed, "another flotilla process"},
-		{"garbage kept for no time", []string{"gc", "--keep-untagged", "soon"}, exitUsage, "--keep-untagged"},
-		{"garbage kept in a rehearsal", []string{"gc", "--keep-untagged", "720h", "--dry-run"}, exitUsage, "--dry-run"},
+		{"garbage kept for no time", []string{"gc", "--keep-untagged", "soon"}, exitUsage, "keep-untagged"},
+		{"garbage kept and deleted", []string{"gc", "--keep-untagged", "720h", "--deleted"}, exitUsage, "--deleted"},
 		{"another mesh's secret", []string{"gc", "--server", p.addr, "--secret-file", other}, exitFailed, "another secret"},
 		{"no secret", []string{"gc", "--server", p.addr, "--secret-file", data0 + "/none"}, exitFailed, "--secret-file"},
 	} {

@@ -41,10 +41,10 @@ it, the drain continues; run the command again to see the progress.`,
 			if err := send(c.Context(), member.Name); err != nil {
 				return err
 			}
-			state := "draining"
+			state, text := "draining", " is draining; run flotilla drain again to see the progress"
 			switch {
 			case cancel:
-				state = "in"
+				state, text = "in", " is in service"
 			case !detach:
 				w := &drainWatch{member: member, isServer: isServer, out: messageWriter(c, asJSON), bar: progress.On(os.Stderr)}
 				left, err := r.watchDrain(c.Context(), w)
@@ -53,10 +53,10 @@ it, the drain continues; run the command again to see the progress.`,
 					return err
 				}
 				if left {
-					state = "left"
+					return printResult(c, asJSON, memberResult{member.Name, "left"}, printNothing)
 				}
 			}
-			return printResult(c, asJSON, memberResult{member.Name, state}, printNothing)
+			return confirmChange(c, asJSON, memberResult{member.Name, state}, member.Name+text)
 		},
 	}
 	r.addFlags(c)
@@ -79,6 +79,8 @@ type removeResult struct {
 	SoleCopies *int64 `json:"soleCopies"`
 }
 
+var errNoMember = errors.New("the mesh has no member")
+
 // findMember returns the member with this name or ID, and whether it is the node that answers the
 // command.
 func (r *remote) findMember(ctx context.Context, name string) (found admin.MemberStatus, isServer bool, err error) {
@@ -91,7 +93,7 @@ func (r *remote) findMember(ctx context.Context, name string) (found admin.Membe
 			return m, m.ID == s.Node.ID, nil
 		}
 	}
-	return found, false, fmt.Errorf("the mesh has no member named %s", name)
+	return found, false, fmt.Errorf("%w named %s", errNoMember, name)
 }
 
 // maxFailedPolls is how many consecutive bad polls end the watch of a drain. Single ones are normal:
@@ -196,7 +198,8 @@ func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
 
 func removeNodeCommand() *cobra.Command {
 	var r remote
-	var yes, asJSON bool
+	var confirm confirmation
+	var asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Permanently remove a dead node from the mesh; the others replace its copies",
@@ -206,19 +209,15 @@ with the node; flotilla broken then lists their images.`,
 		Args: oneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, _, err := r.findMember(c.Context(), args[0])
-			if err != nil {
+			if errors.Is(err, errNoMember) {
+				return fmt.Errorf("%w; this command removes nodes, and flotilla rm removes images", err)
+			} else if err != nil {
 				return err
 			}
-			out := messageWriter(c, asJSON)
-			fmt.Fprintln(out, describeSoleCopies(member))
-			if !yes {
-				fmt.Fprintf(out, "%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
-					"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.\n", member.Name, member.ID, member.State)
-				if member.State == "up" {
-					fmt.Fprintf(out, "The node is up: use flotilla drain %s instead, so that it hands over its blobs first.\n", member.Name)
-				}
-				return errNotConfirmed
+			if !confirm.yes {
+				return confirm.stopWithPreview(c, asJSON, describeNodeRemoval(member))
 			}
+			fmt.Fprintln(messageWriter(c, asJSON), describeSoleCopies(member))
 			if err := r.client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
@@ -231,8 +230,17 @@ with the node; flotilla broken then lists their images.`,
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&yes, "yes", false, "remove the node; without this flag, the command only shows what it would do")
+	confirm.addFlags(c, "remove the node; without this flag, the command only shows what it would do")
 	return c
+}
+
+func describeNodeRemoval(m admin.MemberStatus) string {
+	text := fmt.Sprintf("%s\n%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
+		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", describeSoleCopies(m), m.Name, m.ID, m.State)
+	if m.State == "up" {
+		text += fmt.Sprintf("\nThe node is up: use flotilla drain %s instead, so that it hands over its blobs first.", m.Name)
+	}
+	return text
 }
 
 // describeSoleCopies says how many blobs the removal of m would lose.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +26,7 @@ func meshSettingsCommand() *cobra.Command {
   flotilla settings set copies 3
   flotilla settings set survive zone
   flotilla settings set main-zone berlin
+  flotilla settings set keep-untagged 30d
 
 The settings of one node are flags of flotilla serve.`,
 		Args: noArguments,
@@ -49,7 +49,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	if s.UntaggedAfter > 0 {
 		keep = s.UntaggedAfter.Round(time.Second).String()
 	}
-	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla gc --keep-untagged\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
+	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
 		s.Replicas, keep, s.AllowSparse, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"))
 	return err
 }
@@ -57,10 +57,11 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 func setMeshSettingCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
+	var confirm confirmation
 	var wait time.Duration
 	c := &cobra.Command{
-		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE)",
-		Short: "Change the number of copies, the survival goal or the main zone",
+		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION)",
+		Short: "Change the number of copies, the survival goal, the main zone, or how long untagged images stay",
 		Long: `Change a setting of the whole mesh.
 
 copies NUMBER
@@ -76,11 +77,15 @@ survive node|zone
 main-zone ZONE
   The zone that holds the leader, and the votes unless they are spread over zones.
   The command returns when they have moved; pushes go on meanwhile. After an outage
-  of the zone, they return to it. An empty name ("") clears the setting.`,
+  of the zone, they return to it. An empty name ("") clears the setting.
+
+keep-untagged DURATION|forever
+  How long images without a tag are kept, such as 30d; at least 24h. A duration deletes
+  older ones, so without --yes the command only shows what would change.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
 			name, value := args[0], args[1]
-			if err := r.setMeshSetting(c.Context(), name, value); err != nil {
+			if err := r.setMeshSetting(c, name, value, confirm, asJSON); err != nil {
 				return err
 			}
 			var s admin.Status
@@ -101,20 +106,26 @@ main-zone ZONE
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
-	c.Flags().DurationVar(&wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
+	confirm.addFlags(c, "apply a duration for keep-untagged")
+	addDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
 	return c
 }
 
 // setMeshSetting sends a setting that checkMeshSetting has accepted.
-func (r *remote) setMeshSetting(ctx context.Context, name, value string) error {
-	switch name {
-	case "copies":
+func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm confirmation, asJSON bool) error {
+	switch ctx := c.Context(); {
+	case name == "keep-untagged":
+		_, err := r.setUntaggedRetention(c, value, confirm, asJSON)
+		return err
+	case confirm.dryRun:
+		return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
+	case name == "copies":
 		copies, _ := strconv.Atoi(value)
 		return r.client().SetCopies(ctx, copies)
-	case "survive":
+	case name == "survive":
 		return r.client().SetSurvivalGoal(ctx, value)
 	}
-	return r.client().SetMainZone(ctx, value)
+	return r.client().SetMainZone(c.Context(), value)
 }
 
 // warnOfChangedSetting says where the members of the mesh limit the effect of the setting.
@@ -132,8 +143,8 @@ func warnOfChangedSetting(out io.Writer, name string, s admin.Status) {
 // checkMeshSetting validates the arguments of flotilla settings set.
 func checkMeshSetting(_ *cobra.Command, args []string) error {
 	switch {
-	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone"}, args[0]):
-		return usageError{errors.New("use flotilla settings set copies NUMBER, set survive node|zone, or set main-zone ZONE")}
+	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged"}, args[0]):
+		return usageError{errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, or set keep-untagged DURATION|forever")}
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
 			return usageError{fmt.Errorf("copies %q: must be a number from 1 to 15", args[1])}
@@ -150,6 +161,8 @@ func describeChangedSetting(name string, s admin.ClusterStatus) string {
 		return fmt.Sprintf("copies is now %d; flotilla status shows the progress", s.Replicas)
 	case name == "survive":
 		return fmt.Sprintf("survive is now %s; flotilla status shows the progress", s.Survive)
+	case name == "keep-untagged":
+		return "manifests without a tag are now kept " + formatRetention(s.UntaggedAfter)
 	case s.MainZone == "":
 		return "main-zone is not set; the mesh chooses where the votes are"
 	}

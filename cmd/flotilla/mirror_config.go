@@ -75,6 +75,7 @@ and later, apply the output as a patch.`,
 	f.StringSliceVar(&m.nodes, "node", nil, "URLs at which the client reaches the nodes (default: --server, and other nodes on the same port)")
 	f.BoolVar(&m.only, "only", false, "never fall back to the registries themselves")
 	f.StringVar(&m.username, "username", "", "account with which the client logs in to the mesh (default: none)")
+	addFlagAlias(f, "user", "username")
 	f.BoolVar(&m.passwordStdin, "password-stdin", false, "read that account's password from standard input")
 	f.BoolVar(&m.referrers, "referrers", false, "let containerd 2.2 and later ask the mesh for signatures and other referrers; earlier versions reject the file")
 	f.StringSliceVar(&m.takenOver, "taken-over", nil, "registry hosts that the mesh has taken over (default: ask the mesh)")
@@ -116,7 +117,7 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if m.write && len(findings.Conflicts) > 0 {
 		return fmt.Errorf("%s; nothing was changed", strings.Join(slices.Compact(findings.Conflicts), "\n"))
 	}
-	printNotes(c, "warning: ", slices.Compact(append(findings.Conflicts, findings.Warnings...)))
+	printWarnings(c, slices.Compact(append(findings.Conflicts, findings.Warnings...)))
 	if !m.referrers && (name == "containerd" || name == "docker") {
 		fmt.Fprintln(c.ErrOrStderr(), "note: containerd 2.2 and later ask the mesh for signatures only if you add --referrers")
 	}

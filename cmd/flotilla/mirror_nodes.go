@@ -58,7 +58,7 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	if server.Scheme == "https" {
 		var warnings []string
 		nodes, warnings = matchCertificates(c.Context(), nodes, status)
-		printNotes(c, "warning: ", warnings)
+		printWarnings(c, warnings)
 	}
 	if len(nodes) > 1 {
 		fmt.Fprintf(c.ErrOrStderr(), "note: assuming that the other nodes also serve clients on port %s; use --node if they do not\n", portOrDefault(server))

@@ -1,8 +1,9 @@
 package main
 
 import (
-	"context"
-	"encoding/json"
+	"cmp"
+	"errors"
+	"fmt"
 	"io"
 	"strings"
 
@@ -10,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -22,43 +22,62 @@ func addJSONFlag(c *cobra.Command, asJSON *bool) {
 // printResult writes a command's result to standard output, as JSON or with printText.
 func printResult[T any](c *cobra.Command, asJSON bool, result T, printText func(io.Writer, T) error) error {
 	if asJSON {
-		return json.NewEncoder(c.OutOrStdout()).Encode(result)
+		return printJSON(c.OutOrStdout(), result)
 	}
 	return printText(c.OutOrStdout(), result)
 }
 
-// reportChange prints the result of a change and its notes. It returns an error unless every node has
-// applied the change.
-func reportChange[T any](c *cobra.Command, asJSON bool, result T, printText func(io.Writer, T) error, notes []string, everywhere bool) error {
-	if err := printResult(c, asJSON, result, printText); err != nil {
+// printMatches is printResult for a list that an argument has filtered. If noMatch is not nil, the command
+// fails with it. A script then still gets the empty list as JSON.
+func printMatches[T any](c *cobra.Command, asJSON bool, list T, printText func(io.Writer, T) error, noMatch error) error {
+	if noMatch != nil {
+		printText = printNothing
+	}
+	return cmp.Or(printResult(c, asJSON, list, printText), noMatch)
+}
+
+// confirmChange prints result as JSON, or else the text. That goes to standard error, because scripts may
+// rely on these commands leaving standard output empty.
+func confirmChange[T any](c *cobra.Command, asJSON bool, result T, text string) error {
+	if !asJSON {
+		fmt.Fprintln(c.ErrOrStderr(), text)
+	}
+	return printResult(c, asJSON, result, printNothing)
+}
+
+// change is the response to a change of a setting, which package admin has under several names.
+type change = struct {
+	Everywhere bool     `json:"everywhere"`
+	Warnings   []string `json:"warnings,omitempty"`
+}
+
+type changeResponse interface{ ~change }
+
+// reportChange confirms the change of a setting with text, and ends as finishChange does.
+func reportChange[T changeResponse](c *cobra.Command, asJSON bool, done T, text string) error {
+	if err := confirmChange(c, asJSON, done, text); err != nil {
 		return err
 	}
-	printNotes(c, "note: ", notes)
-	return checkAppliedEverywhere(everywhere)
+	return finishChange(c, change(done).Warnings, change(done).Everywhere)
 }
 
-// listCommand builds a "list" command that prints the result of one client method.
-func listCommand[T any](short string, fetch func(*client.Client, context.Context) (T, error), printText func(io.Writer, T) error) *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "list",
-		Short: short,
-		Args:  noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			list, err := fetch(r.client(), c.Context())
-			if err != nil {
-				return err
-			}
-			return printResult(c, asJSON, list, printText)
-		},
+// finishChange prints the warnings of a committed change. It returns an error unless every live node
+// has applied the change.
+func finishChange(c *cobra.Command, warnings []string, everywhere bool) error {
+	if printWarnings(c, warnings); !everywhere {
+		return errors.New("done, but not yet applied on every node")
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return nil
 }
 
-// printNothing is the text form for commands that are silent on success.
+// printWarnings writes each text to standard error on its own line.
+func printWarnings(c *cobra.Command, texts []string) {
+	for _, text := range texts {
+		fmt.Fprintln(c.ErrOrStderr(), "warning:", text)
+	}
+}
+
+// printNothing is the text form of a result that the command has already told in other words.
 func printNothing[T any](io.Writer, T) error { return nil }
 
 // messageWriter returns where progress and dry-run messages go: standard error with --json, so that

@@ -41,82 +41,79 @@ flotilla edge.`,
 	return c
 }
 
-// pinSender adds or removes a pin.
-type pinSender[T any] func(*client.Client, context.Context, T) (admin.PinChange, error)
+// pinFlags holds the flags that identify a pin, for a zone or for sites.
+type pinFlags struct {
+	pin   admin.Pin
+	sites admin.SiteSelector
+}
 
-// pinChangeCommand builds pin add or pin remove, which share their flags. send makes the request
-// for a zone, and sendForSites that for sites.
-func pinChangeCommand(verb, short string, send pinSender[admin.Pin], sendForSites pinSender[admin.SitePin]) *cobra.Command {
-	var sites admin.SiteSelector
-	var r remote
-	var p admin.Pin
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   verb + " (--zone ZONE | --site PATTERN) --repo PATTERN [--tag PATTERN]",
-		Short: short,
-		Args:  noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if err := checkPinTarget(c, p, sites); err != nil {
-				return err
-			}
-			if strings.ContainsAny(p.Zone, "*?,") {
-				return usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
-			}
-			p.Repo = r.resolveUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
-			if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
-				return err
-			}
-			p.Repo = r.trimRegistryHost(p.Repo)
-			if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
-				p.Repo, p.Tag = name, tag
-			}
-			var done admin.PinChange
-			var err error
-			if sites.Site != "" {
-				done, err = sendForSites(r.client(), c.Context(), admin.SitePin{Site: sites.Site, Labels: sites.Labels, Repo: p.Repo, Tag: p.Tag})
-			} else {
-				done, err = send(r.client(), c.Context(), p)
-			}
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, asJSON, done, printNothing); err != nil {
-				return err
-			}
-			printNotes(c, "warning: ", done.Warnings)
-			return checkAppliedEverywhere(done.Everywhere)
-		},
+const pinUsage = " (--zone ZONE | --site PATTERN) --repo PATTERN [--tag PATTERN]"
+
+func (f *pinFlags) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&f.pin.Zone, "zone", "", "zone that keeps the images")
+	c.Flags().StringVar(&f.sites.Site, "site", "", "name or pattern of the edge sites that keep the images")
+	addLabelSelectorFlag(c, &f.sites.Labels)
+	c.Flags().StringVar(&f.pin.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
+	c.Flags().StringVar(&f.pin.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
+}
+
+// resolve checks the flags, gives the repository its name in the mesh, and returns the pin's name.
+func (f *pinFlags) resolve(c *cobra.Command, r *remote, _ []string) (string, error) {
+	p := &f.pin
+	if err := checkPinTarget(c, *p, f.sites); err != nil {
+		return "", err
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&p.Zone, "zone", "", "zone that keeps the images")
-	c.Flags().StringVar(&sites.Site, "site", "", "name or pattern of the edge sites that keep the images")
-	addLabelSelectorFlag(c, &sites.Labels)
-	c.Flags().StringVar(&p.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
-	c.Flags().StringVar(&p.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
-	return c
+	if strings.ContainsAny(p.Zone, "*?,") {
+		return "", usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
+	}
+	p.Repo = r.resolveUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
+	if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
+		return "", err
+	}
+	p.Repo = r.trimRegistryHost(p.Repo)
+	if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
+		p.Repo, p.Tag = name, tag
+	}
+	if f.isForSites() {
+		return f.sitePin().String(), nil
+	}
+	return p.String(), nil
+}
+
+func (f *pinFlags) isForSites() bool { return f.sites.Site != "" }
+
+func (f *pinFlags) sitePin() admin.SitePin {
+	return admin.SitePin{Site: f.sites.Site, Labels: slices.Sorted(slices.Values(f.sites.Labels)), Repo: f.pin.Repo, Tag: f.pin.Tag}
 }
 
 func pinAddCommand() *cobra.Command {
+	var r remote
+	var f pinFlags
 	var copies, newest int
-	var together bool
+	var together, asJSON bool
 	var platforms []string
-	c := pinChangeCommand("add", "Keep images in a zone or at edge sites", func(mesh *client.Client, ctx context.Context, p admin.Pin) (admin.PinChange, error) {
-		if copies < 1 {
-			return admin.PinChange{}, usageError{fmt.Errorf("--copies %d: must be 1 or more", copies)}
+	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: noArguments}
+	c.RunE = func(c *cobra.Command, args []string) error {
+		name, err := f.resolve(c, &r, args)
+		if err != nil {
+			return err
 		}
-		if p.Platform = strings.Join(platforms, ","); copies > 1 {
-			p.Copies = copies
+		var done admin.PinChange
+		if f.isForSites() {
+			p := f.sitePin()
+			p.Platforms, p.Newest, p.Together = platforms, newest, together
+			done, err = r.client().AddSitePin(c.Context(), p)
+		} else {
+			done, err = addZonePin(c.Context(), r.client(), f.pin, copies, platforms)
 		}
-		done, err := mesh.AddPin(ctx, p)
-		if err != nil || p.Copies == 0 && p.Platform == "" {
-			return done, err
+		if err != nil {
+			return err
 		}
-		return done, checkPinOptionsStored(ctx, mesh, p)
-	}, func(mesh *client.Client, ctx context.Context, p admin.SitePin) (admin.PinChange, error) {
-		p.Platforms, p.Newest, p.Together = platforms, newest, together
-		return mesh.AddSitePin(ctx, p)
-	})
+		return reportChange(c, asJSON, done, "the pin "+name+" was saved")
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	f.addFlags(c)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
 patterns is replaced, and omitted flags return to their defaults.`
 	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone serves the images without one of its nodes")
@@ -128,6 +125,20 @@ patterns is replaced, and omitted flags return to their defaults.`
   flotilla pin add --zone ship --repo docker.io/library/alpine --tag 3 --platform linux/arm64
   flotilla pin add --site 'shop-*' --label ring=1 --repo 'pos/**' --tag stable --together`
 	return c
+}
+
+func addZonePin(ctx context.Context, mesh *client.Client, p admin.Pin, copies int, platforms []string) (admin.PinChange, error) {
+	if copies < 1 {
+		return admin.PinChange{}, usageError{fmt.Errorf("--copies %d: must be 1 or more", copies)}
+	}
+	if p.Platform = strings.Join(platforms, ","); copies > 1 {
+		p.Copies = copies
+	}
+	done, err := mesh.AddPin(ctx, p)
+	if err != nil || p.Copies == 0 && p.Platform == "" {
+		return done, err
+	}
+	return done, checkPinOptionsStored(ctx, mesh, p)
 }
 
 // checkPinOptionsStored returns an error if the node has dropped the copies and platforms of a pin, as
@@ -142,8 +153,26 @@ func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin
 }
 
 func pinRemoveCommand() *cobra.Command {
-	return pinChangeCommand("remove", "Remove a pin; use the same --zone or --site and --label, --repo and --tag as when it was added",
-		(*client.Client).RemovePin, (*client.Client).RemoveSitePin)
+	var f pinFlags
+	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; use the same --zone or --site and --label, --repo and --tag as when it was added", Args: noArguments}
+	f.addFlags(c)
+	return remover[admin.PinChange]{
+		noun: "pin",
+		name: f.resolve,
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			all, err := fetchAllPins(mesh, ctx)
+			if f.isForSites() {
+				return slices.ContainsFunc(all.SitePins, func(p admin.SitePin) bool { return p.String() == name }), err
+			}
+			return slices.ContainsFunc(all.Pins, func(p admin.Pin) bool { return p.String() == name }), err
+		},
+		send: func(mesh *client.Client, ctx context.Context, _ string) (admin.PinChange, error) {
+			if f.isForSites() {
+				return mesh.RemoveSitePin(ctx, f.sitePin())
+			}
+			return mesh.RemovePin(ctx, f.pin)
+		},
+	}.complete(c)
 }
 
 func printPins(out io.Writer, list admin.PinList) error {
@@ -156,8 +185,6 @@ func printPins(out io.Writer, list admin.PinList) error {
 }
 
 func pinStatusCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show whether the zones hold their pinned images, and what is missing",
@@ -165,21 +192,8 @@ func pinStatusCommand() *cobra.Command {
 how much is missing in the zone, and how long it will take to arrive. The command
 fails (exit code 1) if any pin is incomplete. A pin is complete if it matches an image,
 and the zone can serve all its images and their signatures with the link cut.`,
-		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.client().PinStatus(c.Context())
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, asJSON, s, printPinsStatus); err != nil {
-				return err
-			}
-			return checkPinsComplete(s)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return reportCommand(c, (*client.Client).PinStatus, printPinsStatus, checkPinsComplete)
 }
 
 // checkPinsComplete returns an error if any pin is incomplete.

@@ -32,7 +32,7 @@ func TestPinCommands(t *testing.T) {
 		{"add --zone home --repo app --copies 0", exitUsage, "", "1 or more"},
 		{"add --zone home --repo app --copies 10", exitFailed, "", "1 to 9"},
 		{"add --zone home --repo app --platform arm", exitFailed, "", "is not a platform"},
-		{"list --json", 0, `{"zone":"ship","repo":"app"}`, ""},
+		{"list --json", 0, `{"zone":"ship","repo":"app","repository":"app"}`, ""},
 		{"status", exitFailed, "ship app: no member is in zone ship", "2 of 2 pins are incomplete"},
 		{"status --json", exitFailed, `"holds":false,"why":"no member`, "2 of 2 pins are incomplete"},
 		{"remove --zone ship --repo app --tag v1", exitFailed, "", "there is no pin ship app:v1"},

@@ -38,7 +38,7 @@ Clients with a stored password log in again automatically.`,
 			if err != nil {
 				return err
 			}
-			return reportDone(c, asJSON, done)
+			return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, "all tokens and web sessions were revoked")
 		},
 	}
 	r.addFlags(c)

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -31,10 +33,12 @@ func quotaSetCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
 	c := &cobra.Command{
-		Use:   "set PATTERN... SIZE",
-		Short: "Add a quota, or change the one with the same patterns",
+		Use:     "set PATTERN... SIZE",
+		Aliases: []string{"add"},
+		Short:   "Add a quota, or change the one with the same patterns",
 		Example: `  flotilla quota set 'team-a/**' 500GiB
   flotilla quota set 'ci/**' 'cache/**' 2TiB`,
+		Args: cobra.ArbitraryArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) < 2 {
 				return usageError{fmt.Errorf("%s needs a pattern and a size, such as 'team/**' 500GiB", c.CommandPath())}
@@ -44,11 +48,12 @@ func quotaSetCommand() *cobra.Command {
 			if err != nil {
 				return usageError{err}
 			}
-			done, err := r.client().SetQuota(c.Context(), admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes})
+			quota := admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes}
+			done, err := r.client().SetQuota(c.Context(), quota)
 			if err != nil {
 				return err
 			}
-			return printQuotaChange(c, asJSON, done)
+			return reportChange(c, asJSON, done, fmt.Sprintf("the quota %s is now %s", quota.Name(), formatSize(bytes)))
 		},
 	}
 	r.addFlags(c)
@@ -57,37 +62,26 @@ func quotaSetCommand() *cobra.Command {
 }
 
 func quotaRemoveCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "remove PATTERN...",
-		Short: "Remove the quota that has these patterns",
-		RunE: func(c *cobra.Command, args []string) error {
+	return remover[admin.QuotaChange]{
+		noun: "quota",
+		name: func(c *cobra.Command, _ *remote, args []string) (string, error) {
 			if len(args) == 0 {
-				return usageError{fmt.Errorf("%s needs the patterns of the quota", c.CommandPath())}
+				return "", usageError{fmt.Errorf("%s needs the patterns of the quota", c.CommandPath())}
 			}
-			done, err := r.client().RemoveQuota(c.Context(), splitQuotaPatterns(args))
-			if err != nil {
-				return err
-			}
-			return printQuotaChange(c, asJSON, done)
+			return admin.Quota{Repositories: slices.Compact(slices.Sorted(slices.Values(splitQuotaPatterns(args))))}.Name(), nil
 		},
-	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			list, err := mesh.Quotas(ctx)
+			return slices.ContainsFunc(list.Quotas, func(q admin.QuotaUsage) bool { return q.Name() == name }), err
+		},
+		send: func(mesh *client.Client, ctx context.Context, name string) (admin.QuotaChange, error) {
+			return mesh.RemoveQuota(ctx, strings.Split(name, ","))
+		},
+	}.complete(&cobra.Command{Use: "remove PATTERN...", Short: "Remove the quota that has these patterns", Args: cobra.ArbitraryArgs})
 }
 
 // splitQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.
 func splitQuotaPatterns(args []string) []string { return strings.Split(strings.Join(args, ","), ",") }
-
-func printQuotaChange(c *cobra.Command, asJSON bool, done admin.QuotaChange) error {
-	if err := printResult(c, asJSON, done, printNothing); err != nil {
-		return err
-	}
-	printNotes(c, "warning: ", done.Warnings)
-	return checkAppliedEverywhere(done.Everywhere)
-}
 
 func printQuotas(out io.Writer, list admin.QuotaList) error {
 	if len(list.Quotas) == 0 {

@@ -15,6 +15,7 @@ import (
 
 func recoverCommand() *cobra.Command {
 	var r node.Recovery
+	var confirm confirmation
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "recover",
@@ -39,6 +40,7 @@ but mesh.secret and blobs/, which may hold the only copy of an image.
 With the setting "survive zone", a node that has newer changes than the first refuses
 to rejoin, and says how to keep them. The full procedure is in docs/failover.md.`,
 		RunE: func(c *cobra.Command, _ []string) error {
+			r.Yes = confirm.yes
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			if len(r.Voters) == 0 {
 				return usageError{fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used")}
@@ -66,7 +68,7 @@ to rejoin, and says how to keep them. The full procedure is in docs/failover.md.
 	r.Data = localDataDir
 	c.Flags().Var(&dataFlag{dir: &r.Data}, "data", "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
-	c.Flags().BoolVar(&r.Yes, "yes", false, "recover; without this flag, the command only shows what it would do")
+	confirm.addFlags(c, "recover; without this flag, the command only shows what it would do")
 	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks; they are lost")
 	return c
 }

@@ -19,8 +19,9 @@ import (
 // restoreOptions holds the flags of the restore command.
 type restoreOptions struct {
 	remote
-	repo, snapshot                              string
-	yes, asJSON, allowIncomplete, overwriteTags bool
+	repo, snapshot                         string
+	confirm                                confirmation
+	asJSON, allowIncomplete, overwriteTags bool
 }
 
 func restoreCommand() *cobra.Command {
@@ -44,7 +45,7 @@ you add --overwrite-tags; an immutable tag always stays.`,
 	}
 	o.addFlags(c)
 	addJSONFlag(c, &o.asJSON)
-	c.Flags().BoolVar(&o.yes, "yes", false, "restore; without this flag, the command only shows what it would do")
+	o.confirm.addFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
 	c.Flags().BoolVar(&o.allowIncomplete, "allow-incomplete", false, "restore a whole backup although blobs are missing or damaged")
 	c.Flags().StringVar(&o.repo, "repo", "", "restore only this repository, into a mesh that may be in use")
@@ -104,7 +105,7 @@ func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	switch {
 	case o.repo != "":
 		return o.restoreRepositoryFromStream(c, name, stdin)
-	case o.yes:
+	case o.confirm.yes:
 		return o.restoreWhole(c, stdin, 0)
 	}
 	summary, err := checkArchive(stdin, 0)
@@ -133,13 +134,13 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 		return err
 	}
 	name := "snapshot " + snapshot.Name
-	if !o.yes && len(snapshot.Others) > 0 {
+	if !o.confirm.yes && len(snapshot.Others) > 0 {
 		fmt.Fprintf(messageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))
 	}
 	if o.repo != "" {
 		return o.restoreRepository(c, name, snapshot, snapshot.Summary)
 	}
-	if !o.yes && snapshot.Summary.Blobs > 0 {
+	if !o.confirm.yes && snapshot.Summary.Blobs > 0 {
 		fmt.Fprintln(messageWriter(c, o.asJSON), "This preview checks only that the blobs exist. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
 	}
 	if err := o.confirmWhole(c, name, snapshot.Summary); err != nil {
@@ -167,7 +168,7 @@ func checkArchive(r io.Reader, size int64) (archive.Summary, error) {
 
 // confirmWhole returns nil if the backup may be restored. Without --yes it prints a preview.
 func (o *restoreOptions) confirmWhole(c *cobra.Command, name string, summary archive.Summary) (err error) {
-	if !o.yes {
+	if !o.confirm.yes {
 		err = cmp.Or(printResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
 			_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", name, describeContents(summary), o.displayServer())
 			return err
@@ -206,7 +207,7 @@ func (r *remote) warnUnreadablePasswords(c *cobra.Command) {
 		fmt.Fprintln(c.ErrOrStderr(), "warning: if the backup is from a mesh with another secret, upstream passwords must be entered again; check flotilla upstream list")
 		return
 	}
-	printNotes(c, "warning: ", describeUnreadablePasswords(list))
+	printWarnings(c, describeUnreadablePasswords(list))
 }
 
 func printRestored(out io.Writer, got admin.Restored) error {

@@ -54,7 +54,7 @@ func (o *restoreOptions) restoreRepository(c *cobra.Command, name string, source
 	}
 	// The plan counts the missing blobs of this repository, so only staleness is left to report.
 	printGaps(c.ErrOrStderr(), archive.Summary{BackupReport: admin.BackupReport{Stale: summary.Stale, CurrentAsOf: summary.CurrentAsOf}})
-	if !o.yes {
+	if !o.confirm.yes {
 		return cmp.Or(printResult(c, o.asJSON, plan, func(out io.Writer, plan *archive.RepositoryRestore) error {
 			fmt.Fprintf(out, "%s holds %s. It would be restored into the mesh at %s.\n", name, describeRepository(plan), o.displayServer())
 			if plan.NotInBackup > 0 {

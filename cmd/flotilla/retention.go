@@ -30,10 +30,23 @@ once, nothing is deleted until their number is confirmed.`,
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	status := listCommand("Show the rules, and the tags that they would remove now", (*client.Client).RetentionStatus, printRetentionStatus)
-	status.Use = "status"
-	c.AddCommand(status, retentionConfirmCommand())
+	c.AddCommand(retentionStatusCommand(), retentionConfirmCommand())
 	return c
+}
+
+func retentionStatusCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "status",
+		Short: "Show the rules, and the tags that they would remove now",
+		Long: `Show the retention rules, and the tags that they would remove now. The command fails
+(exit code 1) while a mass deletion waits for flotilla retention confirm.`,
+	}
+	return reportCommand(c, (*client.Client).RetentionStatus, printRetentionStatus, func(s admin.RetentionStatus) error {
+		if s.State == admin.RetentionHeld {
+			return fmt.Errorf("the removal of %s waits for a confirmation", pluralize(s.Due, "tag"))
+		}
+		return nil
+	})
 }
 
 func retentionConfirmCommand() *cobra.Command {

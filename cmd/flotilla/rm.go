@@ -1,19 +1,16 @@
 package main
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
@@ -38,7 +35,8 @@ they have a tag of their own or belong to another image. A manifest cannot be de
 while an index lists it, and immutable tags cannot be removed.`
 
 type rmOptions struct {
-	yes, dryRun, asJSON      bool
+	confirmation
+	asJSON                   bool
 	untagged, all, inBatches bool
 	olderThan                dayDuration
 	hasOlderThan             bool
@@ -70,8 +68,7 @@ func rmCommand() *cobra.Command {
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &opts.asJSON)
-	c.Flags().BoolVar(&opts.yes, "yes", false, "do not ask for confirmation")
-	c.Flags().BoolVar(&opts.dryRun, "dry-run", false, "print what would go, and change nothing")
+	opts.addFlags(c, "do not ask for confirmation")
 	c.Flags().BoolVar(&opts.untagged, "untagged", false, "delete the images without a tag from the named repositories")
 	c.Flags().Var(&opts.olderThan, "older-than", "with --untagged: only images that have had no tag for this long; by default, only those pushed by digest in the last hour stay")
 	c.Flags().BoolVar(&opts.all, "all", false, "delete the named repositories, with all their tags and images")
@@ -139,10 +136,9 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 
 // previewRemovals prints the plan, and reports whether to carry it out.
 func previewRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
-	printPreview(c, all, opts.yes && !opts.dryRun)
+	printPreview(c, all, opts.yes)
 	if opts.dryRun {
-		fmt.Fprintln(c.ErrOrStderr(), "no changes made: this was a dry run")
-		return false, printResult(c, opts.asJSON, all, printNothing)
+		return false, cmp.Or(printResult(c, opts.asJSON, all, printNothing), errNotConfirmed)
 	}
 	if !opts.yes && slices.ContainsFunc(all, removal.changesSomething) {
 		err = confirmOnTerminal(c)
@@ -203,7 +199,11 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		return removal{}, err
 	}
 	if !i.hasRef {
-		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %s:latest; flotilla tags %s lists them, and --all deletes the repository", i.repo, i.repo, i.repo)}
+		hint := ""
+		if _, _, err := r.findMember(ctx, arg); err == nil {
+			hint = "; to remove the node of that name, use flotilla remove"
+		}
+		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %[1]s:latest; flotilla tags %[1]s lists them, and --all deletes the repository%s", i.repo, hint)}
 	}
 	o, err := r.fetchOutline(ctx, i)
 	if err != nil {
@@ -224,17 +224,4 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		}
 	}
 	return one, nil
-}
-
-// confirmOnTerminal prompts for a yes. Without a terminal it returns errNotConfirmed.
-func confirmOnTerminal(c *cobra.Command) error {
-	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return errNotConfirmed
-	}
-	fmt.Fprint(c.ErrOrStderr(), "Proceed? [y/N] ")
-	line, _ := bufio.NewReader(io.LimitReader(os.Stdin, 100)).ReadString('\n')
-	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
-		return errors.New("no changes made")
-	}
-	return nil
 }

@@ -58,7 +58,7 @@ before an upgrade that may shrink the StatefulSet.`,
 	s.remote.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().IntVar(&s.nodes, "nodes", 0, "number of nodes that stay")
-	c.Flags().DurationVar(&s.timeout, "timeout", 2*time.Minute, "give up after this long without progress; a running drain counts as progress")
+	addDurationFlag(c.Flags(), &s.timeout, "timeout", 2*time.Minute, "give up after this long without progress; a running drain counts as progress")
 	c.Flags().BoolVar(&s.isHeadless, "headless", false, "--server names the StatefulSet's headless Service: ask each of its addresses; succeed if neither it nor a Service called STATEFULSET exists")
 	c.Flags().BoolVar(&s.allowsOutage, "allow-outage", false, "succeed if no node answers and no surplus pod is running; safe only if the volumes of surplus pods are kept")
 	return c

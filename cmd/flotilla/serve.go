@@ -155,5 +155,6 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *logOptions {
 	logs := new(logOptions)
 	logs.addFlags(f)
 	makeFlagsLenient(f)
+	addFlagAlias(f, "copies", "replicas")
 	return logs
 }

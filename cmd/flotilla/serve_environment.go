@@ -18,7 +18,7 @@ func setFlagsFromEnv(f *pflag.FlagSet, names []string) error {
 	f.VisitAll(func(flag *pflag.Flag) {
 		name := envVarName(flag.Name)
 		value, set := os.LookupEnv(name)
-		if !set || flag.Changed || names != nil && !slices.Contains(names, flag.Name) {
+		if !set || isFlagGiven(flag) || names != nil && !slices.Contains(names, flag.Name) {
 			return
 		}
 		value = trimQuotes(strings.TrimSpace(value))

@@ -131,7 +131,7 @@ func setFlagFromYAML(f *pflag.FlagSet, flag *pflag.Flag, value *yaml.Node) error
 		return list.Replace(texts)
 	case value.Kind != yaml.ScalarNode:
 		return errors.New("must be a single value")
-	case flag.Changed:
+	case isFlagGiven(flag):
 		return nil
 	}
 	// f.Set is avoided because its error would refer to a command-line flag.

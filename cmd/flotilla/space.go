@@ -51,10 +51,11 @@ With --untagged, list the untagged images of one repository, newest first.`,
 			if err != nil {
 				return err
 			}
+			var noMatch error
 			if len(list.Repositories) == 0 && len(args) > 0 {
-				return fmt.Errorf("no repository matches %s", args[0])
+				noMatch = fmt.Errorf("no repository matches %s", args[0])
 			}
-			return printResult(c, asJSON, list, printSpace)
+			return printMatches(c, asJSON, list, printSpace, noMatch)
 		},
 	}
 	r.addFlags(c)

@@ -82,7 +82,7 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
+			return reportChange(c, asJSON, done, "the sync "+s.Repo+" was saved; flotilla sync status shows its progress")
 		},
 	}
 	r.addFlags(c)
@@ -94,8 +94,9 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 	f.StringVar(&s.Semver, "semver", "", "range of versions to copy, such as '>=1.25, <2' (default: any tag)")
 	f.IntVar(&s.Newest, "newest", 0, "copy only this many versions of each repository, the highest (default all)")
 	f.StringVar(&s.Hours, "hours", "", "when the sync may run, in UTC, such as 22:00-06:00 (default: always)")
+	addFlagAlias(f, "window", "hours")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
-	f.DurationVar(&s.Every, "every", 6*time.Hour, "interval between runs")
+	addDurationFlag(f, &s.Every, "every", 6*time.Hour, "interval between runs")
 	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
 	return c
 }
@@ -117,23 +118,14 @@ func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
 }
 
 func syncRemoveCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "remove NAME",
-		Short: "Remove a sync; the images that it copied are kept",
-		Args:  oneArgument("name"),
-		RunE: func(c *cobra.Command, args []string) error {
-			done, err := r.client().RemoveSync(c.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
+	return remover[admin.SyncChange]{
+		noun: "sync",
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			list, err := mesh.Syncs(ctx)
+			return slices.ContainsFunc(list.Syncs, func(s admin.Sync) bool { return s.Repo == name }), err
 		},
-	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+		send: (*client.Client).RemoveSync,
+	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: oneArgument("name")})
 }
 
 func syncRunCommand() *cobra.Command {
@@ -147,7 +139,7 @@ func syncRunCommand() *cobra.Command {
 			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return printResult(c, asJSON, struct{}{}, printNothing)
+			return confirmChange(c, asJSON, struct{}{}, "the sync "+args[0]+" was started; flotilla sync status shows its progress")
 		},
 	}
 	r.addFlags(c)
@@ -177,29 +169,14 @@ func printSyncs(out io.Writer, list admin.SyncList) error {
 }
 
 func syncStatusCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show the progress and failures of the syncs",
 		Long: `Show the current or last run of each sync, and each tag that it could not copy.
 The command fails (exit code 1) if any sync is behind: its last run left images
 uncopied, or a run has been due for an hour and has not ended.`,
-		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.client().SyncStatus(c.Context())
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, asJSON, s, printSyncsStatus); err != nil {
-				return err
-			}
-			return checkSyncsCurrent(s)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return reportCommand(c, (*client.Client).SyncStatus, printSyncsStatus, checkSyncsCurrent)
 }
 
 // checkSyncsCurrent returns an error if any sync is behind or has failures.

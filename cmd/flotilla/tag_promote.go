@@ -15,7 +15,7 @@ func (r *remote) promoteImage(c *cobra.Command, from imageName, repo, tag string
 	if err != nil {
 		return r.explainMissingTag(c.Context(), err, from)
 	}
-	printNotes(c, "warning: ", done.Warnings)
+	printWarnings(c, done.Warnings)
 	return printResult(c, asJSON, done, func(out io.Writer, done admin.Promoted) error {
 		parts := pluralize(done.Attachments, "attachment")
 		if done.Platforms > 0 {

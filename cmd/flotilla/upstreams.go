@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
@@ -102,11 +104,12 @@ exclude.`,
 	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
 	f.IntVar(&u.CacheCopies, "cache-copies", 0, "number of nodes that cache each layer of a pulled image, up to 3 (default 1)")
 	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
+	addFlagAlias(f, "user", "username")
 	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
 	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
 	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
-	f.DurationVar(&u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
+	addDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
 	f.StringVar(&authorities, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
 	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
 	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
@@ -169,37 +172,30 @@ func readUpstreamPassword(in io.Reader) (string, error) {
 	return text, nil
 }
 
-func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, message string) error {
-	printMessage := func(out io.Writer, _ admin.UpstreamChange) error {
-		_, err := fmt.Fprintln(out, message)
+// reportUpstreamChange is reportChange with the text on standard output, where released versions print it.
+func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, text string) error {
+	err := printResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
+		_, err := fmt.Fprintln(out, text)
 		return err
-	}
-	return reportChange(c, asJSON, done, printMessage, done.Warnings, done.Everywhere)
+	})
+	return cmp.Or(err, finishChange(c, done.Warnings, done.Everywhere))
 }
 
 func upstreamRemoveCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "remove HOST",
-		Short: "Stop mirroring a registry; cached images are still served",
-		Args:  oneArgument("host"),
-		RunE: func(c *cobra.Command, args []string) error {
-			done, err := r.client().RemoveUpstream(c.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+args[0])
+	return remover[admin.UpstreamChange]{
+		noun: "upstream",
+		exists: func(mesh *client.Client, ctx context.Context, host string) (bool, error) {
+			list, err := mesh.Upstreams(ctx)
+			return slices.ContainsFunc(list.Upstreams, func(u admin.UpstreamStatus) bool { return strings.EqualFold(u.Host, host) }), err
 		},
-	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+		send: (*client.Client).RemoveUpstream,
+		report: func(c *cobra.Command, asJSON bool, done admin.UpstreamChange, host string) error {
+			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+host)
+		},
+	}.complete(&cobra.Command{Use: "remove HOST", Short: "Stop mirroring a registry; cached images are still served", Args: oneArgument("host")})
 }
 
 func upstreamListCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "list",
 		Short: "List the upstreams and their state",
@@ -207,23 +203,11 @@ func upstreamListCommand() *cobra.Command {
 response, the pulls that remain in the rate limit, and the bytes downloaded today (UTC).
 The command fails (exit code 1) if an upstream that is not offline is unreachable,
 refuses the credentials, or has a stored password that cannot be read.`,
-		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			list, err := r.client().Upstreams(c.Context())
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, asJSON, list, printUpstreams); err != nil {
-				return err
-			}
-			printNotes(c, "warning: ", describeUnreadablePasswords(list))
-			printNotes(c, "warning: ", describeUnexpectedLogins(list))
-			return checkUpstreamsReachable(list)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return reportCommand(c, (*client.Client).Upstreams, printUpstreams, func(list admin.UpstreamList) error {
+		printWarnings(c, append(describeUnreadablePasswords(list), describeUnexpectedLogins(list)...))
+		return checkUpstreamsReachable(list)
+	})
 }
 
 // checkUpstreamsReachable returns an error if an active upstream is not reachable.

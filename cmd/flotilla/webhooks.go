@@ -2,9 +2,11 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -67,7 +69,7 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
+			return reportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
 		},
 	}
 	r.addFlags(c)
@@ -102,23 +104,14 @@ func readWebhookSecret(in io.Reader) (string, error) {
 }
 
 func webhookRemoveCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
-	c := &cobra.Command{
-		Use:   "remove NAME",
-		Short: "Remove a webhook; its pending events are not sent",
-		Args:  oneArgument("name"),
-		RunE: func(c *cobra.Command, args []string) error {
-			done, err := r.client().RemoveWebhook(c.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			return reportChange(c, asJSON, done, printNothing, done.Warnings, done.Everywhere)
+	return remover[admin.WebhookChange]{
+		noun: "webhook",
+		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+			list, err := mesh.Webhooks(ctx)
+			return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
 		},
-	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+		send: (*client.Client).RemoveWebhook,
+	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: oneArgument("name")})
 }
 
 func webhookTestCommand() *cobra.Command {
@@ -174,29 +167,14 @@ func printWebhooks(out io.Writer, list admin.WebhookList) error {
 }
 
 func webhookStatusCommand() *cobra.Command {
-	var r remote
-	var asJSON bool
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show the pending events and failures of the webhooks",
 		Long: `Show the pending events and failures of the webhooks. The numbers are up to ten
 seconds old. The command fails (exit code 1) if a webhook is failing, stalled or
 disabled, if one has lost events in the last hour, or if the leader is unreachable.`,
-		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.client().WebhookStatus(c.Context())
-			if err != nil {
-				return err
-			}
-			if err := printResult(c, asJSON, s, printWebhooksStatus); err != nil {
-				return err
-			}
-			return checkWebhooksHealthy(s)
-		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	return c
+	return reportCommand(c, (*client.Client).WebhookStatus, printWebhooksStatus, checkWebhooksHealthy)
 }
 
 func checkWebhooksHealthy(s admin.WebhooksStatus) error {

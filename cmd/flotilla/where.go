@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -77,7 +76,7 @@ image, and succeeds if --percent of them do. This needs an administrator.`,
 func runWhereForZone(c *cobra.Command, r *remote, until zoneWait, image imageName, asJSON bool) error {
 	found, err := until.waitForImage(c.Context(), r, image, newZoneProgressBar())
 	if asJSON && found.Repository != "" {
-		return errors.Join(json.NewEncoder(c.OutOrStdout()).Encode(found), err)
+		return errors.Join(printJSON(c.OutOrStdout(), found), err)
 	}
 	if err != nil {
 		return r.explainMissingTag(c.Context(), err, image)

@@ -40,7 +40,7 @@ type zoneWait struct {
 
 func (a *zoneWait) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&a.zone, "zone", "", "succeed only if this zone holds the whole image")
-	c.Flags().DurationVar(&a.wait, "wait", 0, "wait this long for the zone or the sites to hold the image, such as 2h")
+	addDurationFlag(c.Flags(), &a.wait, "wait", 0, "wait this long for the zone or the sites to hold the image, such as 2h")
 	c.Flags().BoolVar(&a.fetch, "fetch", false, "copy the missing blobs to the zone now")
 	c.Flags().StringVar(&a.platform, "platform", "", "check only this platform of a multi-platform image, such as linux/arm64")
 }

@@ -1,0 +1,328 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// walkCommands calls visit with c and all commands below it, and their paths without "flotilla".
+func walkCommands(c *cobra.Command, visit func(path string, c *cobra.Command)) {
+	visit(strings.TrimPrefix(c.CommandPath(), "flotilla "), c)
+	for _, sub := range c.Commands() {
+		walkCommands(sub, visit)
+	}
+}
+
+// outcome is the result of a command line.
+type outcome struct {
+	code           int
+	stdout, stderr string // stderr ends with the error
+}
+
+// runInProcess runs a command line against a server, without a terminal unless stdin is one.
+func runInProcess(t *testing.T, server, secretFile string, stdin io.Reader, line string) outcome {
+	var stdout, stderr strings.Builder
+	root := rootCommand()
+	root.SetIn(stdin)
+	root.SetOut(&stdout)
+	root.SetErr(&stderr)
+	root.SetArgs(append(strings.Fields(line), "--server", server, "--secret-file", secretFile))
+	err := root.ExecuteContext(t.Context())
+	if err != nil {
+		fmt.Fprintln(&stderr, err)
+	}
+	return outcome{exitCodeOf(err), stdout.String(), stderr.String()}
+}
+
+func TestFlagConventions(t *testing.T) {
+	walkCommands(rootCommand(), func(path string, c *cobra.Command) {
+		has := func(flag string) bool { return c.Flags().Lookup(flag) != nil }
+		for _, names := range [][2]string{{"user", "username"}, {"username", "user"}, {"hours", "window"}, {"window", "hours"}, {"last", "limit"}, {"replicas", "copies"}, {"yes", "dry-run"}} {
+			if has(names[0]) && !has(names[1]) {
+				t.Errorf("%s has --%s, but not --%s", path, names[0], names[1])
+			}
+		}
+		if c.Name() == "remove" && (!has("yes") || path != "remove" && !c.HasAlias("rm")) {
+			t.Errorf("%s lacks --yes or the alias rm", path)
+		}
+		if c.Args == nil {
+			t.Errorf("%s ignores its arguments", path)
+		} else if err := c.Args(c, strings.Fields("a b c")); err != nil && exitCodeOf(err) != exitUsage {
+			t.Errorf("%s: %v is not a usage error", path, err)
+		}
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			if f.Value.Type() == "duration" && f.Value.Set("1d") != nil {
+				t.Errorf("%s --%s refuses days", path, f.Name)
+			}
+		})
+	})
+}
+
+// TestAliasKeepsPrecedence: the command line wins over the environment and the file, under either name.
+func TestAliasKeepsPrecedence(t *testing.T) {
+	for _, row := range []struct {
+		variable, file, flag string
+		want                 int
+	}{
+		{"COPIES", "copies", "--replicas=2", 2},
+		{"REPLICAS", "replicas", "--copies=2", 2},
+		{"COPIES", "replicas", "--zone=a", 4},
+		{"REPLICAS", "copies", "--zone=a", 4},
+		{"WEIGHT", "copies", "--zone=a", 5},
+	} {
+		t.Run(fmt.Sprint(row), func(t *testing.T) {
+			t.Setenv("FLOTILLA_"+row.variable, "4")
+			if cfg, _, err := settled(t, []byte(row.file+": 5\n"), row.flag); err != nil || cfg.Replicas != row.want {
+				t.Errorf("%d copies, error %v", cfg.Replicas, err)
+			}
+		})
+	}
+}
+
+func TestStandardFields(t *testing.T) {
+	hour := time.Hour
+	for want, value := range map[string]any{
+		`{"pins":[{"zone":"a","repo":"app","repository":"app"}]}`: admin.PinList{Pins: []admin.Pin{{Zone: "a", Repo: "app"}}},
+		`{"pins":null}`: &admin.PinList{},
+		`{"name":"","kind":"","admin":false,"made":"2026-01-02T00:00:00Z","created":"2026-01-02T00:00:00Z"}`:                     admin.Account{Made: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)},
+		`{"id":"","epoch":"","replicas":3,"allowSparse":false,"untaggedAfter":1500000000,"copies":3,"untaggedAfterSeconds":1.5}`: admin.ClusterStatus{Replicas: 3, UntaggedAfter: 1500 * time.Millisecond},
+		`{"every":3600000000000,"everySeconds":3600}`:                                                                            admin.SiteEdit{Every: &hour},
+		`{"made":"a","repo":"\u009b"}`: map[string]string{"made": "a", "repo": "\u009b"},
+		`[{},{}]`:                      []struct{}{{}, {}},
+	} {
+		var out strings.Builder
+		if err := printJSON(&out, value); err != nil || out.String() != want+"\n" {
+			t.Errorf("error %v\n got %swant %s", err, &out, want)
+		}
+	}
+}
+
+// findMissingStandardField returns the name of a field in decoded JSON that lacks its standard field.
+func findMissingStandardField(value any) (missing string) {
+	list, _ := value.([]any)
+	object, _ := value.(map[string]any)
+	for name, field := range object {
+		standard := map[string]string{
+			"repo": "repository", "repos": "repositories", "made": "created", "replicas": "copies",
+			"every": "everySeconds", "timeToGo": "timeToGoSeconds", "untaggedAfter": "untaggedAfterSeconds", "checkAfter": "checkAfterSeconds",
+		}[name]
+		if _, ok := object[standard]; standard != "" && !ok {
+			return name
+		}
+		list = append(list, field)
+	}
+	for _, element := range list {
+		if missing = findMissingStandardField(element); missing != "" {
+			break
+		}
+	}
+	return missing
+}
+
+// conventionRow is a command line with its exit code, a part of its text, and a part of its JSON.
+type conventionRow struct {
+	line       string
+	code       int
+	text, json string
+}
+
+// conventionRows uses every command, and leaves the mesh as it was, so that it can be repeated. A removal
+// follows its dry run, and so shows that this has changed nothing.
+func conventionRows(receiver, dir string) []conventionRow {
+	backup, document := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "mesh.yaml")
+	return []conventionRow{
+		{"status --node-only", 0, "n1", `"copies":3`},
+		{"settings set keep-untagged 30d", exitFailed, "add --yes", ""},
+		{"settings set keep-untagged 30d --dry-run --yes", 0, "Currently they are kept forever", `"preview"`},
+		{"settings set keep-untagged 30d --yes", 0, "now kept for 720h", `"untaggedAfterSeconds":2592000`},
+		{"gc --keep-untagged forever --dry-run", 0, "would be kept forever", `"preview"`},
+		{"settings set copies 1 --dry-run", 0, "would be set", `"preview"`},
+		{"settings", 0, "3 of each blob\nkeep-untagged  720h", `"copies":3,"untaggedAfterSeconds":2592000`},
+		{"gc --keep-untagged forever", 0, "now kept forever", `"untaggedAfterSeconds":0`},
+		{"gc --deleted --dry-run", 0, "would be deleted", `"preview"`},
+		{"drain n1 --cancel", 0, "n1 is in service", `"state":"in"`},
+		{"remove n1", exitFailed, "add --yes", ""},
+		{"remove n1 --dry-run --yes", 0, "The node is up", `"preview"`},
+		{"remove app:v1", exitFailed, "flotilla rm removes images", ""},
+		{"rm n1", exitUsage, "use flotilla remove", ""},
+		{"scale none --nodes 1", 0, "no member is beyond", `"left":[]`},
+
+		{"images nope", exitFailed, "no image matches", `"images":[]`},
+		{"space nope", exitFailed, "no repository matches", `"repositories":[]`},
+		{"tags nope", exitFailed, "nope", ""},
+		{"inspect nope", exitFailed, "nope", ""},
+		{"where nope --zone default", exitFailed, "nope", ""},
+		{"tag app:v1 v2", 0, "app:v2 is now", `"tag":"v2"`},
+		{"rm app:v2 --dry-run --yes", 0, "would be removed", `"tags":["v2"]`},
+		{"rm app:v2 --yes", 0, "was removed", `"tags":["v2"]`},
+		{"history --last 1", 0, "--limit shows more", `"more":true`},
+		{"broken --rollback --dry-run", 0, "no image is broken", `"moved":[]`},
+		{"retention status", 0, "no retention rules", `"state"`},
+		{"retention confirm 1", exitFailed, "nothing to confirm", ""},
+		{"backup " + backup, 0, "backup.tar", "{"},
+		{"restore " + backup + " --dry-run --yes", 0, "would be restored", "{"},
+		{"restore " + backup + " --repo app --dry-run", 0, "would be restored", "{"},
+		{"bundle key --replace --dry-run --yes", 0, "would be discarded", `"preview"`},
+		{"bundle trust", 0, "no trusted keys", `"keys"`},
+		{"bundle inventory", 0, `"blobs"`, `"blobs"`},
+		{"bundle export " + filepath.Join(dir, "b") + " --repo app --dry-run", 0, "app:v1", `"repositories":["app"]`},
+
+		{"pin add --zone default --repo app", 0, "the pin default app was saved", `"everywhere":true`},
+		{"pin list", 0, "app", `"repository":"app"`},
+		{"pin status", 0, "yes       2 ", `"images":2,`},
+		{"pin remove --zone default --repo app --dry-run", 0, "would be removed", `"preview"`},
+		{"pin rm --zone default --repo app --yes", 0, "the pin default app was removed", `"everywhere":true`},
+		{"pin remove --zone default --repo app --dry-run", exitFailed, "there is no pin", ""},
+
+		{"quota add b a 1GiB", 0, "is now 1.0 GiB", `"everywhere":true`},
+		{"quota list", 0, "a,b", `"repositories":["a","b"]`},
+		{"quota remove b a --dry-run", 0, "would be removed", `"preview"`},
+		{"quota remove b a", 0, "the quota a,b was removed", `"everywhere":true`},
+
+		{"webhook add ci --url " + receiver + "/hidden --secret-stdin --repo team/**", 0, "the webhook ci was saved", `"everywhere":true`},
+		{"webhook list", 0, "team/**", `"repositories":["team/**"]`},
+		{"webhook test ci", 0, "the receiver answered 200", `"delivered":true`},
+		{"webhook status", 0, "ci ", `"signed":true`},
+		{"webhook add ci --url " + receiver + "/refusing", 0, "was saved", `"everywhere":true`},
+		{"webhook test ci", exitFailed, "could not deliver", `"status":403`},
+		{"webhook add ci --event pulled", exitFailed, "event", ""},
+		{"webhook remove ci --dry-run", 0, "would be removed", `"preview"`},
+		{"webhook remove ci", 0, "the webhook ci was removed", `"everywhere":true`},
+		{"webhook test ci", exitFailed, "no webhook", ""},
+
+		{"apply --dry-run -f " + document, 0, "warning: only accounts that may pull a.example/**", "may pull a.example/**"},
+		{"policy apply --dry-run -f " + document + " extra", exitUsage, "takes no arguments", ""},
+		{"get", 0, "revision", "{"},
+		{"policy get", 0, "revision", "{"},
+		{"upstream add a.example --offline --user ann --password-stdin --check-after 1d", 0, "warning: anybody who reaches", `"warnings"`},
+		{"upstream list", 0, "ann", `"checkAfterSeconds":86400`},
+		{"upstream offline a.example", 0, "is offline", `"everywhere":true`},
+		{"upstream online b.example", exitFailed, "b.example", ""},
+		{"upstream take-over a.example", exitFailed, "--force", ""},
+		{"sync add a.example/app --tag v* --every 1d --window 01:00-05:00", 0, "the sync a.example/app was saved", `"everywhere":true`},
+		{"sync list", 0, "24h0m0s in 01:00-05:00", `"everySeconds":86400`},
+		{"sync status", 0, "a.example/app", `"tagPatterns":["v*"]`},
+		{"sync run a.example/app", exitFailed, "offline", ""},
+		{"sync remove a.example/app --dry-run", 0, "would be removed", `"preview"`},
+		{"sync remove a.example/app", 0, "was removed", `"everywhere":true`},
+		{"upstream remove a.example --dry-run", 0, "would be removed", `"preview"`},
+		{"upstream remove a.example", 0, "stopped mirroring", `"everywhere":true`},
+
+		{"user add ann --admin --password-stdin", 0, "ann was added", `"created"`},
+		{"user rotate ann --password-stdin", 0, "the password of ann was replaced", `"everywhere":true`},
+		{"user list", 0, "ann", `"created"`},
+		{"robot add ci --secret-stdin", 0, "ci was added", `"created"`},
+		{"robot rotate ci --secret-stdin", 0, "the secret of ci was replaced", `"everywhere":true`},
+		{"robot list", 0, "ci", `"created"`},
+		{"robot update ci --admin", 0, "ci is an administrator", `"admin":true`},
+		{"user update ci --admin", exitFailed, "use flotilla robot update", ""},
+		{"robot remove ci --dry-run --yes", 0, "The robot ci would be removed", `"preview"`},
+		{"user remove ci", 0, "warning: ci is a robot, not a user", `"everywhere":true`},
+		{"robot remove ci --dry-run", exitFailed, "there is no account", ""},
+		{"token revoke-all", 0, "were revoked", `"everywhere":true`},
+		{"logout-all", 0, "were revoked", `"everywhere":true`},
+
+		{"edge add shop --allow app --hours 01:00-05:00", 0, "fle_", `"token"`},
+		{"edge set shop --every 1h", 0, "changed 1 site", `"sites":1`},
+		{"edge show shop", 0, "01:00-05:00", `"everySeconds":3600`},
+		{"edge list", 0, "shop", `"shop"`},
+		{"edge resume shop", 0, "resumed", `"everywhere":true`},
+		{"edge status", exitFailed, "not a site", ""},
+		{"edge remove shop --dry-run", 0, "would be removed", `"preview"`},
+		{"edge remove shop", 0, "the site shop was removed", `"everywhere":true`},
+		{"edge token add shops --names s* --uses 1 --allow app", 0, "fle_", `"token"`},
+		{"edge token list", 0, "shops", `"shops"`},
+		{"edge token remove shops --dry-run", 0, "would be removed", `"preview"`},
+		{"edge token remove shops", 0, "the token shops was removed", `"everywhere":true`},
+
+		{"user remove ann --dry-run", 0, "The user ann would be removed", `"preview"`},
+		{"user remove ann", exitFailed, "add --yes", ""},
+		{"user remove ann --yes", 0, "the user ann was removed", `"everywhere":true`},
+	}
+}
+
+// TestConventionRowsAreComplete makes a new command join TestCommandsAgree.
+func TestConventionRowsAreComplete(t *testing.T) {
+	// These change files of the machine, or need files from elsewhere, and have tests of their own.
+	others := []string{"login", "mirror config", "mirror agent", "chart check-push", "bundle import"}
+	root, hasRow, hasDryRun := rootCommand(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
+	for _, row := range conventionRows("", "") {
+		c, _, _ := root.Find(strings.Fields(row.line))
+		hasRow[c], hasDryRun[c] = true, hasDryRun[c] || row.code == 0 && strings.Contains(row.line, "--dry-run")
+	}
+	walkCommands(root, func(path string, c *cobra.Command) {
+		if c.Flags().Lookup("server") != nil && !slices.Contains(others, path) && (!hasRow[c] || c.Flags().Lookup("yes") != nil && !hasDryRun[c]) {
+			t.Errorf("conventionRows lacks %s, or its dry run", path)
+		}
+	})
+}
+
+// TestCommandsAgree: every command exits alike with and without --json, says what it has done, and prints
+// nothing but one JSON value with the standard fields.
+func TestCommandsAgree(t *testing.T) {
+	r, dir := newRegistry(t, "--name", "n1"), t.TempDir()
+	image := r.push(indexOf("two platforms", r.push(indexOf("amd64")), r.push(indexOf("arm64"))), "v1")
+	r.push(indexOf("signature"), "sha256-"+digest.FromString(image).Encoded()+".sig")
+	r.push(indexOf("untagged"))
+	const document = "accounts: [{name: ann, admin: true, password: a long password}]\nupstreams: [{host: a.example, offline: true}]\n"
+	if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte(document), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/hidden" || r.Header.Get("X-Signature") == "" {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	defer receiver.Close()
+	for _, flag := range []string{"", " --json"} {
+		for _, row := range conventionRows(receiver.URL, dir) {
+			check := func() error {
+				got := runInProcess(t, r.addr, r.secret, strings.NewReader("a-password-that-is-long-1"), row.line+flag)
+				if problem := row.findProblem(got, flag != ""); problem != "" {
+					return fmt.Errorf("%s%s: %s; exit code %d\n%s%s", row.line, flag, problem, got.code, got.stdout, got.stderr)
+				}
+				return nil
+			}
+			if strings.Contains(row.line, "status") { // these report on work in the background
+				await(t, row.line, check)
+			} else if err := check(); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+}
+
+func (row conventionRow) findProblem(got outcome, asJSON bool) string {
+	var decoded any
+	switch {
+	case got.code != row.code:
+		return fmt.Sprint("want exit code ", row.code)
+	case strings.Contains(got.stdout+got.stderr, "/hidden"):
+		return "it shows the path of a webhook's URL"
+	case strings.Contains(got.stdout, `"preview"`) && !strings.Contains(got.stderr, dryRunNote):
+		return "it does not say that nothing has changed"
+	case !asJSON && !strings.Contains(got.stdout+got.stderr, row.text):
+		return fmt.Sprintf("want %q", row.text)
+	case !asJSON, got.stdout == "" && row.code != 0 && row.json == "":
+	case json.Unmarshal([]byte(got.stdout), &decoded) != nil || !strings.Contains(got.stdout, row.json):
+		return "want one JSON value with " + row.json
+	case findMissingStandardField(decoded) != "":
+		return findMissingStandardField(decoded) + " lacks its standard field"
+	}
+	return ""
+}
