@@ -162,14 +162,10 @@ func toMeshSettings(c metadata.Cluster) admin.MeshSettings {
 }
 
 func formatRetention(d time.Duration) string {
-	const day = 24 * time.Hour
-	switch {
-	case d == 0:
+	if d == 0 {
 		return keepForever
-	case d%day == 0:
-		return fmt.Sprintf("%dd", d/day)
 	}
-	return d.String()
+	return settings.FormatDuration(d)
 }
 
 func describeMeshSettings(m admin.MeshSettings) []string {

@@ -30,7 +30,7 @@ func addCompletionCommand(root *cobra.Command) {
 	}
 	c.Args, c.RunE = noArguments, root.RunE // cobra's own command accepts any argument
 	for _, sub := range c.Commands() {
-		if sub.Name() != "bash" {
+		if sub.Args = noArguments; sub.Name() != "bash" {
 			continue
 		}
 		generate := sub.RunE

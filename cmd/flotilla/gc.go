@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 func gcCommand() *cobra.Command {
@@ -154,15 +155,15 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm con
 	if d > 0 {
 		preview = fmt.Sprintf("Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
 			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.displayServer(), d)
+			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.displayServer(), settings.FormatDuration(d))
 	}
 	return 0, confirm.stopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
 }
 
-// formatRetention returns "forever" or a phrase such as "for 720h0m0s".
+// formatRetention returns "forever" or a phrase such as "for 30d".
 func formatRetention(d time.Duration) string {
 	if d > 0 {
-		return "for " + d.String()
+		return "for " + settings.FormatDuration(d)
 	}
 	return "forever"
 }

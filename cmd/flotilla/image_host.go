@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/client"
 )
@@ -76,6 +78,15 @@ func (r *remote) resolveUpstreamPort(ctx context.Context, name string) string {
 		}
 	}
 	return name
+}
+
+// isUpstreamName reports whether repo is below the host of an upstream, or the mesh has the wildcard
+// upstream. It serves hints only, so it ignores errors.
+func (r *remote) isUpstreamName(ctx context.Context, repo string) bool {
+	list, _ := r.client().Registries(ctx)
+	return slices.ContainsFunc(list.Upstreams, func(u admin.Registry) bool {
+		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(repo, strings.ReplaceAll(u.Host, ":", "_")+"/"))
+	})
 }
 
 // urlHasHost reports whether the URL server has the given host and port.

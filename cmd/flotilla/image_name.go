@@ -169,14 +169,18 @@ func (r *remote) trimRegistryHost(name string) string {
 // explainMissingTag replaces a 404 for a tag by an error that lists the existing tags. It returns
 // other errors unchanged.
 func (r *remote) explainMissingTag(ctx context.Context, err error, i imageName) error {
+	if hasErrorCode(err, oci.ErrNameUnknown) {
+		return missingRepositoryError(i.repo)
+	}
 	if client.StatusCode(err) != http.StatusNotFound || i.ref.Tag == "" {
 		return err
 	}
 	tags, listErr := r.fetchTagsNewestFirst(ctx, i.repo)
-	var refusal *client.Error
 	switch {
-	case errors.As(listErr, &refusal) && refusal.Code == "NAME_UNKNOWN":
-		return fmt.Errorf("there is no repository %s; flotilla images lists the repositories", i.repo)
+	case hasErrorCode(listErr, oci.ErrNameUnknown):
+		return missingRepositoryError(i.repo)
+	case listErr != nil && hasErrorCode(err, oci.ErrManifestUnknown): // the account may pull, but not list
+		return fmt.Errorf("no tag %s in %s", i.ref.Tag, i.repo)
 	case listErr != nil || slices.ContainsFunc(tags.Tags, func(t admin.TagInfo) bool { return t.Tag == i.ref.Tag }):
 		return err
 	case len(tags.Tags) == 0:
@@ -199,6 +203,16 @@ func (r *remote) explainMissingTag(ctx context.Context, err error, i imageName) 
 		there += fmt.Sprintf(" and %d more", more)
 	}
 	return fmt.Errorf("no tag %s; there are: %s", i.ref.Tag, there)
+}
+
+// hasErrorCode reports whether a node has answered with the code of kind.
+func hasErrorCode(err error, kind *oci.Error) bool {
+	refusal, ok := errors.AsType[*client.Error](err)
+	return ok && refusal.Code == kind.Code
+}
+
+func missingRepositoryError(repo string) error {
+	return fmt.Errorf("there is no repository %s; flotilla images lists the repositories", repo)
 }
 
 // fetchTagsNewestFirst returns all tags of a repository, most recently set first.

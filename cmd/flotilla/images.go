@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -188,11 +189,16 @@ sha256-HEX.sig, are listed only with --all or --json.`,
 			if i.hasRef && len(all.Tags) == 0 {
 				return r.explainMissingTag(c.Context(), errNoTag, i)
 			}
+			total := len(all.Tags)
 			if !asJSON && !showsAll && !i.hasRef {
-				all.Tags = hideAttachmentTags(c.ErrOrStderr(), all.Tags)
+				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return oci.AttachedTo(t.Tag) != "" })
 			}
 			applyOrder(order, all.Tags, inspect.SortTags)
-			return printResult(c, asJSON, all, printTags)
+			err = printResult(c, asJSON, all, printTags)
+			if hidden := total - len(all.Tags); hidden > 0 {
+				fmt.Fprintf(c.ErrOrStderr(), "not listed without --all: %s of signatures and attestations\n", pluralize(hidden, "tag"))
+			}
+			return err
 		},
 	}
 	order.addFlags(c, inspect.ByPushed, inspect.ByName, inspect.BySize)
@@ -200,15 +206,6 @@ sha256-HEX.sig, are listed only with --all or --json.`,
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	return c
-}
-
-// hideAttachmentTags removes the tags that are named after a digest, and tells notes how many these are.
-func hideAttachmentTags(notes io.Writer, tags []admin.TagInfo) []admin.TagInfo {
-	kept := slices.DeleteFunc(tags, func(t admin.TagInfo) bool { return oci.AttachedTo(t.Tag) != "" })
-	if hidden := len(tags) - len(kept); hidden > 0 {
-		fmt.Fprintf(notes, "not listed without --all: %s of signatures and attestations\n", pluralize(hidden, "tag"))
-	}
-	return kept
 }
 
 var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UNKNOWN", Message: "there is no such tag"}
@@ -308,20 +305,20 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	return nil
 }
 
-// formatChangedImage returns the repository and tags that a change affected.
+// formatChangedImage returns the repository and tags that a change affected. It shortens the digest in the
+// tag of an attachment, which would widen the table.
 func formatChangedImage(c admin.TagChange) string {
-	if c.Change != admin.ChangeDeleted {
-		return c.Repository + ":" + strings.Join(c.Tags, ",")
-	}
-	if c.Tagged == 0 {
+	if c.Change == admin.ChangeDeleted && c.Tagged == 0 {
 		return c.Repository + " (no tags)"
 	}
-	name := c.Repository + ":" + strings.Join(c.Tags, ",")
-	if more := c.Tagged - len(c.Tags); more > 0 {
+	name := c.Repository + ":" + digestInTag.ReplaceAllString(strings.Join(c.Tags, ","), "${1}*")
+	if more := c.Tagged - len(c.Tags); c.Change == admin.ChangeDeleted && more > 0 {
 		name += fmt.Sprintf(" and %d more", more)
 	}
 	return name
 }
+
+var digestInTag = regexp.MustCompile(`(sha(?:256|512)-[0-9a-f]{12})[0-9a-f]{52}`)
 
 // undoCommands returns the commands that restore the previous target of a tag, for the first few
 // tags whose last change was a move or a removal.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 
 	"github.com/opencontainers/go-digest"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 )
 
@@ -49,6 +51,8 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			}
 			details, err := r.client().Inspect(c.Context(), i.repo, i.ref.String(), platform)
 			switch {
+			case client.StatusCode(err) == http.StatusNotFound && r.isUpstreamName(c.Context(), i.repo):
+				return fmt.Errorf("%w; inspect asks no upstream, so pull a mirrored image first", r.explainMissingTag(c.Context(), err, i))
 			case err != nil:
 				return r.explainMissingTag(c.Context(), err, i)
 			case download != "":

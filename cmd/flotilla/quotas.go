@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -25,7 +26,7 @@ and deleting an image frees its bytes at once. All quotas that match a repositor
 		Args: noArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(quotaSetCommand(), listCommand("List the quotas and their usage", (*client.Client).Quotas, printQuotas), quotaRemoveCommand())
+	c.AddCommand(quotaSetCommand(), listCommand("List the quotas and their usage", fetchQuotas, printQuotas), quotaRemoveCommand())
 	return c
 }
 
@@ -82,6 +83,14 @@ func quotaRemoveCommand() *cobra.Command {
 
 // splitQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.
 func splitQuotaPatterns(args []string) []string { return strings.Split(strings.Join(args, ","), ",") }
+
+func fetchQuotas(mesh *client.Client, ctx context.Context) (admin.QuotaList, error) {
+	list, err := mesh.Quotas(ctx)
+	if client.StatusCode(err) == http.StatusForbidden {
+		err = fmt.Errorf("%w; flotilla space shows the quotas of the repositories that you may push to", err)
+	}
+	return list, err
+}
 
 func printQuotas(out io.Writer, list admin.QuotaList) error {
 	if len(list.Quotas) == 0 {

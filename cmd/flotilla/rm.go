@@ -172,6 +172,9 @@ func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOpti
 
 // resolveSelection resolves an argument that selects from a repository: by tagPattern, or else by opts.
 func (r *remote) resolveSelection(ctx context.Context, arg, repo, tagPattern string, opts rmOptions) (removal, error) {
+	if strings.Contains(repo, "*") {
+		return removal{}, usageError{fmt.Errorf("%s: name each repository, because only a tag may be a pattern; flotilla images lists them", arg)}
+	}
 	i, err := r.parseImageToChange(ctx, repo)
 	if err != nil {
 		return removal{}, err

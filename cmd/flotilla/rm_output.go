@@ -3,9 +3,12 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // maxPreviewedNames limits the tags or digests in one line of a preview.
@@ -73,7 +76,7 @@ func (one removal) describePattern(would string) string {
 func (one removal) describeImages(would string) string {
 	result, tags := one.result, ""
 	if result.TagCount > 0 {
-		tags = fmt.Sprintf(", with %s: %s", pluralize(result.TagCount, "tag"), listFirstNames(one.Tags, result.TagCount))
+		tags = one.describeImageTags()
 	}
 	switch {
 	case one.target.All:
@@ -90,6 +93,18 @@ func (one removal) describeImages(would string) string {
 		tags = ". It has no tags."
 	}
 	return fmt.Sprintf("%s%s %s be deleted%s", one.image, formatSizeSuffix(one.outline.Size), would, tags)
+}
+
+// describeImageTags returns a phrase such as ", with 1 tag: v1". It omits the tags of attachments, which
+// describeParts counts, unless there are no others or the node has not listed all.
+func (one removal) describeImageTags() string {
+	tags, total := slices.DeleteFunc(slices.Clone(one.Tags), func(tag string) bool { return oci.AttachedTo(tag) != "" }), one.result.TagCount
+	if len(tags) > 0 && len(one.Tags) == total {
+		total = len(tags)
+	} else {
+		tags = one.Tags
+	}
+	return fmt.Sprintf(", with %s: %s", pluralize(total, "tag"), listFirstNames(tags, total))
 }
 
 // describeParts returns the lines about what goes with the images, and what stays.
@@ -110,6 +125,9 @@ func (one removal) describeParts(would string) (text string) {
 	if result.KeptManifests > 0 {
 		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", pluralize(result.KeptManifests, "manifest"), would)
 	}
+	if result.Final {
+		text += "\n  The repository is mirrored: its images cannot be put back, and return only if the upstream still has them."
+	}
 	if result.KeptRecent > 0 {
 		text += "\n  " + pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)
 	}
@@ -125,6 +143,7 @@ func printRemoved(out io.Writer, done []removal) error {
 		case one.target.Untagged:
 			text = fmt.Sprintf("%s: deleted %s", one.Image, pluralize(one.result.Images, "untagged image"))
 		case one.target.All:
+			text = one.Image + " was deleted"
 		case !one.image.hasRef:
 			text = fmt.Sprintf("%s: removed %s", one.Image, pluralize(one.result.TagCount, "tag"))
 		case len(one.Manifests) > 0:

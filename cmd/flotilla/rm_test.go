@@ -205,9 +205,10 @@ func TestRemoveMany(t *testing.T) {
 	r.ok("rm --untagged --older-than 1d app", "no untagged images", "1 untagged image would stay")
 	r.ok("rm --yes --untagged app", "1 untagged image of app", shortOf(old), "1 attachment", "deleted 1 untagged image")
 	r.answers(http.StatusNotFound, old, amd, oldSig)
+	r.ok("rm --dry-run app@"+shortOf(release), "with 1 tag: v1\n", "1 attachment")
 	r.ok("rm --yes --json app@"+shortOf(release), `"manifests":["`+digest.FromString(releaseSig).String())
 	r.push(indexOf("last"), "1")
-	r.ok("rm --yes --all app", "The repository app and its 1 image", "app was removed")
+	r.ok("rm --yes --all app", "The repository app and its 1 image", "app was deleted")
 	r.ok("images", "no images")
 }
 

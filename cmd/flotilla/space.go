@@ -43,7 +43,7 @@ With --untagged, list the untagged images of one repository, newest first.`,
 			case untagged:
 				list, err := r.client().UntaggedImages(c.Context(), filter.repo)
 				if err != nil {
-					return err
+					return r.explainMissingTag(c.Context(), err, filter)
 				}
 				return printResult(c, asJSON, list, printUntaggedImages)
 			}

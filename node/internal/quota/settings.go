@@ -81,7 +81,7 @@ func (s *Service) CheckEntry(entry admin.QuotaEntry) error {
 // Section returns the quotas as a section of the configuration document.
 func (s *Service) Section() settings.Section { return settings.ListSection("quotas", kind{s}) }
 
-// SetQuota implements api.Quotas. It warns if the quota is exceeded already.
+// SetQuota implements api.Quotas. It warns if the quota is exceeded already, or limits nothing yet.
 func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) (admin.QuotaChange, error) {
 	q, err := compile(spec)
 	if err != nil {
@@ -98,6 +98,8 @@ func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) 
 		}
 		if used, err := stored.meter.Bytes(ctx); err == nil && used >= stored.Bytes {
 			result.Warnings = append(result.Warnings, fmt.Sprintf("%s uses %s already: new images are refused, and nothing is deleted", q.Name(), admin.FormatSize(used)))
+		} else if err == nil && used == 0 {
+			result.Warnings = append(result.Warnings, q.Name()+" matches no image now; for all repositories below a name, write NAME/**")
 		}
 	}
 	return admin.QuotaChange(result), nil

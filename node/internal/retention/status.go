@@ -1,8 +1,10 @@
 package retention
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -73,6 +75,11 @@ func (s *Service) preview(ctx context.Context, p policy) (status admin.Retention
 		}
 		return s.addDueBytes(ctx, &status, r)
 	})
+	for _, tags := range listed {
+		slices.SortFunc(tags, func(a, b admin.DueTag) int {
+			return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag))
+		})
+	}
 	status.DueTags = append(listed[true], listed[false]...)
 	status.DueTags = status.DueTags[:min(len(status.DueTags), admin.MaxListedNames)]
 	return status, err
