@@ -279,14 +279,11 @@ func TestConventionRowsAreComplete(t *testing.T) {
 // TestCommandsAgree: every command exits alike with and without --json, says what it has done, and prints
 // nothing but one JSON value with the standard fields.
 func TestCommandsAgree(t *testing.T) {
-	r, dir := newRegistry(t, "--name", "n1"), t.TempDir()
+	r := newRegistry(t, "--name", "n1")
 	image := r.push(indexOf("two platforms", r.push(indexOf("amd64")), r.push(indexOf("arm64"))), "v1")
 	r.push(indexOf("signature"), "sha256-"+digest.FromString(image).Encoded()+".sig")
 	r.push(indexOf("untagged"))
 	const document = "accounts: [{name: ann, admin: true, password: a long password}]\nupstreams: [{host: a.example, offline: true}]\n"
-	if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte(document), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/hidden" || r.Header.Get("X-Signature") == "" {
 			w.WriteHeader(http.StatusForbidden)
@@ -294,6 +291,10 @@ func TestCommandsAgree(t *testing.T) {
 	}))
 	defer receiver.Close()
 	for _, flag := range []string{"", " --json"} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte(document), 0o600); err != nil {
+			t.Fatal(err)
+		}
 		for _, row := range conventionRows(receiver.URL, dir) {
 			check := func() error {
 				got := runInProcess(t, r.addr, r.secret, strings.NewReader("a-password-that-is-long-1"), row.line+flag)
