@@ -46,11 +46,12 @@ func TestKeptTagMovesWhenWhole(t *testing.T) {
 					return nil
 				})
 			}
-			// A changed upstream is asked anew, and its answers outlast the test.
-			c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, CheckAfter: time.Hour})
 			s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
 			images := []oci.Descriptor{s.Image("app", "riscv64", []int{1001}), s.Image("app", "mips", []int{1002})}
 			next := s.Index("app", images, "v")
+			// A changed upstream is asked anew, and its answers outlast the test. A pin asks at once, so the
+			// tag must have moved before.
+			c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, CheckAfter: time.Hour})
 			c.await("the new image while the upstream answers", func() error {
 				if got := digest.FromBytes(c.do(0, http.StatusOK, http.MethodGet, path("/manifests/v"), nil).body); got != next.Digest {
 					return fmt.Errorf("got %s", got)
