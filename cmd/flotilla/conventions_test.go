@@ -152,7 +152,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"settings set keep-untagged 30d --yes", 0, "now kept for 30d", `"untaggedAfterSeconds":2592000`},
 		{"gc --keep-untagged forever --dry-run", 0, "would be kept forever", `"preview"`},
 		{"settings set copies 1 --dry-run", 0, "would be set", `"preview"`},
-		{"settings", 0, "3 of each blob\nkeep-untagged  30d", `"copies":3,"untaggedAfterSeconds":2592000`},
+		{"settings", 0, "3 of each blob\nkeep-untagged  720h0m0s", `"copies":3,"untaggedAfterSeconds":2592000`},
 		{"gc --keep-untagged forever", 0, "now kept forever", `"untaggedAfterSeconds":0`},
 		{"gc --deleted --dry-run", 0, "would be deleted", `"preview"`},
 		{"drain n1 --cancel", 0, "n1 is in service", `"state":"in"`},

@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 func meshSettingsCommand() *cobra.Command {
@@ -48,9 +47,9 @@ The settings of one node are flags of flotilla serve.`,
 func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	keep := "forever"
 	if s.UntaggedAfter > 0 {
-		keep = settings.FormatDuration(s.UntaggedAfter.Round(time.Second))
+		keep = s.UntaggedAfter.Round(time.Second).String() // scripts read this form
 	}
-	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
+	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla settings set keep-untagged\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
 		s.Replicas, keep, s.AllowSparse, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"))
 	return err
 }

@@ -27,7 +27,7 @@ func TestMeshSettings(t *testing.T) {
 		args, says, asks string
 		usage            bool
 	}{
-		{"", "copies         2 of each blob\nkeep-untagged  2d", "GET /flotilla/v1/status", false},
+		{"", "copies         2 of each blob\nkeep-untagged  48h0m0s", "GET /flotilla/v1/status", false},
 		{"--json", `"replicas":2`, "GET /flotilla/v1/status", false},
 		{"set copies 3", "", "PUT /flotilla/v1/settings/copies?value=3", false},
 		{"set copies many", "", "", true},
