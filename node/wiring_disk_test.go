@@ -83,3 +83,24 @@ func TestVolumeSizeSparesOlderDirectories(t *testing.T) {
 		row.dir.state.Cluster = "mesh"
 	}
 }
+
+// The receivers of a push's copies verify them, so the sender has no reason to hash the blob again.
+func TestCopiesOfAPushTriggerNoCheck(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	pushed := newImage(100_000)
+	c.push(0, "app", "v", pushed)
+	c.await("all copies", c.placed(c.others(), map[string]image{"app": pushed}, false))
+	// Checks run in order, so this one ends after any that the push has queued.
+	const size = 1000
+	d := c.pushBlob(0, "app", size)
+	for range 2 {
+		c.do(0, http.StatusOK, http.MethodGet, "/v2/app/blobs/"+d.String(), nil)
+	}
+	c.await("a check of only the blob that was pulled twice", func() error {
+		if n := c.nodes[0].disk.Stats().BytesScrubbed; n != size {
+			return fmt.Errorf("%d bytes were checked, want %d", n, size)
+		}
+		return nil
+	})
+}

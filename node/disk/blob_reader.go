@@ -20,6 +20,7 @@ type blobReader struct {
 	digest       digest.Digest
 	file         *os.File
 	usedSendfile atomic.Bool // SyscallConn was called, so read errors may have bypassed Read
+	isVerified   atomic.Bool
 }
 
 // newBlobReader returns a reader that owns f, the open file of d.
@@ -47,10 +48,14 @@ func (b *blobReader) SyscallConn() (syscall.RawConn, error) {
 	return b.file.SyscallConn()
 }
 
+// MarkVerified records that the recipient has found the digest to be right. Such a read is no reason to
+// verify the blob again.
+func (b *blobReader) MarkVerified() { b.isVerified.Store(true) }
+
 // Close implements io.Closer. After a sendfile it reads one more byte, to tell a bad sector from the
 // end of the file or a client that disconnected.
 func (b *blobReader) Close() error {
-	if b.store.cfg.VerifyRereads && b.isAtEnd() {
+	if b.store.cfg.VerifyRereads && !b.isVerified.Load() && b.isAtEnd() {
 		b.store.reads.add(b.digest)
 	}
 	if b.usedSendfile.Load() {
