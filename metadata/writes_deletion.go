@@ -91,11 +91,11 @@ func toLogTime(t time.Time) int64 {
 	return t.UnixNano()
 }
 
-// DropUnneededIn is DropUnneeded for one repository. It does nothing in a mesh that accepts manifests
-// without their blobs, where a running push could lose layers unnoticed.
-func (c *Catalog) DropUnneededIn(ctx context.Context, repo string) error {
+// DropUnneededIn is DropUnneeded for one repository. It does nothing, and isDone is false, where
+// DropUnneeded is refused: in a sparse mesh, and until an upgrade from below level 5 is complete.
+func (c *Catalog) DropUnneededIn(ctx context.Context, repo string) (isDone bool, err error) {
 	if complete, err := c.state.IsComplete(); err != nil || !complete || c.Cluster().AllowSparse {
-		return wrapRead("links that no manifest needs", err)
+		return false, wrapRead("links that no manifest needs", err)
 	}
 	before := c.LogTime().UnixNano() + 1
 	var blobs []digest.Digest
@@ -103,7 +103,7 @@ func (c *Catalog) DropUnneededIn(ctx context.Context, repo string) error {
 		blobs, err = v.Links(repo)
 		return err
 	}); err != nil {
-		return err
+		return false, err
 	}
 	for batch := range slices.Chunk(blobs, expireBatchSize) {
 		op := &wire.Expire{LinksBefore: before}
@@ -111,8 +111,8 @@ func (c *Catalog) DropUnneededIn(ctx context.Context, repo string) error {
 			op.Links = append(op.Links, &wire.Name{Repo: repo, Digest: d.String()})
 		}
 		if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: op}}); err != nil {
-			return wrapWrite("drop links that no manifest needs", err)
+			return false, wrapWrite("drop links that no manifest needs", err)
 		}
 	}
-	return nil
+	return true, nil
 }

@@ -53,6 +53,8 @@ type DeletionResult struct {
 	KeptTags int `json:"keptTags,omitempty"`
 	// KeptManifests counts the platforms and attachments that stay, because something else needs them.
 	KeptManifests int `json:"keptManifests,omitempty"`
+	// StaysListed is set if a deleted repository is listed, without tags, until its blobs expire.
+	StaysListed bool `json:"staysListed,omitempty"`
 	// KeptRecent counts the untagged images that stay because of their age.
 	KeptRecent int `json:"keptRecent,omitempty"`
 	// Final reports that the tags cannot be put back, because the repository is mirrored.

@@ -128,8 +128,12 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 		return err
 	}
 	request.Plan = preview.Plan
-	if _, err := r.client().Delete(c.Context(), request); err != nil {
+	done, err := r.client().Delete(c.Context(), request)
+	if err != nil {
 		return err
+	}
+	for i := range min(len(all), len(done.Results)) {
+		all[i].result.StaysListed = done.Results[i].StaysListed
 	}
 	return printResult(c, opts.asJSON, all, printRemoved)
 }

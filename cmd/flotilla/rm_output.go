@@ -142,6 +142,8 @@ func printRemoved(out io.Writer, done []removal) error {
 			continue
 		case one.target.Untagged:
 			text = fmt.Sprintf("%s: deleted %s", one.Image, pluralize(one.result.Images, "untagged image"))
+		case one.result.StaysListed:
+			text = one.Image + " was emptied, and stays listed until its blobs expire"
 		case one.target.All:
 			text = one.Image + " was deleted"
 		case !one.image.hasRef:

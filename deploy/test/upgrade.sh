@@ -427,7 +427,8 @@ policies_work() {
   manage quota remove 'aging/**'
 
   manage rm --yes 'aging/copy:v*'
-  manage rm --yes --all aging/copy
+  manage gc # after level 4, a repository keeps its links until a pass has recorded all references
+  await 60 deletes_repository aging/copy || deletes_repository aging/copy
   send 404 "${asking[@]}" "http://${public[2]}/v2/aging/copy/tags/list"
   manage rm --yes --untagged --older-than 0 aging/app --json | jq -e '.[0].manifests | length == 4'
 
@@ -438,6 +439,7 @@ policies_work() {
   await 30 replicas_agree || replicas_agree
   say "promotion, a webhook, a quota and rm work, and retention waits for its hour" >"$work/summary"
 }
+deletes_repository() { manage rm --yes --all "$1" | grep -Fx "$1 was deleted"; }
 has_delivered() { manage webhook status --json | jq -e '.webhooks[0].delivered > 0'; }
 
 # retention_works: once the hour is over, the tags go that the release has set.

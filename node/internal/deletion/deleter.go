@@ -32,7 +32,7 @@ type Catalog interface {
 	ViewTags(fn func(*metadata.TagView) error) error
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
 	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
-	DropUnneededIn(ctx context.Context, repo string) error
+	DropUnneededIn(ctx context.Context, repo string) (isDone bool, err error)
 }
 
 // TagFilter reports whether a tag has some property. It does not call the Catalog.
@@ -84,13 +84,15 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	if deletion.Everywhere, err = d.commitBatches(ctx, batches); err != nil {
 		return admin.Deletion{}, err
 	}
-	for _, target := range request.Targets {
+	for i, target := range request.Targets {
 		if !target.All {
 			continue
 		}
-		if err := d.catalog.DropUnneededIn(ctx, target.Repository); err != nil { // the repository exists while it has a link
+		isDone, err := d.catalog.DropUnneededIn(ctx, target.Repository) // the repository exists while it has a link
+		if err != nil {
 			return admin.Deletion{}, oci.ErrUnavailable.Because("the tags and images are deleted, but %s is listed until its blobs expire, or the deletion is repeated", target.Repository).Wrap(err)
 		}
+		deletion.Results[i].StaysListed = !isDone
 	}
 	return deletion, nil
 }

@@ -29,7 +29,7 @@ type fixture struct {
 	beforeCommit func()
 }
 
-func openCatalog(t *testing.T) *metadata.Catalog {
+func openCatalog(t *testing.T, allowSparse bool) *metadata.Catalog {
 	const id = "00000000-0000-4000-8000-000000000001"
 	f := fixture{T: t}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -47,7 +47,7 @@ func openCatalog(t *testing.T) *metadata.Catalog {
 	f.must(err)
 	t.Cleanup(func() { _ = c.Close() })
 	self := metadata.Member{ID: id, Name: "n0", Key: key, Zone: "default", Weight: 1, Level: metadata.FeatureLevel, Address: ln.Addr().String()}
-	f.must(c.Found(t.Context(), metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1}, self))
+	f.must(c.Found(t.Context(), metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1, AllowSparse: allowSparse}, self))
 	return c
 }
 
@@ -143,7 +143,7 @@ func (f *fixture) wantError(err error, text string) {
 }
 
 func TestDelete(t *testing.T) {
-	catalog := openCatalog(t)
+	catalog := openCatalog(t, false)
 	for repo, run := range map[string]func(*fixture){
 		"attachments": deleteWithAttachments, "pattern": deletePattern, "untagged": deleteUntagged, "repository": deleteRepository,
 		"refusals": refuseTargets, "races": refuseAfterChanges, "batches": deleteInBatches,
@@ -246,11 +246,22 @@ func deleteRepository(f *fixture) {
 	f.push("amd")
 	f.push("index", "1", "child=amd")
 	f.push("sig", cosignTag("index", ".sig"))
-	if r := f.remove(admin.DeletionTarget{All: true}); r.Bytes != 1330 || r.Images != 1 {
+	if r := f.remove(admin.DeletionTarget{All: true}); r.Bytes != 1330 || r.Images != 1 || r.StaysListed {
 		f.Errorf("got %+v", r)
 	}
 	_, _, err := f.preview(admin.DeletionTarget{All: true})
 	f.wantError(err, "there is no repository")
+}
+
+func TestRepositoryOfASparseMeshStaysListed(t *testing.T) {
+	f := &fixture{T: t, Catalog: openCatalog(t, true), repo: "app"}
+	f.push("image", "1")
+	if r := f.remove(admin.DeletionTarget{All: true}); !r.StaysListed || r.Images != 1 {
+		t.Errorf("got %+v", r)
+	}
+	if tags, err := f.Tags(t.Context(), f.repo, metadata.Page{N: 10}); err != nil || len(tags.Items) > 0 {
+		t.Errorf("got the tags %v and the error %v, want an empty repository", tags.Items, err)
+	}
 }
 
 func refuseTargets(f *fixture) {
