@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -38,6 +39,7 @@ type headOffice struct {
 	polls    atomic.Int64
 	requests atomic.Int64 // of the registry API
 	blobs    atomic.Int64 // those of requests that are for a blob
+	asked    sync.Map     // set of the tags and digests that those requests have named
 }
 
 type meteredListener struct {
@@ -73,6 +75,7 @@ func newHeadOffice(t *testing.T) *headOffice {
 		if r.SetURL(h.target.Load()); r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
 		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
+			h.asked.Store(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], nil)
 			if h.requests.Add(1); strings.Contains(r.In.URL.Path, "/blobs/") {
 				h.blobs.Add(1)
 			}
@@ -167,12 +170,16 @@ func (c *cluster) awaitEdgeState(i int, state string) (status admin.EdgeStatus) 
 	return status
 }
 
-// expectLocalPull pulls without credentials, and checks that the centre is not asked.
+// expectLocalPull pulls without credentials, and checks that the centre is not asked for the image. A site
+// may meanwhile retry another image.
 func (h *headOffice) expectLocalPull(shop *cluster, repo, ref string, img image) {
 	h.t.Helper()
-	before := h.requests.Load()
-	if shop.pull(0, repo, ref, img); h.requests.Load() != before {
-		h.t.Fatalf("the pull of %s:%s asked the centre", repo, ref)
+	h.asked.Clear()
+	shop.pull(0, repo, ref, img)
+	for name := range h.asked.Range {
+		if d := digest.Digest(name.(string)); name == ref || d == img.digest || img.blobs[d] != nil {
+			h.t.Fatalf("the pull of %s:%s asked the centre for %s", repo, ref, name)
+		}
 	}
 }
 
