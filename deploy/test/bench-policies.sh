@@ -4,16 +4,15 @@
 # to 256. All meshes run at the same time and take turns within each round. A turn's CPU time includes the events that are still
 # pending at its end. nginx receives the events on the same machine.
 #
-# The check fails if pushes have a ratio below 0.95, or an event is lost. manifest-put uploads nothing and saturates the CPU, so
-# it shows the cost of an event, and has no target.
+# The check fails if a ratio is below 0.95, or an event is lost.
 #
 # ROUNDS (9) is the number of rounds; image-push has nine times as many, because each is one image. WORKLOADS lists the workloads,
-# and SIZES (1 3) the sizes of the meshes. BENCH_FLAGS goes to "flotilla bench". The defaults write 10 GiB.
+# and SIZES (1 3) the sizes of the meshes. BENCH_FLAGS goes to "flotilla bench". The default workloads write tens of GiB.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 read -ra bench_flags <<<"--layer-size 1MiB --duration 1s ${BENCH_FLAGS:-}"
-read -ra workloads <<<"${WORKLOADS:-image-push manifest-put}"
+read -ra workloads <<<"${WORKLOADS:-image-push push-monolithic push-parallel manifest-put}"
 read -ra sizes <<<"${SIZES:-1 3}"
 declare -A first_node=() receiver=()
 
@@ -61,7 +60,7 @@ measure_workload() {
   for label in single batched; do events[$label]=$(webhook_count $label .delivered) nanoseconds[$label]=$(receiver_time $label); done
   "$flotilla" bench --json --settle --workloads "$1" --rounds "$rounds" "${bench_flags[@]}" "${targets[@]}" >"$work/report.json"
   jq -r '.results[0] as $plain | .results[1:][] | def round2: . * 100 | round / 100;
-    "\(if .workload == "manifest-put" and .ratio then "measured" elif (.ratio // 0) >= 0.95 then "ok" else "MISSED" end) \(.workload), \(.target): ratio \(.ratio // 0 | round2);"
+    "\(if (.ratio // 0) >= 0.95 then "ok" else "MISSED" end) \(.workload), \(.target): ratio \(.ratio // 0 | round2);"
     + " \($plain.median | round2) -> \(.median | round2) \(.unit), spread \(.spread_percent | round) %;"
     + " CPU \($plain.server.cpu | round2) -> \(.server.cpu | round2) \(.server.cpu_unit)"' "$work/report.json" | tee -a "$work/verdicts"
   for label in single batched; do
