@@ -50,6 +50,7 @@
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs
 //	replicate_existing.go  checks the copies of blobs that a push does not upload
 //	replicate_receive.go   receives such a copy, and relays it within the zone
+//	replicate_body.go      the request body of a copy: its timeout, and stopping it early
 //	replicate_stage_send.go     streams an upload to the owners while it arrives
 //	replicate_stage_receive.go  keeps such a stream until the digest is known, and passes it on
 //	recent_pushes.go       blobs that a push may be about to reference

@@ -3,12 +3,10 @@ package mesh
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -164,10 +162,9 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 	}
 	dl := b.newDownload(d, true)
 	dl.isRepair, dl.cause = parseRepairHeader(r)
-	body := b.limitRequestBody(w, r, &copyRequestBody{
-		r: r.Body, remaining: r.ContentLength,
-		control: http.NewResponseController(w), idleTimeout: b.timeouts.Stall,
-	}, func() Cause {
+	requestBody := newCopyRequestBody(w, r, b.timeouts.Stall)
+	defer requestBody.finish(w)
+	body := b.limitRequestBody(w, r, requestBody, func() Cause {
 		if !dl.isRepair && (r.Header.Get(lowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
 			return CausePush
 		}
@@ -235,61 +232,4 @@ func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body so
 	}
 	dl.position.assign(t.Place, neighbour)
 	return dl.trackSource(dl.coordinateWithRanges(body, blobRequest{node: from.ID}, deltaResponse{}), from.ID)
-}
-
-// copyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender
-// stalls. Bodies that come from clients have no such timeout, because clients may be slow. Close
-// unblocks a pending Read.
-type copyRequestBody struct {
-	r           io.Reader
-	control     *http.ResponseController
-	idleTimeout time.Duration
-
-	mu        sync.Mutex
-	remaining int64 // bytes still expected; negative if unknown
-	ended     bool  // the body has reached its end or failed
-	closed    bool
-}
-
-// Read implements io.Reader.
-func (o *copyRequestBody) Read(p []byte) (int, error) {
-	if err := o.extendDeadline(); err != nil {
-		return 0, err
-	}
-	n, err := o.r.Read(p)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.remaining >= 0 {
-		o.remaining -= int64(n)
-	}
-	if (err != nil || o.remaining == 0) && !o.closed {
-		// Clear the deadline: net/http keeps reading from the connection while the disk syncs.
-		o.ended = true
-		_ = o.control.SetReadDeadline(time.Time{})
-	}
-	return n, err
-}
-
-// extendDeadline sets the deadline for the next Read, if the transport supports deadlines.
-func (o *copyRequestBody) extendDeadline() error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.closed {
-		return fmt.Errorf("read the body of a copy: %w", http.ErrBodyReadAfterClose)
-	}
-	if !o.ended {
-		_ = o.control.SetReadDeadline(time.Now().Add(o.idleTimeout))
-	}
-	return nil
-}
-
-// Close implements io.Closer.
-func (o *copyRequestBody) Close() error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if !o.closed && !o.ended {
-		_ = o.control.SetReadDeadline(time.Unix(1, 0))
-	}
-	o.closed = true
-	return nil
 }

@@ -197,19 +197,18 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	control := http.NewResponseController(w)
 	// The sender gives up first, after Patience.Link without bytes from its client.
-	c := newStagedCopy(&copyRequestBody{r: r.Body, remaining: -1, control: control, idleTimeout: b.timeouts.Link + b.timeouts.Stall})
+	c := newStagedCopy(newCopyRequestBody(w, r, b.timeouts.Link+b.timeouts.Stall))
 	if b.stagedCopies.getOrAdd(chain.id, c) != c {
 		b.stagedCopies.discard(blob)
 		return oci.ErrUnsupported.Because("the upload has ended, or is staged here already")
 	}
 	err = b.receiveStagedCopy(r.Context(), chain, c, blob)
-	_ = c.body.Close() // a stop request must not touch the connection after the handler has returned
+	c.body.finish(w) // a stop request must not touch the connection after the handler has returned
 	b.endStagedCopy(r.Context(), chain.id, c)
 	if err != nil {
 		// net/http would keep the connection for a while, and the sender's buffers would fill the link.
-		if conn, _, err := control.Hijack(); err == nil {
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			_ = conn.Close()
 			return nil
 		}
@@ -289,8 +288,8 @@ func (b *Blobs) commitStagedCopy(w http.ResponseWriter, r *http.Request, blob st
 	}
 	staged := blob.Size()
 	if r.ContentLength != 0 {
-		body := &copyRequestBody{r: r.Body, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: b.timeouts.Stall}
-		defer body.Close()
+		body := newCopyRequestBody(w, r, b.timeouts.Stall)
+		defer body.finish(w)
 		if err := blob.Append(r.Context(), body); err != nil {
 			return err
 		}

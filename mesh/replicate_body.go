@@ -1,0 +1,83 @@
+package mesh
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// copyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender
+// stalls. Bodies that come from clients have no such timeout, because clients may be slow. Close
+// unblocks a pending Read.
+type copyRequestBody struct {
+	r           io.Reader
+	control     *http.ResponseController
+	idleTimeout time.Duration
+
+	mu        sync.Mutex
+	remaining int64 // bytes still expected; negative if unknown
+	ended     bool  // the body reached its end or failed before Close
+	closed    bool
+}
+
+// newCopyRequestBody wraps the body of r. The handler must call finish before it writes its response.
+func newCopyRequestBody(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *copyRequestBody {
+	return &copyRequestBody{r: r.Body, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: idleTimeout}
+}
+
+// Read implements io.Reader.
+func (o *copyRequestBody) Read(p []byte) (int, error) {
+	if err := o.extendDeadline(); err != nil {
+		return 0, err
+	}
+	n, err := o.r.Read(p)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.remaining >= 0 {
+		o.remaining -= int64(n)
+	}
+	if (err != nil || o.remaining == 0) && !o.closed {
+		// Clear the deadline: net/http keeps reading from the connection while the disk syncs.
+		o.ended = true
+		_ = o.control.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}
+
+// extendDeadline sets the deadline for the next Read, if the transport supports deadlines.
+func (o *copyRequestBody) extendDeadline() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.closed {
+		return fmt.Errorf("read the body of a copy: %w", http.ErrBodyReadAfterClose)
+	}
+	if !o.ended {
+		_ = o.control.SetReadDeadline(time.Now().Add(o.idleTimeout))
+	}
+	return nil
+}
+
+// Close implements io.Closer.
+func (o *copyRequestBody) Close() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.closed && !o.ended {
+		_ = o.control.SetReadDeadline(time.Unix(1, 0))
+	}
+	o.closed = true
+	return nil
+}
+
+// finish closes the body and, if it was interrupted, keeps the connection from being reused. Close may
+// have come just after the last byte, when net/http was already watching for a disconnect. The expired
+// deadline then cancels the context of every later request on the connection.
+func (o *copyRequestBody) finish(w http.ResponseWriter) {
+	_ = o.Close()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.ended {
+		w.Header().Set("Connection", "close")
+	}
+}
