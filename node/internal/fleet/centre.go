@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -75,6 +76,7 @@ type Centre struct {
 	compressors sync.Pool
 
 	syncSlots    chan struct{} // semaphore; see maxSyncingPolls
+	syncs        singleflight.Group
 	waitingPolls atomic.Int64
 	hasLeader    atomic.Bool   // as of the last check
 	stopping     chan struct{} // closed by Stop

@@ -29,10 +29,10 @@ func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Dur
 		return nil, cmp.Or(err, error(errRevoked))
 	}
 	defer c.recordPoll(first)()
-	timeout := time.NewTimer(wait)
+	start, timeout := time.Now(), time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
-		s, e, list, err := c.compareList(ctx, first, have)
+		s, e, list, err := c.compareList(ctx, first, have, start)
 		if err != nil {
 			return nil, err
 		}
@@ -57,7 +57,7 @@ func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Dur
 
 // compareList returns the current record and list of a polling site. If the list seems to differ from
 // have, this node catches up first: the site may have got its list from a node that is ahead.
-func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s *site, e *evaluation, list siteList, err error) {
+func (c *Centre) compareList(ctx context.Context, polling *site, have string, pollStart time.Time) (s *site, e *evaluation, list siteList, err error) {
 	e = c.published.Load().evaluation
 	for isSynced := false; ; isSynced = true {
 		if s, err = c.findSite(polling.name); s == nil || s.SecretHash != polling.SecretHash {
@@ -70,7 +70,7 @@ func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s
 		case isSynced, have != "" && list.hash == have:
 			return s, e, list, nil
 		}
-		if e, err = c.syncInTurn(ctx); err != nil {
+		if e, err = c.syncInTurn(ctx, pollStart); err != nil {
 			return nil, nil, list, err
 		}
 	}
@@ -81,16 +81,41 @@ func (c *Centre) compareList(ctx context.Context, polling *site, have string) (s
 // the next one starts only after Raft has had its turn.
 const maxSyncingPolls = 256
 
-// syncInTurn is syncEvaluation for at most maxSyncingPolls callers at a time.
-func (c *Centre) syncInTurn(ctx context.Context) (*evaluation, error) {
+const sharedSyncTimeout = time.Minute
+
+// syncInTurn is shareSync for at most maxSyncingPolls callers at a time.
+func (c *Centre) syncInTurn(ctx context.Context, pollStart time.Time) (*evaluation, error) {
 	select {
 	case c.syncSlots <- struct{}{}:
 		defer func() { <-c.syncSlots }()
-		return c.syncEvaluation(ctx)
+		return c.shareSync(ctx, pollStart)
 	case <-c.stopping:
 		return nil, errStopping
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
+	}
+}
+
+// sharedSync is the result of a call of syncEvaluation, and the time at which the call began.
+type sharedSync struct {
+	evaluation *evaluation
+	start      time.Time
+}
+
+// shareSync joins the running call of syncEvaluation, or starts one. A call that began before the poll is
+// of no use, because the site may have got a newer list in between.
+func (c *Centre) shareSync(ctx context.Context, pollStart time.Time) (*evaluation, error) {
+	for {
+		result, err, _ := c.syncs.Do("", func() (any, error) {
+			start := time.Now()
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sharedSyncTimeout) // other polls wait too
+			defer cancel()
+			e, err := c.syncEvaluation(ctx)
+			return sharedSync{e, start}, err
+		})
+		if sync := result.(sharedSync); err != nil || sync.start.After(pollStart) {
+			return sync.evaluation, err
+		}
 	}
 }
 
