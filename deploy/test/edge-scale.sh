@@ -152,6 +152,7 @@ report_changes() {
   row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")"
   cost_row "CPU of a change and its reports, s" "$(mean_of change-cpu)"
   row "the slowest of $(count_of change-time) more changes reaches 99 %, s" "$(max_of change-time)" 10
+  row "peak memory, MiB" "$(sum_of_nodes status "/^VmHWM/ ? int(\$2 / 1024) : 0")"
 }
 
 # measure_restart restarts the leader. Clients pull at the other nodes throughout, and at that one once it is ready.
