@@ -24,8 +24,7 @@
 //	serve_environment.go  settings from environment variables
 //	serve_values.go       the forms that a setting's value may have
 //	serve_logging.go      log level and format
-//	serve_process.go      signals, panics and the memory limit
-//	serve_gc.go           how often Go's garbage collector runs
+//	serve_process.go      signals, panics, Go's garbage collector and its memory limit
 //	serve_systemd.go      readiness and status for systemd
 //	config_validate.go    config validate
 //	config_validate_unit.go  checks from the view of the systemd service

@@ -6,7 +6,10 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"runtime/metrics"
+	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/term"
 
@@ -36,6 +39,53 @@ func runNode(ctx context.Context, cfg node.Config) (err error) {
 // abortOnPanic makes a panic end the process with SIGABRT. Go's default is exit code 2, the code of
 // a usage error, after which supervisors are configured not to restart.
 func abortOnPanic() { debug.SetTraceback("crash") }
+
+// chooseGCPercent returns how far the heap may grow beyond its live size. That size is usually a few MiB,
+// so Go's default of 100 collects about 30 times per second under manifest requests; halving that saves
+// an eighth of their CPU time. With many images or thousands of sites, collections are rare and memory
+// matters more. Large stacks mean many connections, whose state is slow to scan, so they get one step more.
+func chooseGCPercent(heapBytes, stackBytes uint64) int {
+	const headroom, maxPercent, step, largeStacks = 32 << 20, 200, 20, 4 << 20
+	minPercent := uint64(60)
+	if stackBytes >= largeStacks {
+		minPercent += step
+	}
+	percent := 100 * headroom / max(heapBytes+stackBytes, 1)
+	return int(min(max(percent/step*step, minPercent), maxPercent))
+}
+
+// readLiveBytes returns the sizes of the heap and of the stacks at the last collection.
+func readLiveBytes() (heap, stacks uint64) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
+	metrics.Read(samples)
+	return samples[0].Value.Uint64(), samples[1].Value.Uint64()
+}
+
+// tuneGC applies chooseGCPercent until stop is called. GOGC in the environment takes precedence.
+func tuneGC() (stop func()) {
+	if os.Getenv("GOGC") != "" {
+		return func() {}
+	}
+	stopped := make(chan struct{})
+	var tuning sync.WaitGroup
+	tuning.Go(func() {
+		for current := 0; ; {
+			if percent := chooseGCPercent(readLiveBytes()); percent != current { // a change stops all goroutines
+				debug.SetGCPercent(percent)
+				current = percent
+			}
+			select {
+			case <-stopped:
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		tuning.Wait()
+	}
+}
 
 // limitMemory sets Go's memory limit to two thirds of the control group's. The rest is for the
 // program's code, socket buffers and file pages that are being written, which the kernel counts too.
