@@ -64,6 +64,7 @@ var (
 		"cmd/upstreams":    {"api/oci", "mesh/upstream/registrytest"},
 
 		"deploy/test/meshbench": {},
+		"deploy/test/edgefloor": {},
 		"deploy/test/edgescale": {"api/sitelist"},
 		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
 
