@@ -153,7 +153,7 @@ func (h heldBody) Read(p []byte) (int, error) {
 	n, err := h.ReadCloser.Read(p)
 	h.held.Store(true)
 	defer h.held.Store(false)
-	time.Sleep(time.Minute)
+	time.Sleep(time.Minute + time.Second) // must not end at the instant of a check for silence
 	return n, err
 }
 
