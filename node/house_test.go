@@ -24,7 +24,7 @@ var (
 	mayImport = map[string][]string{
 		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/oci", "api/settings", "api/sitelist", "api/web", "metadata"},
 		"api/admin":    {"api/oci", "api/sitelist"},
-		"api/auth":     {"api/admin", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
+		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
 		"api/client":   {"api/progress", "api/admin", "api/auth"},
 		"api/bundle":   {"api/oci", "api/sitelist", "node/durable"},
 		"api/inspect":  {"api/admin", "api/lru", "api/oci"},
@@ -37,6 +37,9 @@ var (
 		"api/sitelist": {"api/oci"},
 		"api/textfile": {},
 		"api/web":      {"api/admin", "api/inspect"},
+
+		"api/idp":         {},
+		"api/idp/idptest": {},
 
 		"cmd/flotilla": {
 			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
@@ -133,6 +136,9 @@ var (
 		"github.com/gorilla/mux":              {"api"},
 		"github.com/klauspost/compress":       {"mesh/delta", "mesh/recode"},
 		"github.com/golang-jwt/jwt":           {"api/auth"},
+		"github.com/coreos/go-oidc":           {"api/idp"},
+		"github.com/go-jose/go-jose":          {"api/idp", "api/idp/idptest"},
+		"golang.org/x/oauth2":                 {"api/idp", "api/idp/idptest"},
 		"go.yaml.in/yaml":                     {"api/settings", "cmd/flotilla", "cmd/flotilla/internal/runtimeconfig"},
 		"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 		"golang.org/x/crypto":                 {"api/auth"},
