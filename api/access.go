@@ -175,7 +175,7 @@ func (c *concurrencyLimiter) release(name string) {
 func (s *server) requireAccount(h handler) handler {
 	return s.branchOnOperatorToken(h, s.requireLoginWithoutSync(func(w http.ResponseWriter, r *http.Request) error {
 		if requestStateFrom(r).principal.Anonymous() && !s.Auth.Open() {
-			return s.addAuthChallenge(w, r, oci.ErrUnauthorized.Because("this request needs an account"))
+			return s.addAuthChallenge(w, r, errAccountNeeded)
 		}
 		return h(w, r)
 	}))
@@ -210,9 +210,9 @@ func (s *server) withOptionalLogin(h handler) handler {
 }
 
 // requireAdminUnlessOpen protects responses that cover all repositories, including ones that an
-// ordinary account may not see. A mesh without accounts allows every client.
+// ordinary account may not see. It is requireAdminOrAuditor, but a mesh without accounts allows every client.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
-	asAdmin, login := s.requireAdmin(h), s.requireLoginWithoutSync(h)
+	asAdmin, login := s.requireAdminOrAuditor(h), s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {
 		if err := s.Auth.Prove(r.Context(), false); err != nil { // a node with stale settings could wrongly see no accounts
 			return err
@@ -227,6 +227,54 @@ func (s *server) requireAdminUnlessOpen(h handler) handler {
 // requireAdmin allows administrators and operator tokens. An operator token is a bearer token (RFC
 // 6750) made from the mesh's secret.
 func (s *server) requireAdmin(h handler) handler {
+	return s.requireOperatorOr(func(r *http.Request) error { return s.Auth.Allow(requestStateFrom(r).principal, "", auth.Admin) }, h)
+}
+
+// requireAdminOrAuditor is like requireAdmin, but also allows auditors to GET. The response to a GET
+// must contain neither secrets nor the content of images.
+func (s *server) requireAdminOrAuditor(h handler) handler {
+	return s.requireOperatorOr(func(r *http.Request) error { return s.Auth.Allow(requestStateFrom(r).principal, "", meshActionFor(r)) }, h)
+}
+
+// requireManager is like requireAdminOrAuditor, but also allows the administrators of any team. The
+// handler must act only through managerFor, which confines them to their teams.
+func (s *server) requireManager(h handler) handler {
+	return s.requireOperatorOr(func(r *http.Request) error { return s.managerFor(r).AllowAny(meshActionFor(r)) }, h)
+}
+
+// requireOwnAccount allows every account and operator tokens. Unlike requireAccount, it syncs the
+// settings, and refuses anonymous clients also in a mesh without accounts.
+func (s *server) requireOwnAccount(h handler) handler {
+	return s.requireOperatorOr(func(r *http.Request) error {
+		principal := requestStateFrom(r).principal
+		if principal.Anonymous() {
+			return errAccountNeeded
+		}
+		return s.Auth.Enter(principal)
+	}, h)
+}
+
+var errAccountNeeded = oci.ErrUnauthorized.Because("this request needs an account")
+
+// meshActionFor returns the right that r needs on a route that is open to auditors.
+func meshActionFor(r *http.Request) auth.Action {
+	if r.Method == http.MethodGet || r.Method == http.MethodHead {
+		return auth.Audit
+	}
+	return auth.Admin
+}
+
+// managerFor returns the auth.Manager of r's authenticated sender.
+func (s *server) managerFor(r *http.Request) auth.Manager {
+	if state := requestStateFrom(r); !state.isOperator {
+		return s.Auth.ManagerFor(state.principal)
+	}
+	return s.Auth.OperatorManager()
+}
+
+// requireOperatorOr allows operator tokens, and the senders for which allow returns nil once they are
+// authenticated.
+func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
 		state.action = auth.Admin.String()
@@ -238,12 +286,12 @@ func (s *server) requireAdmin(h handler) handler {
 			state.accountName, state.isOperator = auth.OperatorName, true
 			return h(w, r)
 		}
-		state.authorize = func() error { return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, "", auth.Admin)) }
+		state.authorize = func() error { return s.addAuthChallenge(w, r, allow(r)) }
 		err := s.syncAndAuthenticate(state, w, r, state.action, true)
 		if err == nil {
-			err = s.Auth.Allow(state.principal, "", auth.Admin)
+			err = allow(r)
 		}
-		if errors.Is(err, oci.ErrUnauthorized) && r.Header.Get("Authorization") == "" {
+		if errors.Is(err, oci.ErrUnauthorized) && err != errAccountNeeded && r.Header.Get("Authorization") == "" {
 			err = oci.ErrUnauthorized.Because("this request needs an administrator's account, or the mesh's secret")
 		}
 		if err != nil {

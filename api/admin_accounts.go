@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"strings"
 
 	"github.com/gorilla/mux"
 
@@ -30,12 +31,12 @@ func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-func (s *server) listAccounts(w http.ResponseWriter, _ *http.Request) error {
-	all, err := s.Auth.Accounts()
+func (s *server) listAccounts(w http.ResponseWriter, r *http.Request) error {
+	list, err := s.managerFor(r).Accounts()
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, admin.AccountList{Accounts: emptyIfNil(all)})
+	return writeJSON(w, http.StatusOK, list)
 }
 
 func (s *server) addAccount(w http.ResponseWriter, r *http.Request) error {
@@ -43,12 +44,11 @@ func (s *server) addAccount(w http.ResponseWriter, r *http.Request) error {
 	if err := decodeJSONBody(r, &in); err != nil {
 		return err
 	}
-	made, err := s.Auth.Add(r.Context(), requestStateFrom(r).accountName, in)
+	made, err := s.managerFor(r).Add(r.Context(), in)
 	if err != nil {
 		return err
 	}
 	requestStateFrom(r).subject = in.Name
-	made.Rules = s.Auth.RulesAbout(in.Name)
 	return writeJSON(w, http.StatusCreated, made)
 }
 
@@ -57,11 +57,48 @@ func (s *server) rotateAccountSecret(w http.ResponseWriter, r *http.Request) err
 	if err := decodeJSONBody(r, &in); err != nil {
 		return err
 	}
-	made, err := s.Auth.Rotate(r.Context(), requestStateFrom(r).accountName, mux.Vars(r)["account"], in)
+	made, err := s.managerFor(r).Rotate(r.Context(), mux.Vars(r)["account"], in)
 	if err != nil {
 		return err
 	}
+	if state := requestStateFrom(r); !made.Account.OldSecretExpires.IsZero() {
+		state.auditAttrs = append(state.auditAttrs, slog.Time("oldSecretExpires", made.Account.OldSecretExpires))
+	}
 	return writeJSON(w, http.StatusOK, made)
+}
+
+// endOldSecrets handles DELETE /flotilla/v1/accounts/NAME/secrets/old.
+func (s *server) endOldSecrets(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("changes", "end old secrets"))
+	done, err := s.managerFor(r).EndOldSecrets(r.Context(), mux.Vars(r)["account"])
+	return writeChangeResult(w, done.Everywhere, err)
+}
+
+func (s *server) setAccountGroups(w http.ResponseWriter, r *http.Request) error {
+	var in admin.AccountGroups
+	if err := decodeJSONBody(r, &in); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("groups", truncateForLog(strings.Join(in.Groups, ", "))))
+	everywhere, err := s.Auth.SetGroups(r.Context(), state.accountName, mux.Vars(r)["account"], in.Groups)
+	return writeChangeResult(w, everywhere, err)
+}
+
+// changeOwnPassword handles POST /flotilla/v1/password.
+func (s *server) changeOwnPassword(w http.ResponseWriter, r *http.Request) error {
+	var in admin.PasswordChange
+	if err := decodeJSONBody(r, &in); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	if state.isOperator {
+		return oci.ErrUnsupported.Because("the mesh's secret is not an account; use flotilla user rotate to set a user's password")
+	}
+	state.action = "password"
+	everywhere, err := s.Auth.ChangePassword(r, state.principal, in)
+	return writeChangeResult(w, everywhere, s.addAuthChallenge(w, r, err))
 }
 
 // setAccountAdmin handles /flotilla/v1/accounts/NAME/admin: PUT makes the account an
@@ -79,12 +116,11 @@ func (s *server) setAccountAdmin(w http.ResponseWriter, r *http.Request) error {
 // removeAccount handles DELETE /flotilla/v1/accounts/NAME. Removing the last account requires
 // ?last=.
 func (s *server) removeAccount(w http.ResponseWriter, r *http.Request) error {
-	name := mux.Vars(r)["account"]
-	everywhere, err := s.Auth.RemoveAccount(r.Context(), requestStateFrom(r).accountName, name, isSwitchOn(r, "last"))
+	done, err := s.managerFor(r).Remove(r.Context(), mux.Vars(r)["account"], isSwitchOn(r, "last"))
 	if err != nil {
 		return err
 	}
-	return writeJSON(w, http.StatusOK, admin.Done{Everywhere: everywhere, Rules: s.Auth.RulesAbout(name)})
+	return writeJSON(w, http.StatusOK, done)
 }
 
 // revokeTokens handles DELETE /flotilla/v1/tokens, which invalidates all tokens and sessions issued

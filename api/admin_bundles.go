@@ -31,7 +31,7 @@ const maxBundleRequestSize = 32 << 20
 
 // requireBundles allows administrators, if this node supports bundles.
 func (s *server) requireBundles(h handler) handler {
-	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
+	return s.requireAdminOrAuditor(func(w http.ResponseWriter, r *http.Request) error {
 		if s.Admin.Bundles == nil {
 			return oci.ErrUnsupported
 		}

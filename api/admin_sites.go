@@ -45,7 +45,7 @@ var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so
 
 // requireFleetAdmin protects the admin routes about sites, and sends the result of h as JSON.
 func (s *server) requireFleetAdmin(status int, h func(*http.Request) (any, error)) handler {
-	return s.requireAdmin(s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
+	return s.requireAdminOrAuditor(s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
 		result, err := h(r)
 		if err != nil {
 			return err

@@ -37,6 +37,7 @@
 //	admin_backup.go     backup, and restore of a mesh or of one repository
 //	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
+//	admin_teams.go      teams, and the access check
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh
 //	document_schema.go   its JSON Schema, and its checks without a mesh

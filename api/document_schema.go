@@ -28,6 +28,7 @@ type documentFields struct {
 	Webhooks  []admin.Webhook       `yaml:"webhooks"`
 	Accounts  []admin.UserEntry     `yaml:"accounts"`
 	Robots    []admin.RobotEntry    `yaml:"robots"`
+	Teams     []admin.TeamEntry     `yaml:"teams"`
 	Settings  admin.MeshSettings    `yaml:"settings"`
 }
 
@@ -85,6 +86,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "sitePins", d.SitePins, checks.SitePin),
 		checkEntries(src, "quotas", d.Quotas, checks.Quota),
 		checkEntries(src, "webhooks", d.Webhooks, checks.Webhook),
+		checkEntries(src, "teams", d.Teams, auth.CheckTeamEntry),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -94,7 +96,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 // because it depends on the members that will join.
 func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
 	policy := a.PolicySection(func() uint32 { return level })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}})
+	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}, a.TeamSection()})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
 }
@@ -123,20 +125,27 @@ func DocumentSchema() ([]byte, error) {
 // documentFieldDocs holds the texts that editors show.
 var documentFieldDocs = map[string]settings.FieldDoc{
 	"accounts":          {Text: "All users of the mesh. Users that are not listed are removed."},
-	"accounts.name":     {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"accounts.name":     {Text: "Lower-case letters, digits, dots, underscores and hyphens, or an e-mail address in lower case.", IsRequired: true},
+	"accounts.groups":   {Text: "Groups of the user, which rules and teams name as group:NAME."},
 	"accounts.admin":    {Text: "An administrator may do everything, whatever the rules say."},
 	"accounts.password": {Text: "8 to 72 bytes. If omitted, the stored password is kept."},
 
-	"robots":         {Text: "All accounts for programs. Robots that are not listed are removed."},
+	"robots":         {Text: "All accounts for programs. Robots that are not listed are removed, except those of teams."},
 	"robots.name":    {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
 	"robots.admin":   {Text: "An administrator may do everything, whatever the rules say."},
+	"robots.groups":  {Text: "Groups of the robot, which rules and teams name as group:NAME."},
 	"robots.expires": {Text: "A date such as 2030-01-31, or a time in RFC 3339. If omitted, the robot does not expire."},
 	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept."},
 
+	"teams":        {Text: "All teams. Their rules and robots are not part of the document, and stay as they are."},
+	"teams.name":   {Text: "Up to 32 lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"teams.folder": {Text: "A repository name; the team has it and all below it. The default is the team's name."},
+	"teams.admins": {Text: "Accounts, and groups as group:NAME, that manage the team's rules and robots."},
+
 	"rules":              {Text: "Part of the access policy. The first rule that matches account and repository decides."},
-	"rules.who":          {Text: `Account names; "*" is every account.`, IsRequired: true},
+	"rules.who":          {Text: `Account names, patterns such as ci-*, group:NAME, or team:NAME for a team's robots; "*" is every other account.`, IsRequired: true},
 	"rules.repositories": {Text: "Patterns: * matches within a path component, and ** any number of components.", IsRequired: true},
-	"rules.allow":        {Text: `Allowed actions; admin requires the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin"}},
+	"rules.allow":        {Text: `Allowed actions; admin and audit require the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin", "audit"}},
 
 	"anonymous":      {Text: "Part of the access policy: what clients may do without an account."},
 	"anonymous.pull": {Text: "Patterns of the repositories that anyone may pull and list."},

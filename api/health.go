@@ -77,11 +77,11 @@ func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
 	return err == nil
 }
 
-// getStatus handles GET /flotilla/v1/status. Blob digests are shown only to administrators, because
-// they may belong to repositories that other accounts cannot see.
+// getStatus handles GET /flotilla/v1/status. Blob digests are shown only to administrators and auditors,
+// because they may belong to repositories that other accounts cannot see.
 func (s *server) getStatus(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
-	digests := state.action == auth.Admin.String() || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Admin) == nil
+	digests := state.action == auth.Admin.String() || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
 	return writeJSON(w, http.StatusOK, s.Status(r.Context(), digests))
 }
 

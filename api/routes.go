@@ -88,15 +88,15 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/retention/confirm", methodHandlers{"POST": s.requireAdmin(s.requireRetention(s.confirmRetention))}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}/drain", methodHandlers{"PUT": s.requireAdmin(s.drainMember), "DELETE": s.requireAdmin(s.cancelDrain)}},
-		{"admin", "/flotilla/v1/broken", methodHandlers{"GET": s.requireAdmin(s.listBrokenImages)}},
+		{"admin", "/flotilla/v1/broken", methodHandlers{"GET": s.requireAdminOrAuditor(s.listBrokenImages)}},
 		{"admin", "/flotilla/v1/broken/rollback", methodHandlers{"POST": s.requireAdmin(s.rollBackTag)}},
-		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdmin(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
+		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdminOrAuditor(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
 		{"admin", "/flotilla/v1/gc/untagged", methodHandlers{"PUT": s.requireAdmin(s.setUntaggedRetention)}},
 		{"admin", "/flotilla/v1/settings/copies", methodHandlers{"PUT": s.requireAdmin(s.setCopies)}},
 		{"admin", "/flotilla/v1/settings/survive", methodHandlers{"PUT": s.requireAdmin(s.setSurvivalGoal)}},
 		{"admin", "/flotilla/v1/settings/main-zone", methodHandlers{"PUT": s.requireAdmin(s.setMainZone), "DELETE": s.requireAdmin(s.setMainZone)}},
 		{"admin", "/flotilla/v1/scrub", methodHandlers{"POST": s.requireAdmin(s.startScrub)}},
-		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdmin(s.getStateHash)}},
+		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdminOrAuditor(s.getStateHash)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.restoreBackup)}},
 		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{"GET": s.requireRestorableRepository(s.listExistingTags)}},
@@ -111,11 +111,19 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{
 			"GET": s.requireBundles(s.listTrustedKeys), "PUT": s.requireBundles(s.trustKey), "DELETE": s.requireBundles(s.distrustKey),
 		}},
-		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireAdmin(s.listAccounts), "POST": s.requireAdmin(s.addAccount)}},
-		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeAccount)}},
-		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methodHandlers{"POST": s.requireAdmin(s.rotateAccountSecret)}},
+		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireManager(s.listAccounts), "POST": s.requireManager(s.addAccount)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireManager(s.removeAccount)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methodHandlers{"POST": s.requireManager(s.rotateAccountSecret)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secrets", methodHandlers{"POST": s.requireManager(s.rotateAccountSecret)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secrets/old", methodHandlers{"DELETE": s.requireManager(s.endOldSecrets)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/groups", methodHandlers{"PUT": s.requireAdmin(s.setAccountGroups)}},
+		{"admin", "/flotilla/v1/password", methodHandlers{"POST": s.requireOwnAccount(s.changeOwnPassword)}},
+		{"admin", "/flotilla/v1/access?repo={name}&ref={reference}", methodHandlers{"GET": s.requireOwnAccount(s.getAccessCheck)}},
+		{"admin", "/flotilla/v1/teams", methodHandlers{"GET": s.requireManager(s.listTeams), "POST": s.requireAdmin(s.putTeam)}},
+		{"admin", "/flotilla/v1/teams/{team:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeTeam)}},
+		{"admin", "/flotilla/v1/teams/{team:[^/]+}/rules", methodHandlers{"PUT": s.requireManager(s.setTeamRules)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/admin", methodHandlers{"PUT": s.requireAdmin(s.setAccountAdmin), "DELETE": s.requireAdmin(s.setAccountAdmin)}},
-		{"admin", "/flotilla/v1/policy", methodHandlers{"GET": s.requireAdmin(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
+		{"admin", "/flotilla/v1/policy", methodHandlers{"GET": s.requireAdminOrAuditor(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
 		{"admin", "/flotilla/v1/pins", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
 		{"status", "/flotilla/v1/pins/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getPinStatus)}},
 		{"admin", "/flotilla/v1/sites", methodHandlers{
@@ -269,7 +277,7 @@ func (s *server) dispatch(w http.ResponseWriter, r *http.Request, handlers metho
 		return oci.ErrDenied.Because("cross-origin request refused; if the web page is on this site, the proxy must pass on the Host header, or --public-url must name the site").Wrap(err)
 	}
 	name, hasName := mux.Vars(r)["name"]
-	if !hasOnlyAllowedEscapes(r.URL, hasName) {
+	if _, hasAccount := mux.Vars(r)["account"]; !hasOnlyAllowedEscapes(r.URL, hasName, hasAccount) {
 		return oci.ErrNameInvalid.Because("a path may contain no escapes but %%3A, and %%2F in repository names")
 	}
 	if handlers == nil {
@@ -315,14 +323,15 @@ func isKnownMethod(method string) bool {
 // hasOnlyAllowedEscapes reports whether u's path has no percent-escapes other than %3A and,
 // optionally, %2F. Names, tags and IDs need no escapes, and an escaped dot could make a proxy and
 // this server read a path differently. However, some clients escape the colon of a digest or the
-// slashes of a repository name. Routing and access control use the unescaped path.
-func hasOnlyAllowedEscapes(u *url.URL, allowEscapedSlashes bool) bool {
+// slashes of a repository name, and the "@" and "+" of an account's name. Routing and access control use the unescaped path.
+func hasOnlyAllowedEscapes(u *url.URL, allowEscapedSlashes, isAccountPath bool) bool {
 	for path := u.EscapedPath(); ; {
 		_, after, found := strings.Cut(path, "%")
 		if !found {
 			return true
 		}
-		if len(after) < 2 || !strings.EqualFold(after[:2], "3A") && !(allowEscapedSlashes && strings.EqualFold(after[:2], "2F")) {
+		code := strings.ToUpper(after[:min(len(after), 2)])
+		if isAllowed := code == "3A" || allowEscapedSlashes && code == "2F" || isAccountPath && (code == "40" || code == "2B"); !isAllowed {
 			return false
 		}
 		path = after[2:]

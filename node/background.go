@@ -29,6 +29,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
 		{"note expired accounts", n.minTaskInterval(), nil, n.saveExpiryMark},
+		{"note used accounts", 120 * n.minTaskInterval(), nil, n.saveLastUse},
 		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},

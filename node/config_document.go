@@ -56,7 +56,7 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 func (c Config) checkDocumentForNewMesh(document []byte) error {
 	const cheapestHashCost = 4 // no hash is stored
 	log := slog.New(slog.DiscardHandler)
-	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, Cost: cheapestHashCost, Log: log})
+	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, FeatureLevel: c.announcedLevel, Cost: cheapestHashCost, Log: log})
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Certificates: n.cfg.TLSClientCA != "",
 		PublicURL:    n.cfg.PublicURL,
 		LookupSite:   n.fleet.LookupSite,
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		LogTime:      n.catalog.LogTime,
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
@@ -33,6 +34,15 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	return a, nil
+}
+
+// saveLastUse stores on which day accounts were used at this node.
+func (n *Node) saveLastUse(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := n.auth.SaveLastUse(ctx); err != nil {
+		n.log.Debug("cannot store when accounts were last used; trying again later", "error", err)
+	}
 }
 
 // Authorities reads a PEM file of CA certificates into a pool.

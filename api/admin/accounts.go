@@ -20,6 +20,13 @@ type Account struct {
 	Made    time.Time   `json:"made,omitzero"`    // when the password or secret was set, by the clock of the node that set it
 	Expires time.Time   `json:"expires,omitzero"` // zero means never
 	Broken  bool        `json:"broken,omitempty"` // the responding node cannot parse the account and refuses its logins
+
+	Team string `json:"team,omitempty"` // the team whose robot this is; its name is then TEAM+NAME
+	// LastUsed is the start of the last day, in UTC, on which the account was used. It is zero if no use
+	// is recorded. A use at another node shows after about ten minutes.
+	LastUsed time.Time `json:"lastUsed,omitzero"`
+	// OldSecretExpires is when the secret that a rotation has kept stops working. It is zero if none is valid.
+	OldSecretExpires time.Time `json:"oldSecretExpires,omitzero"`
 }
 
 // expiryWarningWindow is how long before and after its expiry an account is reported.
@@ -33,7 +40,19 @@ func (acc Account) Ending(now time.Time) bool {
 
 // AccountList is the response of GET /flotilla/v1/accounts.
 type AccountList struct {
-	Accounts []Account `json:"accounts"`
+	Accounts []Account           `json:"accounts"`
+	Groups   map[string][]string `json:"groups,omitempty"` // by account name, for the accounts that are in groups
+}
+
+// AccountGroups is the request body of PUT /flotilla/v1/accounts/NAME/groups.
+type AccountGroups struct {
+	Groups []string `json:"groups"` // replaces the account's groups
+}
+
+// PasswordChange is the request body of POST /flotilla/v1/password, with which users change their own password.
+type PasswordChange struct {
+	Old string `json:"old"`
+	New string `json:"new"`
 }
 
 // NewAccount is the request body of POST /flotilla/v1/accounts.
@@ -52,6 +71,9 @@ type NewSecret struct {
 	Kind     AccountKind `json:"kind,omitempty"`     // RobotAccount if Password is a robot's secret
 	Expires  time.Time   `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
 	Forever  bool        `json:"forever,omitempty"`  // robots only; the new secret never expires
+	// KeepOld is how long a robot's old secret stays valid, up to 90 days. Older nodes ignore it, so send
+	// it to /flotilla/v1/accounts/NAME/secrets, which they refuse.
+	KeepOld time.Duration `json:"keepOld,omitempty"`
 }
 
 // MadeAccount is the response to creating an account, replacing its secret or changing its role.

@@ -9,6 +9,7 @@
 //	backup.go     the entries and the report of a backup, and the restore of one repository
 //	bundles.go    bundles, inventories and signing keys
 //	accounts.go   accounts, and the result of applying a configuration document
+//	teams.go      teams, and the access check
 //	document.go   accounts, robots and mesh settings in a configuration document
 //	images.go     repositories, tags and their history
 //	inspect.go    the description of one image, with its config and attachments

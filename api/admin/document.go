@@ -2,15 +2,17 @@ package admin
 
 // UserEntry is an entry of the section "accounts" of the configuration document.
 type UserEntry struct {
-	Name     string `json:"name" yaml:"name"`
-	Admin    bool   `json:"admin,omitempty" yaml:"admin,omitempty"`
-	Password string `json:"password,omitempty" yaml:"password,omitempty"` // empty keeps the stored password; never exported
+	Name     string   `json:"name" yaml:"name"`
+	Admin    bool     `json:"admin,omitempty" yaml:"admin,omitempty"`
+	Groups   []string `json:"groups,omitempty" yaml:"groups,flow,omitempty"`
+	Password string   `json:"password,omitempty" yaml:"password,omitempty"` // empty keeps the stored password; never exported
 }
 
 // RobotEntry is an entry of the section "robots" of the configuration document.
 type RobotEntry struct {
-	Name  string `json:"name" yaml:"name"`
-	Admin bool   `json:"admin,omitempty" yaml:"admin,omitempty"`
+	Name   string   `json:"name" yaml:"name"`
+	Admin  bool     `json:"admin,omitempty" yaml:"admin,omitempty"`
+	Groups []string `json:"groups,omitempty" yaml:"groups,flow,omitempty"`
 	// Expires is a date, which means 00:00 UTC, or a time in RFC 3339. Empty means never. It is not a
 	// duration, because each run of the document would then change the robot.
 	Expires string `json:"expires,omitempty" yaml:"expires,omitempty"`

@@ -1,10 +1,15 @@
 package auth
 
 import (
+	"bytes"
 	"context"
+	"errors"
+	"net/http"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // Add creates a user or a robot, depending on in.Kind; see AddUser and AddRobot. A robot gets
@@ -45,6 +50,47 @@ func (a *Authority) Rotate(ctx context.Context, actor, name string, in admin.New
 	if !in.Expires.IsZero() {
 		return made, oci.ErrUnsupported.Because("only robot accounts can expire")
 	}
+	if in.KeepOld != 0 {
+		return made, oci.ErrUnsupported.Because("only a robot can keep its old secret")
+	}
 	made.Everywhere, err = a.SetPassword(ctx, actor, name, in.Password)
 	return made, err
+}
+
+// ChangePassword replaces the password of the user p, who must give the old one. That ends the user's
+// tokens and sessions. A wrong old password gives ErrDenied, and counts against r's address like a
+// failed login.
+func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.PasswordChange) (everywhere bool, err error) {
+	if p.Anonymous() || p.grant != nil {
+		return false, oci.ErrUnauthorized.Because("changing a password needs a login with the account's name and password")
+	}
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return false, err
+	}
+	checked := s.accounts[p.name]
+	if checked == nil || checked.kind != admin.UserAccount {
+		return false, oci.ErrDenied.Because("%s is not a user whose password the mesh stores, so it cannot change its own", p.name)
+	}
+	if err := checkNewPassword(in.New); err != nil {
+		return false, err
+	}
+	if _, err := a.loginAndCountRefusal(r, p.name, in.Old); errors.Is(err, oci.ErrUnauthorized) {
+		return false, oci.ErrDenied.Because("the old password is wrong")
+	} else if err != nil {
+		return false, err
+	}
+	hash, err := a.passwords.hashPassword(in.New)
+	if err != nil {
+		return false, err
+	}
+	return a.updateSettings(r.Context(), p.name, func(s *snapshot) ([]settings.Change, error) {
+		acc := s.accounts[p.name]
+		if acc == nil || !bytes.Equal(acc.hash, checked.hash) { // the old password must not undo an administrator's reset
+			return nil, oci.ErrConflict.Because("the password of %s has just been changed", p.name)
+		}
+		rec := acc.recordEndingTokens()
+		rec.Hash, rec.Made = hash, a.now().UTC().Truncate(time.Second)
+		return accountAndRosterChanges(s.rosterRevision, p.name, acc.revision, &rec)
+	})
 }

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -20,48 +20,6 @@ import (
 // robotSecretPrefix starts every generated secret, so that people and secret scanners can recognise one.
 const robotSecretPrefix = "flr_"
 
-// OperatorName stands for holders of the mesh's secret in the history and the audit log. No
-// new account may have this name. One that already has it keeps working.
-const OperatorName = "operator"
-
-var errReservedName = oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", OperatorName)
-
-// maxAccountNameLength is in bytes.
-const maxAccountNameLength = 64
-
-// CheckAccountName returns ErrUnsupported unless name is valid for an account of the mesh. A valid
-// name has 1 to 64 lower-case letters, digits, ".", "_" and "-", starts with a letter or digit, and
-// is not "anonymous".
-func CheckAccountName(name string) error {
-	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
-	for i, r := range name {
-		isValid = isValid && isNameRune(r) && (i > 0 || r != '.' && r != '_' && r != '-')
-	}
-	if !isValid {
-		return oci.ErrUnsupported.Because("invalid account name %.80q: use 1 to %d lower-case letters, digits, . _ and -, starting with a letter or digit", name, maxAccountNameLength)
-	}
-	return nil
-}
-
-// loginNameHint describes the names that isValidLoginName accepts, for error messages.
-const loginNameHint = "use 1 to 64 of the characters A-Z a-z 0-9 . _ - @ + $, starting with a letter or digit"
-
-// isValidLoginName reports whether name is valid in an htpasswd file. It accepts more than
-// CheckAccountName, because such files often come from other systems, with names like Jenkins or
-// joe@example.org. Names are case-sensitive.
-func isValidLoginName(name string) bool {
-	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
-	for i, r := range name {
-		isUpper := r >= 'A' && r <= 'Z'
-		isValid = isValid && (isNameRune(r) || isUpper || strings.ContainsRune("@+$", r)) && (i > 0 || !strings.ContainsRune("._-@+$", r))
-	}
-	return isValid
-}
-
-func isNameRune(r rune) bool {
-	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
-}
-
 // accountRecord is the stored JSON form of an account.
 type accountRecord struct {
 	Kind    admin.AccountKind `json:"kind"`
@@ -69,6 +27,12 @@ type accountRecord struct {
 	Hash    string            `json:"hash"`
 	Made    time.Time         `json:"made"`
 	Expires time.Time         `json:"expires,omitzero"`
+
+	// The remaining fields need levelIdentity; see checkRecordLevel.
+	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
+	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
+	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.
+	Generation string `json:"generation,omitempty"`
 }
 
 // account is a parsed account, ready for password checks.
@@ -79,8 +43,13 @@ type account struct {
 	bcryptCost           int
 	createdAt, expiresAt time.Time
 	revision             uint64 // revision of the stored record; 0 for an htpasswd account
-	generation           string // changes whenever the account does, which invalidates its tokens; contains no secret
+	generation           string // a change invalidates the tokens made from the password; contains no secret
 	isBroken             bool   // the record cannot be parsed, so every login fails
+
+	record   accountRecord // zero for an htpasswd account and for a broken one
+	groups   []string
+	team     string       // the team whose robot this is, if any
+	notedDay atomic.Int64 // the last day on which usageTracker saw this account
 }
 
 // parseAccount parses a stored account. If that fails, it returns a broken account along with the
@@ -89,22 +58,33 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 	var rec accountRecord
 	err := decodeStrictJSON(record.Value, &rec)
 	if err == nil {
-		err = CheckAccountName(name)
+		err = checkNameForKind(name, rec.Kind)
 	}
 	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount {
 		err = fmt.Errorf("unknown kind of account %.20q", rec.Kind)
 	}
-	var cost int
+	var cost, secretsCost int
 	if err == nil {
 		cost, err = parseBcryptCost(rec.Hash)
+	}
+	if err == nil {
+		secretsCost, err = parseSecretCosts(rec.Secrets)
 	}
 	if err != nil {
 		return &account{revision: record.Revision, isBroken: true}, err
 	}
 	return &account{
-		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: cost, createdAt: rec.Made, expiresAt: rec.Expires,
-		revision: record.Revision, generation: strconv.FormatUint(record.Revision, 10),
+		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: max(cost, secretsCost), createdAt: rec.Made, expiresAt: rec.Expires,
+		revision: record.Revision, generation: cmp.Or(rec.Generation, strconv.FormatUint(record.Revision, 10)),
+		record: rec, groups: rec.Groups, team: TeamOfRobot(name),
 	}, nil
+}
+
+func checkNameForKind(name string, kind admin.AccountKind) error {
+	if kind == admin.RobotAccount {
+		return CheckRobotName(name)
+	}
+	return CheckAccountName(name)
 }
 
 // Accounts returns the accounts of the mesh and of this node's htpasswd file, sorted by name.
@@ -113,9 +93,16 @@ func (a *Authority) Accounts() ([]admin.Account, error) {
 	if err != nil {
 		return nil, err
 	}
+	lastUse, err := a.loadLastUse()
+	if err != nil {
+		return nil, err
+	}
 	var all []admin.Account
 	add := func(name string, acc *account) {
-		all = append(all, admin.Account{Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken})
+		all = append(all, admin.Account{
+			Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken,
+			Team: acc.team, LastUsed: lastUse[name].toTime(), OldSecretExpires: acc.record.oldSecretExpiry(a.now()),
+		})
 	}
 	for name, acc := range s.accounts {
 		add(name, acc)
@@ -159,11 +146,8 @@ func generateRobotSecret() string {
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
-	if err := CheckAccountName(name); err != nil {
+	if err := cmp.Or(checkNameForKind(name, rec.Kind), checkNotReserved(name), a.checkRecordLevel(name, &rec)); err != nil {
 		return admin.Account{}, false, err
-	}
-	if name == OperatorName {
-		return admin.Account{}, false, errReservedName
 	}
 	if !rec.Expires.IsZero() {
 		if err := validateExpiry(rec.Expires, a.now()); err != nil {
@@ -181,7 +165,11 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		if s.accounts[name] != nil {
 			return nil, oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
-		rec.Admin = wantAdmin || len(s.accounts) == 0
+		if TeamOfRobot(name) == "" {
+			rec.Admin = wantAdmin || len(s.accounts) == 0
+		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
+			return nil, err
+		}
 		return accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
 	})
 	return rec.toPublicAccount(name), everywhere, err
@@ -189,7 +177,7 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 
 // toPublicAccount returns the account's description without its password hash.
 func (rec accountRecord) toPublicAccount(name string) admin.Account {
-	return admin.Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires}
+	return admin.Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires, Team: TeamOfRobot(name), OldSecretExpires: rec.oldSecretExpiry(rec.Made)}
 }
 
 func validateExpiry(expires, now time.Time) error {
@@ -228,7 +216,7 @@ func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in admi
 }
 
 // replacePassword stores a new password hash for an account of the given kind, with the expiry that
-// in requests.
+// in requests. It ends the account's other secrets, unless in.KeepOld is set.
 func (a *Authority) replacePassword(ctx context.Context, actor, name string, kind admin.AccountKind, password string, in admin.NewSecret) (admin.Account, bool, error) {
 	hash, err := a.passwords.hashPassword(password)
 	if err != nil {
@@ -245,7 +233,13 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		if err != nil {
 			return nil, err
 		}
-		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC()}
+		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC(), Groups: acc.groups}
+		if rec.Secrets, err = secretsAfterRotation(name, acc, in.KeepOld, now); err != nil {
+			return nil, err
+		}
+		if err := a.checkRecordLevel(name, &rec); err != nil {
+			return nil, err
+		}
 		b, err := json.Marshal(rec)
 		return []settings.Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
 	})
@@ -277,7 +271,11 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 		if acc == nil || acc.isBroken {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		rec = accountRecord{Kind: acc.kind, Admin: isAdmin, Hash: string(acc.hash), Made: acc.createdAt, Expires: acc.expiresAt}
+		if isAdmin && acc.team != "" {
+			return nil, errTeamRobotAsAdmin
+		}
+		rec = acc.recordEndingTokens()
+		rec.Admin = isAdmin
 		if acc.isAdmin == isAdmin {
 			return nil, nil
 		}

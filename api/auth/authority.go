@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"net/url"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,7 +25,7 @@ import (
 const (
 	settingsPrefix = "auth/"
 	accountPrefix  = settingsPrefix + "account/" // followed by the account name; holds an accountRecord
-	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role
+	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role, or a team changes
 	signingKeysKey = settingsPrefix + "token-keys"
 	policyKey      = settingsPrefix + "policy" // holds a Document
 )
@@ -53,6 +54,8 @@ type Config struct {
 	TakenOverName func(host, name string) (repo string, ok bool)
 	// LookupSite returns an enrolled site from this node's replica. It is optional, and must be cheap.
 	LookupSite func(name string) (site Site, ok bool, err error)
+	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
+	FeatureLevel func() uint32
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -74,6 +77,7 @@ type Authority struct {
 	hasDirectLogin     bool
 	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
 	lookupSite         func(name string) (Site, bool, error)          // may be nil
+	featureLevel       func() uint32                                  // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -101,6 +105,7 @@ type Authority struct {
 	refusals           refusalCounters
 
 	initialSync *initialSync
+	usage       usageTracker
 
 	proxyWarning sync.Once
 }
@@ -120,7 +125,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
+		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin, featureLevel: cfg.FeatureLevel,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  lru.New[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
@@ -172,6 +177,8 @@ func normalizePublicURL(text string) (string, error) {
 // snapshot is the parsed form of this package's settings at one version. It is immutable.
 type snapshot struct {
 	accounts map[string]*account
+	teams    map[string]*team
+	rotated  []*account // the accounts that have further secrets with bcrypt hashes
 	// highestCost is the highest bcrypt cost among the accounts.
 	highestCost    int
 	rosterRevision uint64 // 0 if the roster key does not exist
@@ -201,7 +208,7 @@ func (a *Authority) currentSnapshot() (*snapshot, error) {
 // parseSettings builds a snapshot from stored records. It logs records that it cannot parse, which
 // then grant nothing.
 func (a *Authority) parseSettings(records []settings.Record) *snapshot {
-	s := &snapshot{accounts: map[string]*account{}, policy: &compiledPolicy{}}
+	s := &snapshot{accounts: map[string]*account{}, teams: map[string]*team{}, policy: &compiledPolicy{}}
 	for _, record := range records {
 		var err error
 		name, isAccount := strings.CutPrefix(record.Key, accountPrefix)
@@ -209,6 +216,12 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 		case isAccount:
 			s.accounts[name], err = parseAccount(name, record)
 			s.highestCost = max(s.highestCost, s.accounts[name].bcryptCost)
+			if slices.ContainsFunc(s.accounts[name].record.Secrets, secretRecord.isOld) {
+				s.rotated = append(s.rotated, s.accounts[name])
+			}
+		case strings.HasPrefix(record.Key, teamKeyPrefix):
+			name = record.Key[len(teamKeyPrefix):]
+			s.teams[name], err = parseTeam(name, record)
 		case record.Key == rosterKey:
 			s.rosterRevision = record.Revision
 		case record.Key == signingKeysKey:
@@ -223,6 +236,7 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", record.Key, "error", err)
 		}
 	}
+	s.policy.link(s.accounts, s.teams)
 	return s
 }
 

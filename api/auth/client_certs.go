@@ -13,14 +13,14 @@ import (
 const certificateToken = "client-certificate"
 
 // identifyCertificate returns the principal of a client certificate that the TLS handshake verified.
-// If there is none, or its common name is not a valid account name, the client is anonymous.
+// If there is none, or its common name is not a plain account name, the client is anonymous.
 func (a *Authority) identifyCertificate(s *snapshot, r *http.Request) (Principal, error) {
 	if !a.acceptsClientCerts || r.TLS == nil || len(r.TLS.VerifiedChains) == 0 || len(r.TLS.VerifiedChains[0]) == 0 {
 		return Principal{}, nil
 	}
 	leaf := r.TLS.VerifiedChains[0][0]
 	p := Principal{name: leaf.Subject.CommonName, byCertificate: true}
-	if CheckAccountName(p.name) != nil {
+	if !isPlainName(p.name) {
 		return Principal{}, nil
 	}
 	if a.now().After(leaf.NotAfter) { // a connection can outlive its certificate

@@ -11,6 +11,10 @@
 //	principal.go            Identify and Allow
 //
 //	accounts.go             users and robots of the mesh
+//	account_names.go        valid and reserved names
+//	account_groups.go       the groups of an account
+//	account_secrets.go      several valid secrets for one account
+//	account_usage.go        the day on which each account was last used
 //	account_requests.go     account operations in the form that the admin API uses
 //	expiry.go               expiry of accounts when the clock is wrong
 //	htpasswd.go             accounts from this node's htpasswd file
@@ -31,9 +35,15 @@
 //	document.go             the access policy as operators write it, and its validation
 //	document_section.go     the access policy as a section of the configuration document
 //	document_accounts.go    users and robots as sections of the configuration document
+//	document_teams.go       teams as a section of the configuration document; adding and removing them
 //	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators
 //	policy.go               the compiled access policy
+//	policy_who.go           names, patterns, groups and teams in rules
 //	policy_explain.go       warnings about rules, and explanations of decisions
+//	policy_check.go         the access check, which names the deciding rule
+//	teams.go                teams: their folders, rules and limits
+//	manager.go              what administrators of teams and auditors may read and change
+//	levels.go               the stored forms that wait for a feature level
 //
 //	rate_limits.go          per-account and per-address limits
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log

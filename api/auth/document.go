@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,13 +28,10 @@ type Document struct {
 // Rule grants actions on repositories to accounts. The first rule that matches both the account and
 // the repository decides, and denies whatever it does not allow.
 type Rule struct {
-	Who          []string `json:"who" yaml:"who,flow"`                   // account names; "*" matches every account
+	Who          []string `json:"who" yaml:"who,flow"`                   // account names, name patterns, group:NAME and team:NAME; "*" matches every account
 	Repositories []string `json:"repositories" yaml:"repositories,flow"` // repository patterns; see oci.Pattern
-	Allow        []string `json:"allow" yaml:"allow,flow"`               // pull, push, delete, list; admin requires the repository pattern "**"
+	Allow        []string `json:"allow" yaml:"allow,flow"`               // pull, push, delete, list; admin and audit require the repository pattern "**"
 }
-
-// anyAccount in Rule.Who matches every account, but not anonymous clients.
-const anyAccount = "*"
 
 // Anonymous lists what every client may do, regardless of the rules.
 type Anonymous struct {
@@ -160,7 +158,7 @@ func (c *policyValidator) checkEachRequired(path string, list []string, check fu
 func (d Document) BeyondAccounts() (names []string) {
 	for _, r := range d.Rules {
 		for _, name := range r.Who {
-			if name != anyAccount && CheckAccountName(name) != nil {
+			if name != anyAccount && !isPlainName(name) {
 				names = append(names, name)
 			}
 		}
@@ -170,13 +168,10 @@ func (d Document) BeyondAccounts() (names []string) {
 
 func (c *policyValidator) checkRule(path string, r Rule) {
 	c.checkEachRequired(path+".who", r.Who, func(name string) error {
-		if name == anonymousName {
-			return errors.New("clients without an account have a section of their own, anonymous")
+		if isSelector(name) && strings.Contains(name, "*") {
+			c.patternCount++
 		}
-		if name == anyAccount || isValidLoginName(name) {
-			return nil
-		}
-		return fmt.Errorf("invalid account name: %s", loginNameHint)
+		return checkWhoEntry(name)
 	})
 	c.checkEachRequired(path+".repositories", r.Repositories, c.checkRepositoryPattern)
 	if r.Allow == nil {
@@ -186,11 +181,26 @@ func (c *policyValidator) checkRule(path string, r Rule) {
 		if !slices.Contains(actionNames[:], name) {
 			return fmt.Errorf("must be one of %s", strings.Join(actionNames[:], ", "))
 		}
-		if name == Admin.String() && !slices.Contains(r.Repositories, "**") {
+		if isMeshAction(name) && !slices.Contains(r.Repositories, "**") {
 			return errors.New(`applies to the whole mesh: the rule must have the repository "**"`)
 		}
 		return nil
 	})
+}
+
+func isMeshAction(name string) bool { return name == Admin.String() || name == Audit.String() }
+
+// checkLevel returns ErrUnsupported if the rules need levelIdentity, and checkIdentityLevel refuses that.
+func (d Document) checkLevel(checkIdentityLevel func(feature string) error) error {
+	for _, r := range d.Rules {
+		if i := slices.IndexFunc(r.Who, isSelector); i >= 0 {
+			return checkIdentityLevel(fmt.Sprintf("groups, teams and name patterns, such as %.80q,", r.Who[i]))
+		}
+		if slices.Contains(r.Allow, Audit.String()) {
+			return checkIdentityLevel("the action audit")
+		}
+	}
+	return nil
 }
 
 func (c *policyValidator) checkRepositoryPattern(text string) error {
@@ -272,7 +282,7 @@ func (a *Authority) Document() (Document, uint64, error) {
 // revision. It returns ErrUnsupported for an invalid document, and ErrConflict for another revision.
 // everywhere reports whether every live node has applied d.
 func (a *Authority) Apply(ctx context.Context, actor string, d Document, revision uint64) (everywhere bool, err error) {
-	if err := d.Check(); err != nil {
+	if err := cmp.Or(d.Check(), d.checkLevel(a.checkIdentityLevel)); err != nil {
 		return false, err
 	}
 	change, err := d.toSettingsChange(revision)

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,7 +14,7 @@ import (
 )
 
 // AccountSections returns the sections "accounts" and "robots" of the configuration document. They
-// store the same records as AddUser and AddRobot, so they need no feature level.
+// store the same records as AddUser and AddRobot. They neither list nor remove the robots of teams.
 func (a *Authority) AccountSections() []settings.Section {
 	users := accountList[admin.UserEntry]{a, admin.UserAccount, specOfUser, accountSpec.toUserEntry}
 	robots := accountList[admin.RobotEntry]{a, admin.RobotAccount, specOfRobot, accountSpec.toRobotEntry}
@@ -63,23 +64,24 @@ type accountSpec struct {
 	name     string
 	isAdmin  bool
 	expires  string // see admin.RobotEntry; RFC 3339 in UTC once normalized
+	groups   []string
 	password string // empty keeps the stored hash
 }
 
 func specOfUser(e admin.UserEntry) accountSpec {
-	return accountSpec{kind: admin.UserAccount, name: e.Name, isAdmin: e.Admin, password: e.Password}
+	return accountSpec{kind: admin.UserAccount, name: e.Name, isAdmin: e.Admin, groups: e.Groups, password: e.Password}
 }
 
 func specOfRobot(e admin.RobotEntry) accountSpec {
-	return accountSpec{kind: admin.RobotAccount, name: e.Name, isAdmin: e.Admin, expires: e.Expires, password: e.Secret}
+	return accountSpec{kind: admin.RobotAccount, name: e.Name, isAdmin: e.Admin, groups: e.Groups, expires: e.Expires, password: e.Secret}
 }
 
 func (s accountSpec) toUserEntry() admin.UserEntry {
-	return admin.UserEntry{Name: s.name, Admin: s.isAdmin, Password: s.password}
+	return admin.UserEntry{Name: s.name, Admin: s.isAdmin, Groups: s.groups, Password: s.password}
 }
 
 func (s accountSpec) toRobotEntry() admin.RobotEntry {
-	return admin.RobotEntry{Name: s.name, Admin: s.isAdmin, Expires: s.expires, Secret: s.password}
+	return admin.RobotEntry{Name: s.name, Admin: s.isAdmin, Groups: s.groups, Expires: s.expires, Secret: s.password}
 }
 
 // passwordField returns the name of the field that holds the password.
@@ -94,9 +96,14 @@ func (s accountSpec) normalize() (accountSpec, error) {
 	if s.name == "" {
 		return s, oci.ErrUnsupported.Because("the name is missing")
 	}
-	if err := CheckAccountName(s.name); err != nil {
+	if team := TeamOfRobot(s.name); team != "" {
+		return s, oci.ErrUnsupported.Because("%s is the name of a robot of the team %s, and those are not part of the document; use flotilla robot add", s.name, team)
+	}
+	groups, err := normalizeGroups(s.groups)
+	if err := cmp.Or(CheckAccountName(s.name), err); err != nil {
 		return s, err
 	}
+	s.groups = groups
 	expires, err := parseExpiry(s.expires)
 	s.expires = formatExpiry(expires)
 	switch {
@@ -146,8 +153,8 @@ func (l accountList[T]) List(p *settings.Plan) (entries []T, err error) {
 		if !isAccount {
 			continue
 		}
-		if acc, err := parseAccount(name, record); err == nil && acc.kind == l.kind {
-			entries = append(entries, l.toEntry(accountSpec{name: name, isAdmin: acc.isAdmin, expires: formatExpiry(acc.expiresAt)}))
+		if acc, err := parseAccount(name, record); err == nil && acc.kind == l.kind && acc.team == "" {
+			entries = append(entries, l.toEntry(accountSpec{name: name, isAdmin: acc.isAdmin, groups: acc.groups, expires: formatExpiry(acc.expiresAt)}))
 		}
 	}
 	return entries, err
@@ -174,6 +181,9 @@ func (l accountList[T]) Describe(entry T) (id, line string) {
 	if spec.isAdmin {
 		line += ", administrator"
 	}
+	if len(spec.groups) > 0 {
+		line += ", groups " + formatList(spec.groups)
+	}
 	if spec.expires != "" {
 		line += ", expires " + spec.expires
 	}
@@ -193,15 +203,22 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 	if err := checkReplaceable(old, spec); err != nil {
 		return err
 	}
-	rec := accountRecord{Kind: l.kind, Admin: spec.isAdmin, Made: now.UTC().Truncate(time.Second)}
+	rec := accountRecord{Kind: l.kind, Admin: spec.isAdmin, Groups: spec.groups, Made: now.UTC().Truncate(time.Second)}
 	if rec.Expires, err = parseExpiry(spec.expires); err != nil {
 		return err
 	}
 	if !rec.Expires.IsZero() && !now.Before(rec.Expires) { // not an error, or an old document could not set up a new mesh
 		p.Warnf("the robot %s expired at %s, and cannot log in", spec.name, spec.expires)
 	}
+	if err := l.authority.checkRecordLevel(spec.name, &rec); err != nil {
+		return err
+	}
 	if spec.password == "" {
-		rec.Hash, rec.Made = string(old.hash), old.createdAt
+		kept := old.recordEndingTokens()
+		if old.isAdmin == rec.Admin && old.expiresAt.Equal(rec.Expires) && !slices.Equal(old.groups, rec.Groups) { // as in SetGroups
+			kept = old.recordKeepingTokens()
+		}
+		rec.Hash, rec.Made, rec.Secrets, rec.Generation = kept.Hash, kept.Made, kept.Secrets, kept.Generation
 	} else if err := ctx.Err(); err != nil { // hashing many passwords takes long
 		return err
 	} else if rec.Hash, err = l.authority.passwords.hashPassword(spec.password); err != nil {
@@ -214,8 +231,8 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 // account.
 func checkReplaceable(old *account, spec accountSpec) error {
 	switch {
-	case old == nil && spec.name == OperatorName:
-		return errReservedName
+	case old == nil && checkNotReserved(spec.name) != nil:
+		return checkNotReserved(spec.name)
 	case old == nil && spec.password == "":
 		return oci.ErrUnsupported.Because("the %s %s is new, so it needs %[3]sFrom or %[3]s", spec.kind, spec.name, spec.passwordField())
 	case old == nil:

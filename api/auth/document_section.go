@@ -71,6 +71,9 @@ func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
 }
 
 func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
+	if err := d.checkLevel(func(feature string) error { return checkLevelForIdentity(s.meshLevel(), feature) }); err != nil {
+		return err
+	}
 	if names := d.BeyondAccounts(); len(names) > 0 && s.meshLevel() < levelHtpasswdNames {
 		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run this release", names[0])
 	}

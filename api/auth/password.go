@@ -5,6 +5,7 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/http"
@@ -58,8 +59,8 @@ type passwordChecker struct {
 	cost        int
 	dummyHashes [maxCost + 1][]byte // hashes of an unknown password, indexed by cost, for equalising timing
 
-	cacheKeySecret [32]byte // random per process
-	validLogins    *lru.Cache[[sha256.Size]byte, struct{}]
+	cacheKeySecret [32]byte                              // random per process
+	validLogins    *lru.Cache[[sha256.Size]byte, string] // the generation of the secret that matched
 
 	runSlots   chan struct{} // semaphore for running checks
 	queueSlots chan struct{} // semaphore for running and waiting checks
@@ -68,10 +69,11 @@ type passwordChecker struct {
 	inFlight map[[sha256.Size]byte]*pendingCheck
 }
 
-// pendingCheck is a password check in progress. err is valid once done is closed.
+// pendingCheck is a password check in progress. Its result is valid once done is closed.
 type pendingCheck struct {
-	done chan struct{}
-	err  error
+	done       chan struct{}
+	generation string
+	err        error
 }
 
 func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker, error) {
@@ -83,7 +85,7 @@ func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker
 	}
 	p := &passwordChecker{
 		cost: cost, cacheKeySecret: seed,
-		validLogins: lru.New[[sha256.Size]byte, struct{}](maxCachedLogins),
+		validLogins: lru.New[[sha256.Size]byte, string](maxCachedLogins),
 		runSlots:    make(chan struct{}, parallel),
 		queueSlots:  make(chan struct{}, parallel*(1+maxQueuedChecksPerCPU)),
 		inFlight:    map[[sha256.Size]byte]*pendingCheck{},
@@ -135,13 +137,13 @@ func checkRobotSecret(secret string) error {
 // apply a document again.
 func (p *passwordChecker) isCurrentPassword(acc *account, name, password string) bool {
 	key := p.loginCacheKey(acc, name, password)
-	if _, ok := p.validLogins.Get(key); ok {
-		return true
+	if generation, ok := p.validLogins.Get(key); ok {
+		return generation == acc.generation
 	}
 	if bcrypt.CompareHashAndPassword(acc.hash, []byte(password)) != nil {
 		return false
 	}
-	p.validLogins.GetOrAdd(key, struct{}{})
+	p.validLogins.GetOrAdd(key, acc.generation)
 	return true
 }
 
@@ -154,16 +156,17 @@ func (p *passwordChecker) hashPassword(password string) (string, error) {
 	return string(b), nil
 }
 
-// loginCacheKey returns an HMAC of the name, the account's generation and the password, valid only
+// loginCacheKey returns an HMAC of the name, the account's version and the password, valid only
 // in this process. The zero-byte separators are unambiguous because names and generations contain
 // none.
 func (p *passwordChecker) loginCacheKey(acc *account, name, password string) (key [sha256.Size]byte) {
-	generation := ""
+	generation, revision := "", uint64(0)
 	if acc != nil {
-		generation = acc.generation
+		generation, revision = acc.generation, acc.revision
 	}
 	mac := hmac.New(sha256.New, p.cacheKeySecret[:])
-	mac.Write([]byte(name + "\x00" + generation + "\x00" + password))
+	text := binary.BigEndian.AppendUint64(make([]byte, 0, 10+len(name)+len(generation)+len(password)), revision)
+	mac.Write(append(append(append(append(append(text, name...), 0), generation...), 0), password...))
 	mac.Sum(key[:0])
 	return key
 }
@@ -171,7 +174,7 @@ func (p *passwordChecker) loginCacheKey(acc *account, name, password string) (ke
 // singleFlight runs check, unless a check with the same key is running, in which case it shares that
 // result. If the other check failed for its own reasons, such as cancellation or a full queue,
 // singleFlight tries again.
-func (p *passwordChecker) singleFlight(ctx context.Context, key [sha256.Size]byte, check func() error) error {
+func (p *passwordChecker) singleFlight(ctx context.Context, key [sha256.Size]byte, check func() (generation string, err error)) (string, error) {
 	for {
 		p.mu.Lock()
 		f := p.inFlight[key]
@@ -180,17 +183,17 @@ func (p *passwordChecker) singleFlight(ctx context.Context, key [sha256.Size]byt
 			p.inFlight[key] = f
 			p.mu.Unlock()
 			defer p.finishFlight(key, f)
-			f.err = check()
-			return f.err
+			f.generation, f.err = check()
+			return f.generation, f.err
 		}
 		p.mu.Unlock()
 		select {
 		case <-f.done:
 			if f.err == nil || errors.Is(f.err, oci.ErrUnauthorized) {
-				return f.err
+				return f.generation, f.err
 			}
 		case <-ctx.Done():
-			return ctx.Err()
+			return "", ctx.Err()
 		}
 	}
 }
@@ -202,36 +205,37 @@ func (p *passwordChecker) finishFlight(key [sha256.Size]byte, f *pendingCheck) {
 	close(f.done)
 }
 
-// compareInUniformTime compares password with the hash of acc, which is nil for an unknown account.
-// Every failure takes as long as a comparison at highestCost, so that timing does not reveal which
+// compareInUniformTime returns the generation of the secret whose bcrypt hash matches password. Every
+// failure takes as long as rounds comparisons at highestCost, so that timing does not reveal which
 // accounts exist.
-func (p *passwordChecker) compareInUniformTime(ctx context.Context, acc *account, password string, highestCost int) error {
+func (p *passwordChecker) compareInUniformTime(ctx context.Context, secrets []secretRecord, password string, highestCost, rounds int) (generation string, err error) {
 	select {
 	case p.queueSlots <- struct{}{}:
 		defer func() { <-p.queueSlots }()
 	default:
-		return oci.ErrTooManyRequests.Because("too many clients are logging in at once")
+		return "", oci.ErrTooManyRequests.Because("too many clients are logging in at once")
 	}
 	select {
 	case p.runSlots <- struct{}{}:
 		defer func() { <-p.runSlots }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return "", ctx.Err()
 	}
-	cost := highestCost
-	hash := p.dummyHashes[highestCost]
-	if acc != nil && !acc.isBroken {
-		cost, hash = acc.bcryptCost, acc.hash
+	for _, secret := range secrets {
+		hash := []byte(secret.Hash)
+		if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
+			return secret.Generation, nil
+		}
+		// Pad the time. Each cost doubles the work, so 2^cost already done plus these steps adds up to
+		// 2^highestCost.
+		for cost, err := bcrypt.Cost(hash); err == nil && cost < highestCost; cost++ {
+			_ = bcrypt.CompareHashAndPassword(p.dummyHashes[cost], []byte(password)) // only the elapsed time matters
+		}
 	}
-	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil && acc != nil && !acc.isBroken {
-		return nil
+	for range rounds - len(secrets) {
+		_ = bcrypt.CompareHashAndPassword(p.dummyHashes[highestCost], []byte(password))
 	}
-	// Pad the time. Each cost doubles the work, so 2^cost already done plus these steps adds up to
-	// 2^highestCost.
-	for ; cost < highestCost; cost++ {
-		_ = bcrypt.CompareHashAndPassword(p.dummyHashes[cost], []byte(password)) // only the elapsed time matters
-	}
-	return errWrongPassword
+	return "", errWrongPassword
 }
 
 // loginAndCountRefusal authenticates a name and password, and counts a refusal for the metrics.
@@ -253,37 +257,56 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 		return Principal{}, errWrongPassword
 	}
 	acc, _ := a.lookupAccount(s, name)
-	key := a.passwords.loginCacheKey(acc, name, password)
-	if _, ok := a.passwords.validLogins.Get(key); !ok || acc == nil {
-		if err := a.checkPasswordRateLimited(r, s, acc, password, key); err != nil {
-			return Principal{}, err
+	generation, ok := acc.matchRandomSecret(password)
+	if !ok {
+		key := a.passwords.loginCacheKey(acc, name, password)
+		if generation, ok = a.passwords.validLogins.Get(key); !ok || acc == nil {
+			if generation, err = a.checkPasswordRateLimited(r, s, acc, password, key); err != nil {
+				return Principal{}, err
+			}
 		}
+	}
+	if !a.isValidGeneration(acc, generation) {
+		return Principal{}, errWrongPassword
 	}
 	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
 		return Principal{}, err
 	}
-	return Principal{name: name, generation: acc.generation}, nil
+	return Principal{name: name, generation: generation}, nil
 }
 
 // checkPasswordRateLimited verifies a password, unless the client's address has used up its
 // allowance of wrong ones. A failure is charged only when the check ends, so parallel guesses may
 // all start. The allowance can become negative, so each of them is still charged.
-func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) error {
+func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) (generation string, err error) {
 	bucket := a.wrongPasswordLimiter(r, s)
 	if bucket.TokensAt(a.now()) < 1 {
-		return oci.ErrTooManyRequests.Because("too many wrong passwords from this address")
+		return "", oci.ErrTooManyRequests.Because("too many wrong passwords from this address")
 	}
-	err := a.passwords.singleFlight(r.Context(), key, func() error {
-		err := a.passwords.compareInUniformTime(r.Context(), acc, password, a.highestBcryptCost(s))
-		if err == nil { // cache the result before an identical check can start
-			a.passwords.validLogins.GetOrAdd(key, struct{}{})
+	generation, err = a.passwords.singleFlight(r.Context(), key, func() (string, error) {
+		rounds := 1
+		for _, rotated := range s.rotated {
+			rounds = max(rounds, len(a.listBcryptSecrets(rotated)))
 		}
-		return err
+		generation, err := a.passwords.compareInUniformTime(r.Context(), a.listBcryptSecrets(acc), password, a.highestBcryptCost(s), rounds)
+		if err == nil { // cache the result before an identical check can start
+			a.passwords.validLogins.GetOrAdd(key, generation)
+		}
+		return generation, err
 	})
 	if errors.Is(err, oci.ErrUnauthorized) {
 		bucket.ReserveN(a.now(), 1)
 	}
-	return err
+	return generation, err
+}
+
+// listBcryptSecrets returns the password and the valid old secrets of acc, which is nil for an unknown
+// account.
+func (a *Authority) listBcryptSecrets(acc *account) []secretRecord {
+	if acc == nil || len(acc.hash) == 0 {
+		return nil
+	}
+	return append([]secretRecord{{Hash: string(acc.hash), Generation: acc.generation}}, acc.record.listOldSecrets(a.secretTimeFor(acc))...)
 }
 
 // highestBcryptCost returns the highest cost that any account's hash can have.

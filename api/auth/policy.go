@@ -18,14 +18,17 @@ type compiledPolicy struct {
 	anonymous []oci.Pattern
 	immutable []immutableRule
 	isBroken  bool // the stored document cannot be parsed
+
+	accounts      map[string]*account // the mesh's accounts, for their groups and teams
+	teamsByFolder map[string]*team
 }
 
 type compiledRule struct {
-	matchesAnyAccount bool
-	accounts          map[string]bool
-	repositories      []oci.Pattern
-	allow             Action
-	coversAllRepos    bool // the rule has the pattern "**", so it can grant Admin
+	who            whoMatcher
+	team           string // the team that has the rule; empty in the access policy
+	repositories   []oci.Pattern
+	allow          Action
+	coversAllRepos bool // the rule has the pattern "**", so it can grant Admin and Audit
 }
 
 type immutableRule struct {
@@ -62,26 +65,42 @@ func decodeStrictJSON(b []byte, into any) error {
 
 // compilePolicy prepares a document that has passed Check.
 func compilePolicy(d Document) *compiledPolicy {
-	p := &compiledPolicy{anonymous: parsePatterns(d.Anonymous.Pull)}
-	for _, r := range d.Rules {
-		c := compiledRule{
-			matchesAnyAccount: slices.Contains(r.Who, anyAccount),
-			accounts:          map[string]bool{},
-			repositories:      parsePatterns(r.Repositories),
-			coversAllRepos:    slices.Contains(r.Repositories, "**"),
-		}
-		for _, name := range r.Who {
-			c.accounts[name] = true
-		}
-		for _, name := range r.Allow {
-			c.allow |= 1 << slices.Index(actionNames[:], name)
-		}
-		p.rules = append(p.rules, c)
-	}
+	p := &compiledPolicy{rules: compileRules("", d.Rules), anonymous: parsePatterns(d.Anonymous.Pull)}
 	for _, im := range d.Immutable {
 		p.immutable = append(p.immutable, immutableRule{parsePatterns(im.Repositories), im.Tags, im.Except})
 	}
 	return p
+}
+
+// compileRules prepares the valid rules of a team, or those of the access policy if team is empty.
+func compileRules(team string, rules []Rule) (compiled []compiledRule) {
+	for _, r := range rules {
+		c := compiledRule{who: compileWho(r.Who), team: team, repositories: parsePatterns(r.Repositories), coversAllRepos: slices.Contains(r.Repositories, "**")}
+		for _, name := range r.Allow {
+			c.allow |= 1 << slices.Index(actionNames[:], name)
+		}
+		compiled = append(compiled, c)
+	}
+	return compiled
+}
+
+// link adds the accounts and teams of the same snapshot. With a broken policy teams grant nothing,
+// because it may have rules that override them.
+func (p *compiledPolicy) link(accounts map[string]*account, teams map[string]*team) {
+	p.accounts, p.teamsByFolder = accounts, map[string]*team{}
+	for _, t := range teams {
+		if !t.isBroken && !p.isBroken {
+			p.teamsByFolder[t.record.Folder] = t
+		}
+	}
+}
+
+// subjectOf returns what rules can know of the account with this name.
+func (p *compiledPolicy) subjectOf(name string) ruleSubject {
+	if acc := p.accounts[name]; acc != nil {
+		return ruleSubject{name: name, groups: acc.groups, team: acc.team}
+	}
+	return ruleSubject{name: name}
 }
 
 func parsePatterns(texts []string) []oci.Pattern {
@@ -99,54 +118,119 @@ func matchAny(patterns []oci.Pattern, name []string) bool {
 	return slices.ContainsFunc(patterns, func(p oci.Pattern) bool { return p.Match(name) })
 }
 
-func (r *compiledRule) matchesAccount(name string) bool {
-	return r.matchesAnyAccount || r.accounts[name]
+// matchesAccount reports whether the rule is about an account. A team's administrators choose the names
+// of its robots, so a name or "*" must not earn such a robot any rights from others. Only an entry with
+// teamPrefix does. A rule that allows nothing matches in every way.
+func (r *compiledRule) matchesAccount(who ruleSubject) bool {
+	if who.team != "" && who.team != r.team && r.allow != 0 {
+		return r.who.matchesTeam(who)
+	}
+	return r.who.matches(who)
 }
 
 // filterRulesFor returns a copy of the policy with only the rules that match the account.
 func (p *compiledPolicy) filterRulesFor(name string) *compiledPolicy {
-	filtered := *p
-	filtered.rules = slices.DeleteFunc(slices.Clone(p.rules), func(r compiledRule) bool { return !r.matchesAccount(name) })
+	filtered, who := *p, p.subjectOf(name)
+	filtered.rules = slices.DeleteFunc(slices.Clone(p.rules), func(r compiledRule) bool { return !r.matchesAccount(who) })
 	return &filtered
 }
 
-// allowedActions returns the actions that an account may perform on a repository, plus Admin if it
-// may administer the mesh. An empty name means an anonymous client.
+// allowedActions returns the actions that an account may perform on a repository, plus Admin and Audit
+// if it has them. An empty name means an anonymous client.
 func (p *compiledPolicy) allowedActions(name string, isAdmin bool, repo string) Action {
 	if isAdmin {
-		return repositoryActions | Admin
+		return repositoryActions | Admin | Audit
 	}
-	parts := oci.Components(repo)
-	var act Action
-	if name != "" {
-		act = p.actionsFromFirstMatchingRule(name, parts) | p.adminActionFromRules(name)
+	return p.evaluate(name, repo).actions()
+}
+
+// evaluation holds the sources of an account's rights in a repository. Requests and the access check
+// use the same evaluation, so they cannot disagree. The index of a rule is -1 if none matches.
+type evaluation struct {
+	meshRule     int // the first rule of the access policy that matches account and repository
+	fromMeshRule Action
+
+	meshWideRule int    // the account's first rule for "**"
+	meshWide     Action // Admin and Audit, as that rule lists them
+
+	team             *team // the team that has the repository; may be nil
+	teamRule         int   // its first matching rule; -1 for its administrators
+	fromTeam         Action
+	isTeamOverridden bool // meshRule allows nothing, so the team grants nothing either
+
+	fromAnonymous Action
+}
+
+// fromAuditRule returns the right of an auditor to list every repository.
+func (e evaluation) fromAuditRule() Action {
+	if e.meshWide.includes(Audit) {
+		return List
 	}
-	if matchAny(p.anonymous, parts) {
-		act |= Pull | List
+	return 0
+}
+
+func (e evaluation) actions() Action {
+	act := e.fromMeshRule | e.meshWide | e.fromTeam | e.fromAnonymous | e.fromAuditRule()
+	if act.includes(Admin) {
+		act |= Audit
 	}
 	return act
 }
 
-// actionsFromFirstMatchingRule returns the repository actions of the first rule that matches the
-// account and the repository.
-func (p *compiledPolicy) actionsFromFirstMatchingRule(name string, repo []string) Action {
-	for _, r := range p.rules {
-		if r.matchesAccount(name) && matchAny(r.repositories, repo) {
-			return r.allow & repositoryActions
+// evaluate applies the rules to an account that is not an administrator by its own flag.
+func (p *compiledPolicy) evaluate(name, repo string) evaluation {
+	e, parts := evaluation{meshRule: -1, meshWideRule: -1, teamRule: -1}, oci.Components(repo)
+	if matchAny(p.anonymous, parts) {
+		e.fromAnonymous = Pull | List
+	}
+	if name == "" {
+		return e
+	}
+	who := p.subjectOf(name)
+	e.meshWideRule, e.meshWide = p.findMeshWideRule(who)
+	if e.meshRule = findFirstRule(p.rules, who, parts); e.meshRule >= 0 {
+		e.fromMeshRule = p.rules[e.meshRule].allow & repositoryActions
+	}
+	switch e.team = p.findTeamOf(repo); {
+	case e.team == nil || parts == nil:
+	case e.meshRule >= 0 && p.rules[e.meshRule].allow == 0:
+		e.isTeamOverridden = true
+	case e.team.isAdministeredBy(who):
+		e.fromTeam = repositoryActions
+	default:
+		if e.teamRule = findFirstRule(e.team.rules, who, parts); e.teamRule >= 0 {
+			e.fromTeam = e.team.rules[e.teamRule].allow & repositoryActions
 		}
 	}
-	return 0
+	return e
+}
+
+// findFirstRule returns the index of the first rule that matches the account and the repository, or -1.
+func findFirstRule(rules []compiledRule, who ruleSubject, repo []string) int {
+	for i := range rules {
+		if rules[i].matchesAccount(who) && matchAny(rules[i].repositories, repo) {
+			return i
+		}
+	}
+	return -1
+}
+
+// findMeshWideRule returns the index of the account's first rule for "**", or -1, and which of Admin
+// and Audit it allows. A team's robot has neither.
+func (p *compiledPolicy) findMeshWideRule(who ruleSubject) (int, Action) {
+	for i := range p.rules {
+		if r := &p.rules[i]; r.coversAllRepos && who.team == "" && r.matchesAccount(who) {
+			return i, r.allow & (Admin | Audit)
+		}
+	}
+	return -1, 0
 }
 
 // adminActionFromRules returns Admin if the account's first rule for "**" allows it, and 0
 // otherwise.
 func (p *compiledPolicy) adminActionFromRules(name string) Action {
-	for _, r := range p.rules {
-		if r.coversAllRepos && r.matchesAccount(name) {
-			return r.allow & Admin
-		}
-	}
-	return 0
+	_, act := p.findMeshWideRule(p.subjectOf(name))
+	return act & Admin
 }
 
 // Immutable reports whether the tag may be neither moved nor deleted once it exists. It returns true

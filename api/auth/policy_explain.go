@@ -9,18 +9,39 @@ import (
 )
 
 // RulesAbout returns the rules that name the account, formatted as in Diff. Rules remain when an
-// account is removed, and then apply to a new account with the same name.
+// account is removed, and then apply to a new account with the same name. For a team's robot,
+// these are rules of its team.
 func (a *Authority) RulesAbout(name string) (rules []string) {
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil
 	}
-	for _, r := range s.document.Rules {
+	candidates := s.document.Rules
+	if t := s.teams[TeamOfRobot(name)]; t != nil {
+		candidates = t.record.Rules
+	}
+	for _, r := range candidates {
 		if slices.Contains(r.Who, name) {
 			rules = append(rules, r.String())
 		}
 	}
-	return rules
+	return append(rules, s.describeTeamsNaming(name)...)
+}
+
+// describeTeamsNaming returns a line for each team whose administrators or rules name an account that
+// is not a team's robot.
+func (s *snapshot) describeTeamsNaming(name string) (lines []string) {
+	for _, t := range s.teams {
+		switch {
+		case TeamOfRobot(name) != "":
+		case t.admins.names[name]:
+			lines = append(lines, fmt.Sprintf("the team %s names %s as an administrator", t.name, name))
+		case slices.ContainsFunc(t.rules, func(r compiledRule) bool { return r.who.names[name] }):
+			lines = append(lines, fmt.Sprintf("a rule of the team %s names %s", t.name, name))
+		}
+	}
+	slices.Sort(lines)
+	return lines
 }
 
 // Advise returns warnings about likely mistakes in a valid document: unknown accounts, and rules
@@ -39,7 +60,9 @@ func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 	for i, r := range d.Rules {
 		for _, name := range r.Who {
 			switch acc, ok := a.lookupAccount(s, name); {
-			case reported[name]:
+			case reported[name], isSelector(name):
+			case s.teams[TeamOfRobot(name)] != nil && len(r.Allow) > 0:
+				warnings = append(warnings, describeForeignRobot(i, name))
 			case !ok:
 				warnings = append(warnings, fmt.Sprintf("rules[%d]: there is no account %s, unless a client certificate or the htpasswd file of another node has it", i, name))
 			case acc.isAdmin:
@@ -47,15 +70,44 @@ func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 			}
 			reported[name] = true
 		}
-		if slices.Contains(r.Allow, Push.String()) && !slices.Contains(r.Allow, Pull.String()) {
-			warnings = append(warnings, fmt.Sprintf("rules[%d]: allows push without pull; most clients check what exists before they push, and will fail", i))
+		warnings = append(warnings, adviseOnRule(d.Rules, i)...)
+	}
+	return warnings
+}
+
+// adviseOnTeamRules is adviseOnRules for a team. It reveals nothing of accounts outside the team.
+func adviseOnTeamRules(s *snapshot, team string, rules []Rule) (warnings []string) {
+	for i, r := range rules {
+		for _, name := range r.Who {
+			switch owner := TeamOfRobot(name); {
+			case owner == team && s.accounts[name] == nil:
+				warnings = append(warnings, fmt.Sprintf("rules[%d]: there is no robot %s", i, name))
+			case owner != team && owner != "" && len(r.Allow) > 0:
+				warnings = append(warnings, describeForeignRobot(i, name))
+			case s.accounts[team+teamSeparator+name] != nil:
+				warnings = append(warnings, fmt.Sprintf("rules[%d]: %s is not the team's robot, whose name is %s%s%[2]s", i, name, team, teamSeparator))
+			}
 		}
-		if len(r.Allow) == 1 && r.Allow[0] == Admin.String() {
-			warnings = append(warnings, fmt.Sprintf("rules[%d]: allows only admin; later rules do not add pull or push for these accounts", i))
-		}
-		if j := slices.IndexFunc(d.Rules[:i], func(before Rule) bool { return before.shadows(r) }); j >= 0 {
-			warnings = append(warnings, fmt.Sprintf("rules[%d]: never applies: rules[%d] comes first and matches everything that it matches", i, j))
-		}
+		warnings = append(warnings, adviseOnRule(rules, i)...)
+	}
+	return warnings
+}
+
+func describeForeignRobot(rule int, name string) string {
+	return fmt.Sprintf("rules[%d]: grants nothing to the robot %s; outside its team, write %s%s", rule, name, teamPrefix, TeamOfRobot(name))
+}
+
+// adviseOnRule returns the warnings about rules[i] that do not depend on accounts.
+func adviseOnRule(rules []Rule, i int) (warnings []string) {
+	r := rules[i]
+	if slices.Contains(r.Allow, Push.String()) && !slices.Contains(r.Allow, Pull.String()) {
+		warnings = append(warnings, fmt.Sprintf("rules[%d]: allows push without pull; most clients check what exists before they push, and will fail", i))
+	}
+	if len(r.Allow) == 1 && r.Allow[0] == Admin.String() {
+		warnings = append(warnings, fmt.Sprintf("rules[%d]: allows only admin; later rules do not add pull or push for these accounts", i))
+	}
+	if j := slices.IndexFunc(rules[:i], func(before Rule) bool { return before.shadows(r) }); j >= 0 {
+		warnings = append(warnings, fmt.Sprintf("rules[%d]: never applies: rules[%d] comes first and matches everything that it matches", i, j))
 	}
 	return warnings
 }
@@ -64,7 +116,7 @@ func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 type Decision struct {
 	Allow []string // names of the allowed actions
 	Admin bool     // the account is an administrator, so it may do everything
-	Rule  int      // index of the deciding rule; -1 if no rule matches
+	Rule  int      // index of the first matching rule of the access policy, or -1; a team may allow more
 }
 
 // Decide evaluates the access policy for an account and a repository. An empty name means an
@@ -86,9 +138,7 @@ func (a *Authority) Decide(name, repo string) (d Decision, err error) {
 	if allow := s.policy.allowedActions(name, d.Admin, repo) & repositoryActions; allow != 0 {
 		d.Allow = strings.Split(allow.String(), ",")
 	}
-	d.Rule = slices.IndexFunc(s.policy.rules, func(r compiledRule) bool {
-		return name != "" && r.matchesAccount(name) && matchAny(r.repositories, oci.Components(repo))
-	})
+	d.Rule = s.policy.evaluate(name, repo).meshRule
 	return d, nil
 }
 
@@ -99,11 +149,14 @@ func (r Rule) shadows(other Rule) bool {
 		return slices.Contains(texts, wildcard) ||
 			!slices.ContainsFunc(subset, func(text string) bool { return !slices.Contains(texts, text) })
 	}
-	return includesAll(r.Who, other.Who, anyAccount) && includesAll(r.Repositories, other.Repositories, "**")
+	wildcard := anyAccount
+	if len(r.Allow) > 0 && slices.ContainsFunc(other.Who, func(entry string) bool { return strings.HasPrefix(entry, teamPrefix) }) {
+		wildcard = "" // "*" grants nothing to the robots of teams
+	}
+	return includesAll(r.Who, other.Who, wildcard) && includesAll(r.Repositories, other.Repositories, "**")
 }
 
 // String formats the rule as one line.
 func (r Rule) String() string {
-	list := func(texts []string) string { return "[" + strings.Join(texts, ", ") + "]" }
-	return fmt.Sprintf("who %s, repositories %s, allow %s", list(r.Who), list(r.Repositories), list(r.Allow))
+	return fmt.Sprintf("who %s, repositories %s, allow %s", formatList(r.Who), formatList(r.Repositories), formatList(r.Allow))
 }

@@ -13,17 +13,18 @@ import (
 // Action is a bit set of permissions.
 type Action uint8
 
-// These are the actions. Admin applies to the whole mesh, and the others to one repository.
+// These are the actions. Admin and Audit apply to the whole mesh, and the others to one repository.
 const (
 	Pull   Action = 1 << iota // read manifests, referrers and blobs
 	Push                      // upload manifests and blobs, and move tags
 	Delete                    // delete tags, manifests and blobs
 	List                      // see the repository in the repository list, and list its tags
 	Admin                     // use the admin API
+	Audit                     // read through the admin API, except backups; Admin includes it
 )
 
 // actionNames are the names used in the access policy, in bit order.
-var actionNames = [...]string{"pull", "push", "delete", "list", "admin"}
+var actionNames = [...]string{"pull", "push", "delete", "list", "admin", "audit"}
 
 const repositoryActions = Pull | Push | Delete | List
 
@@ -172,12 +173,14 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	switch {
 	case !ok && p.byCertificate:
 		return false, nil
-	case !ok, !p.byCertificate && acc.generation != p.generation:
+	case !ok, !p.byCertificate && !a.isValidGeneration(acc, p.generation):
 		return false, oci.ErrUnauthorized.Because("the account has changed since the login: log in again")
 	}
-	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+	now := a.expiryTimeFor(acc)
+	if err := acc.checkUsable(now); err != nil {
 		return false, err
 	}
+	a.usage.noteUse(p.name, acc, now)
 	return acc.isAdmin, nil
 }
 
@@ -196,8 +199,8 @@ func (acc *account) checkUsable(now time.Time) error {
 // ErrUnauthorized if other credentials might help: the client is anonymous, has only a certificate,
 // or has a token narrower than its account's rights. Otherwise it returns ErrDenied.
 //
-// Actions allowed to anonymous clients need no token, and a token never restricts them. Admin
-// applies to the mesh, so repo is ignored, and a token never covers it.
+// Actions allowed to anonymous clients need no token, and a token never restricts them. Admin and
+// Audit apply to the mesh, so repo is ignored, and a token never covers them.
 func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	s, err := a.currentSnapshot()
 	if err != nil {
@@ -214,7 +217,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 		if p.Anonymous() {
 			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
-		if act == Admin {
+		if act == Admin || act == Audit {
 			return oci.ErrDenied.Because("%s is not an administrator", p.name)
 		}
 		if p.byCertificate { // the certificate identifies a machine; its user may have an account, but clients send that password only after a 401

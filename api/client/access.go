@@ -20,7 +20,7 @@ const (
 
 func accountPath(name string) string { return accountsPath + "/" + url.PathEscape(name) }
 
-// Accounts returns all users and robots.
+// Accounts returns all users and robots. A team's administrator gets only the team's robots.
 func (c *Client) Accounts(ctx context.Context) (admin.AccountList, error) {
 	return callJSON[admin.AccountList](ctx, c, request{method: http.MethodGet, path: accountsPath})
 }
@@ -31,9 +31,35 @@ func (c *Client) AddAccount(ctx context.Context, account admin.NewAccount) (admi
 	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountsPath, json: account})
 }
 
-// RotateSecret replaces a user's password or a robot's secret, and invalidates its tokens.
+// RotateSecret replaces a user's password or a robot's secret, and invalidates its tokens. With
+// secret.KeepOld, a robot's old secret and its tokens stay valid for that long.
 func (c *Client) RotateSecret(ctx context.Context, name string, secret admin.NewSecret) (admin.MadeAccount, error) {
-	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountPath(name) + "/secret", json: secret})
+	path := accountPath(name) + "/secret"
+	if secret.KeepOld != 0 { // an older node would ignore KeepOld there, and end the old secret
+		path = accountPath(name) + "/secrets"
+	}
+	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: path, json: secret})
+}
+
+// EndOldSecrets ends the old secrets that a robot's rotations have kept, and their tokens.
+func (c *Client) EndOldSecrets(ctx context.Context, name string) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name) + "/secrets/old"})
+}
+
+// SetGroups replaces the groups of a user or a robot.
+func (c *Client) SetGroups(ctx context.Context, name string, groups []string) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodPut, path: accountPath(name) + "/groups", json: admin.AccountGroups{Groups: groups}})
+}
+
+// ChangePassword replaces the password of the user with which c logs in. c still has the old one afterwards.
+func (c *Client) ChangePassword(ctx context.Context, change admin.PasswordChange) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/password", json: change})
+}
+
+// CheckAccess tells what an account may do to a repository, and which rules decide. An empty account
+// means the one with which c logs in, and "anonymous" a client without an account.
+func (c *Client) CheckAccess(ctx context.Context, account, repo string) (admin.AccessCheck, error) {
+	return callJSON[admin.AccessCheck](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/access", query: url.Values{"account": {account}, "repo": {repo}}})
 }
 
 // SetAdmin makes an account an administrator or an ordinary account. A change invalidates the

@@ -26,6 +26,7 @@
 //	mirror.go       upstreams and syncs
 //	webhooks.go     webhooks
 //	access.go       accounts, tokens and the access policy
+//	teams.go        teams and their rules
 //	storage.go      garbage collection and scrubbing
 //	backup.go       backup, and restore of a mesh or of one repository
 //	bundles.go      export and import of bundles, and their keys

@@ -6,6 +6,8 @@ type access string
 const (
 	forAdmins           access = "Needs an administrator."
 	forAdminsUnlessOpen access = "Needs an administrator, unless the mesh has no accounts."
+	forTeamAdmins       access = "Needs an administrator of the mesh, or of a team for that team's rules and robots."
+	forOwnAccount       access = "Needs an account."
 	forAccounts         access = "Needs an account, unless the mesh has none."
 	forAccountsThatPull access = "Needs an account that may pull from the repository, unless the mesh has no accounts."
 	forPullers          access = "Needs the right to pull from the repository."
@@ -25,7 +27,7 @@ func (a access) describeSecurity() []object {
 	scheme := func(name string) object { return object{name: []string{}} }
 	password, certificate, token, operator := scheme("password"), scheme("clientCertificate"), scheme("registryToken"), scheme("operatorToken")
 	switch a {
-	case forAdmins:
+	case forAdmins, forTeamAdmins, forOwnAccount:
 		return []object{password, certificate, operator}
 	case forAdminsUnlessOpen:
 		return []object{password, certificate, operator, {}}

@@ -1,0 +1,97 @@
+package auth
+
+import (
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// maxAccountNameLength is in bytes.
+const maxAccountNameLength = 64
+
+// These names stand for the mesh's own actors in the history and the audit log. No new account may
+// have one of them. An account that already has one keeps working.
+const (
+	OperatorName  = "operator"  // holders of the mesh's secret
+	RetentionName = "retention" // retention rules
+	SiteListName  = "site-list" // the list that a site follows
+)
+
+// checkNotReserved returns ErrUnsupported if no new account may have this name.
+func checkNotReserved(name string) error {
+	var actor string
+	switch name {
+	case OperatorName:
+		actor = "the mesh's secret"
+	case RetentionName:
+		actor = "retention rules"
+	case SiteListName:
+		actor = "the list that a site follows"
+	default:
+		return nil
+	}
+	return oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for %s", name, actor)
+}
+
+// CheckAccountName returns ErrUnsupported unless name is valid for an account of the mesh. A valid
+// name has 1 to 64 lower-case letters, digits, ".", "_" and "-", starts with a letter or digit, and
+// is not "anonymous". An e-mail address in lower case is valid too. The name of a team's robot is
+// not; see TeamOfRobot.
+func CheckAccountName(name string) error {
+	if !isPlainName(name) && !isEmailName(name) {
+		return oci.ErrUnsupported.Because("invalid account name %.80q: use 1 to %d lower-case letters, digits, . _ and -, starting with a letter or digit, or an e-mail address in lower case", name, maxAccountNameLength)
+	}
+	return nil
+}
+
+// isPlainName reports whether nodes of every version accept name for an account.
+func isPlainName(name string) bool {
+	return name != "" && len(name) <= maxAccountNameLength && name != anonymousName &&
+		!strings.ContainsAny(name[:1], "._-") && !strings.ContainsFunc(name, func(r rune) bool { return !isNameRune(r) })
+}
+
+func isEmailName(name string) bool {
+	local, domain, _ := strings.Cut(name, "@")
+	return isValidLoginName(name) && isPlainName(domain) &&
+		!strings.ContainsFunc(local, func(r rune) bool { return !isNameRune(r) && r != '+' })
+}
+
+// teamSeparator joins the names of a team and its robot. No other account of the mesh can have such a
+// name, so the name alone tells who manages the robot.
+const teamSeparator = "+"
+
+// TeamOfRobot returns the team in a name such as shop+ci, or "" if name has another form.
+func TeamOfRobot(name string) string {
+	team, robot, _ := strings.Cut(name, teamSeparator)
+	if len(name) > maxAccountNameLength || !isPlainName(robot) || !isPlainName(team) {
+		return ""
+	}
+	return team
+}
+
+// CheckRobotName is like CheckAccountName, but also accepts the name of a team's robot.
+func CheckRobotName(name string) error {
+	if TeamOfRobot(name) != "" {
+		return nil
+	}
+	return CheckAccountName(name)
+}
+
+// loginNameHint describes the names that isValidLoginName accepts, for error messages.
+const loginNameHint = "use 1 to 64 of the characters A-Z a-z 0-9 . _ - @ + $, starting with a letter or digit"
+
+// isValidLoginName reports whether name is valid in an htpasswd file. It accepts more than
+// CheckAccountName, because such files often come from other systems, with names like Jenkins or
+// robot$ci. Names are case-sensitive.
+func isValidLoginName(name string) bool {
+	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
+	for i, r := range name {
+		isUpper := r >= 'A' && r <= 'Z'
+		isValid = isValid && (isNameRune(r) || isUpper || strings.ContainsRune("@+$", r)) && (i > 0 || !strings.ContainsRune("._-@+$", r))
+	}
+	return isValid
+}
+
+func isNameRune(r rune) bool {
+	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
+}

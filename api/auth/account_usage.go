@@ -1,0 +1,146 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"hash/crc32"
+	"maps"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// The day of an account's last use is stored apart from the account, so that it ends no tokens. A
+// request only notes the day in memory. SaveLastUse stores it unless another node already has, so an
+// account costs the mesh about one write a day, and an idle mesh none.
+
+// usageShards is the number of settings over which the accounts are spread. It keeps each write
+// small, and is part of the stored form.
+const usageShards = 64
+
+// usageDay counts days since 1970 in UTC. 0 means unknown.
+type usageDay int64
+
+const secondsPerDay = 24 * 60 * 60
+
+func (d usageDay) toTime() time.Time {
+	if d == 0 {
+		return time.Time{}
+	}
+	return time.Unix(int64(d)*secondsPerDay, 0).UTC()
+}
+
+func usageTable() settings.Table[map[string]usageDay] {
+	return settings.Table[map[string]usageDay]{Prefix: "account-use/", Noun: "records of use", Max: usageShards}
+}
+
+func usageShardOf(name string) string {
+	return strconv.Itoa(int(crc32.ChecksumIEEE([]byte(name)) % usageShards))
+}
+
+// usageTracker holds the uses that this node has seen and not yet stored.
+type usageTracker struct {
+	mu      sync.Mutex
+	unsaved map[string]usageDay // by account name
+}
+
+// noteUse records that an account of the mesh was used at now. It takes a lock only at the first use
+// of a day, or after a change of the settings.
+func (u *usageTracker) noteUse(name string, acc *account, now time.Time) {
+	today := now.Unix() / secondsPerDay
+	if acc.revision == 0 || acc.notedDay.Load() == today || acc.isCreatedAfter(now) {
+		return
+	}
+	acc.notedDay.Store(today)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.unsaved == nil {
+		u.unsaved = map[string]usageDay{}
+	}
+	u.unsaved[name] = usageDay(today)
+}
+
+func (u *usageTracker) copyUnsaved() map[string]usageDay {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return maps.Clone(u.unsaved)
+}
+
+func (u *usageTracker) forget(saved map[string]usageDay) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	maps.DeleteFunc(u.unsaved, func(name string, day usageDay) bool { return saved[name] == day })
+}
+
+// loadLastUse returns the last day of use by account name, as far as this node knows it.
+func (a *Authority) loadLastUse() (map[string]usageDay, error) {
+	rows, err := usageTable().Rows(a.settings)
+	days := map[string]usageDay{}
+	for _, row := range rows {
+		maps.Copy(days, row.Value)
+	}
+	for name, day := range a.usage.copyUnsaved() {
+		days[name] = max(days[name], day)
+	}
+	return days, err
+}
+
+// SaveLastUse stores the uses that this node has seen, and drops those of removed accounts. Call it
+// periodically. It contacts no other node unless there is something to store. After an error, and
+// while an older node is a member, the uses stay in memory for the next call.
+func (a *Authority) SaveLastUse(ctx context.Context) error {
+	if a.checkIdentityLevel("the day of last use") != nil {
+		return nil
+	}
+	unsaved := a.usage.copyUnsaved()
+	changed, err := a.mergeLastUse(a.settings, unsaved)
+	if err == nil && len(changed) > 0 {
+		_, err = settings.Update(ctx, a.settings, "", func(p *settings.Plan) error {
+			changed, err := a.mergeLastUse(p, unsaved)
+			for shard, days := range changed {
+				err = errors.Join(err, usageTable().Put(p, shard, days))
+			}
+			return err
+		})
+	}
+	if err == nil {
+		a.usage.forget(unsaved)
+	}
+	return err
+}
+
+// mergeLastUse returns the new content of each shard that has to change. A stored day that lies in the
+// future came from a wrong clock, and is replaced.
+func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]usageDay) (changed map[string]map[string]usageDay, err error) {
+	rows, err := usageTable().Rows(from)
+	if err != nil {
+		return nil, err
+	}
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return nil, err
+	}
+	shards, changed := map[string]map[string]usageDay{}, map[string]map[string]usageDay{}
+	for _, row := range rows {
+		shards[row.ID] = row.Value
+		count := len(row.Value)
+		if maps.DeleteFunc(row.Value, func(name string, _ usageDay) bool { return s.accounts[name] == nil }); len(row.Value) < count {
+			changed[row.ID] = row.Value
+		}
+	}
+	tomorrow := usageDay(a.now().Unix()/secondsPerDay + 1)
+	for name, day := range unsaved {
+		shard := usageShardOf(name)
+		if stored := shards[shard][name]; s.accounts[name] == nil || stored >= day && stored <= tomorrow {
+			continue
+		}
+		if shards[shard] == nil {
+			shards[shard] = map[string]usageDay{}
+		}
+		shards[shard][name] = day
+		changed[shard] = shards[shard]
+	}
+	return changed, nil
+}

@@ -1,0 +1,105 @@
+package auth
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// CheckAccess tells what an account may do to a repository, and names the deciding rules. An empty
+// name means the sender, and "anonymous" a client without an account. Every account may ask about
+// itself, a team's administrator about anyone in the team's folder, and an auditor about everything.
+// The text of a rule is shown only to those who may read it.
+func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
+	if err := oci.CheckName(repo); err != nil {
+		return admin.AccessCheck{}, err
+	}
+	if name == "" && m.isOperator {
+		return admin.AccessCheck{}, oci.ErrUnsupported.Because("name the account to check; the mesh's secret is not an account")
+	}
+	if name = cmp.Or(name, m.principal.Name()); name != anonymousName && !isValidLoginName(name) {
+		return admin.AccessCheck{}, oci.ErrUnsupported.Because("invalid account name %.80q: %s", name, loginNameHint)
+	}
+	seesTeam := m.allow(Audit, func(t *team) bool { return isInFolder(t.record.Folder, repo) })
+	if isSelf := name == m.principal.name && m.principal.grant == nil; seesTeam != nil && !isSelf {
+		return admin.AccessCheck{}, seesTeam
+	}
+	s, err := m.authority.currentSnapshot()
+	if err != nil {
+		return admin.AccessCheck{}, err
+	}
+	seesPolicy := m.AllowTeam(Audit, "") == nil
+	check := admin.AccessCheck{Account: name, Repository: repo}
+	for _, act := range []Action{Pull, Push, Delete, List} {
+		d := m.authority.explainAction(s, name, repo, act)
+		switch d.Action = act.String(); {
+		case d.Rule > 0 && d.Team == "" && seesPolicy:
+			d.RuleText = s.document.Rules[d.Rule-1].String()
+		case d.Rule > 0 && d.Team != "" && seesTeam == nil:
+			d.RuleText = s.teams[d.Team].record.Rules[d.Rule-1].String()
+		}
+		check.Actions = append(check.Actions, d)
+	}
+	return check, nil
+}
+
+// explainAction decides one action by the state of the account, or else by the rules.
+func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) admin.ActionDecision {
+	acc, exists := a.lookupAccount(s, name)
+	switch {
+	case a.hasNoAccounts(s):
+		return admin.ActionDecision{Allowed: true, Reason: "the mesh has no accounts, so every client may"}
+	case name == anonymousName:
+		name = ""
+	case !exists && !(a.acceptsClientCerts && isPlainName(name)):
+		return admin.ActionDecision{Reason: "this node knows no account " + name}
+	case !exists: // a client certificate can have any name
+	case acc.isBroken:
+		return admin.ActionDecision{Reason: "this node cannot read the account"}
+	case acc.checkUsable(a.expiryTimeFor(acc)) != nil:
+		return admin.ActionDecision{Reason: "the account has expired"}
+	case acc.isAdmin:
+		return admin.ActionDecision{Allowed: true, Reason: name + " is an administrator"}
+	}
+	e := s.policy.evaluate(name, repo)
+	d := e.explain(act)
+	if team := s.policy.subjectOf(name).team; !d.Allowed && d.Rule == 0 && team != "" && (e.team == nil || e.team.name != team) {
+		d.Reason += fmt.Sprintf("; outside its team's folder, only rules for %s%s apply to this robot", teamPrefix, team)
+	}
+	return d
+}
+
+// explain names the source that allows act, or else the rule that comes closest.
+func (e evaluation) explain(act Action) admin.ActionDecision {
+	byPolicy := func(verdict string) admin.ActionDecision {
+		return admin.ActionDecision{Rule: e.meshRule + 1, Reason: fmt.Sprintf("rule %d of the access policy %s", e.meshRule+1, verdict)}
+	}
+	byTeam := func(verdict string) admin.ActionDecision {
+		return admin.ActionDecision{Team: e.team.name, Rule: e.teamRule + 1, Reason: fmt.Sprintf("rule %d of the team %s %s", e.teamRule+1, e.team.name, verdict)}
+	}
+	var d admin.ActionDecision
+	switch {
+	case e.fromMeshRule.includes(act):
+		d = byPolicy("allows it")
+	case e.fromTeam.includes(act) && e.teamRule < 0:
+		d = admin.ActionDecision{Team: e.team.name, Reason: "the account administers the team " + e.team.name}
+	case e.fromTeam.includes(act):
+		d = byTeam("allows it")
+	case e.fromAnonymous.includes(act):
+		d.Reason = "the section anonymous allows it for every client"
+	case e.fromAuditRule().includes(act):
+		d = admin.ActionDecision{Rule: e.meshWideRule + 1, Reason: fmt.Sprintf("rule %d of the access policy makes the account an auditor", e.meshWideRule+1)}
+	case e.isTeamOverridden:
+		d = byPolicy("allows nothing, which overrides the team " + e.team.name)
+	case e.teamRule >= 0:
+		d = byTeam("matches first, and does not allow it")
+	case e.meshRule >= 0:
+		d = byPolicy("matches first, and does not allow it")
+	default:
+		d.Reason = "no rule matches the account and the repository"
+	}
+	d.Allowed = e.actions().includes(act)
+	return d
+}
