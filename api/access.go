@@ -40,6 +40,10 @@ type requestState struct {
 	keepsExistingTags bool // the request may create tags, but not move them
 	ignoresQuotas     bool // the request restores what an administrator provides
 
+	returnsToPage bool        // the URL is that of a page even for a POST, so a login can return to it
+	formPage      viewBuilder // the page of the submitted form; nil for other requests
+	formRefusal   string      // why that form was refused
+
 	authorize func() error // repeats the access check; nil if the route has none to repeat
 }
 

@@ -68,6 +68,8 @@
 //
 //	page_routes.go      page routes, the home page, the pins page and error pages
 //	page_login.go       login and logout
+//	page_forms.go       what pages with forms share: the session, refusals, and secrets shown once
+//	page_account.go     the page of one's own account
 //	page_lists.go       the lists of repositories and of tags, and their orders
 //	page_search.go      what the search field accepts
 //	page_images.go      the page of an image

@@ -57,6 +57,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
 		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.serveWebhooksPage))},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
+		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm}),
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
 		"/logout":    {"POST": s.handleLogoutForm},
 	} {
@@ -91,6 +92,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	if !principal.Anonymous() {
 		f.Account = principal.Name()
 	}
+	f.Refusal = requestStateFrom(r).formRefusal
 	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Admin) == nil
 	f.HasSites = f.Admin && s.Fleet != nil && s.Fleet.CountSites() > 0
 	return f
@@ -194,11 +196,15 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 			http.SetCookie(w, auth.EndSession(s.clientUsesHTTPS(r)))
 		}
 		to := r.URL.RequestURI()
-		if r.Method == http.MethodPost { // a form's target cannot be fetched with GET after the login
+		if r.Method == http.MethodPost && !requestStateFrom(r).returnsToPage { // a form's target cannot be fetched with GET after the login
 			to = "/images/" + mux.Vars(r)["name"]
 		}
 		_ = redirectSeeOther(w, loginPath+"?"+url.Values{"to": {to}}.Encode())
 		return
+	default:
+		if page := rebuildPageOfRefusedForm(r, e.Message); page != nil {
+			view = page
+		}
 	}
 	if s.pages.Write(w, status, view) != nil {
 		writeError(w, err)

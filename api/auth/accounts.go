@@ -339,6 +339,9 @@ func (a *Authority) updateSettings(ctx context.Context, actor string, planChange
 		if err != nil {
 			return err
 		}
+		if err := s.checkAccountPrecondition(ctx); err != nil {
+			return err
+		}
 		changes, err := planChanges(s)
 		p.Stage(changes...)
 		return err

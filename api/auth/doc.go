@@ -16,6 +16,7 @@
 //	account_secrets.go      several valid secrets for one account
 //	account_usage.go        the day on which each account was last used
 //	account_requests.go     account operations in the form that the admin API uses
+//	account_version.go      changes that apply only to the version of an account that a page showed
 //	expiry.go               expiry of accounts when the clock is wrong
 //	htpasswd.go             accounts from this node's htpasswd file
 //	client_certs.go         accounts from client certificates

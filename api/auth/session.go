@@ -52,6 +52,12 @@ func newSessionCookie(token string, secure bool) *http.Cookie {
 	return &http.Cookie{Name: sessionCookieName, Value: token, Path: "/", HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode}
 }
 
+// HasSessionCookie reports whether SessionOf decides by a session, rather than by other credentials.
+func HasSessionCookie(r *http.Request) bool {
+	_, err := r.Cookie(sessionCookieName)
+	return err == nil
+}
+
 // SessionOf is like Identify, but prefers a session cookie to other credentials. Use it only for web
 // pages, because browsers attach cookies automatically.
 func (a *Authority) SessionOf(r *http.Request) (Principal, error) {

@@ -24,6 +24,19 @@ document.addEventListener('click', async event => {
   setTimeout(() => { button.textContent = 'Copy' }, 1500)
 })
 
+// A reload of the response to a form loads the form's page, instead of sending the form again.
+if (document.querySelector('[data-posted]')) history.replaceState(null, '', location.href)
+
+// A second click would discard the response to the first, which may hold a secret that is shown once.
+const resubmitDelay = 10000
+let submittedAt = -Infinity
+addEventListener('pageshow', () => { submittedAt = -Infinity })
+document.addEventListener('submit', event => {
+  if (!event.target.elements.namedItem('form')) return
+  if (event.timeStamp - submittedAt < resubmitDelay) event.preventDefault()
+  else submittedAt = event.timeStamp
+})
+
 // An open page refetches itself and replaces the parts that changed, except those that the user is interacting with.
 // Pages that query other nodes refresh less often, to spare slow links. Hidden pages do not refresh.
 const main = document.querySelector('main[data-every]')

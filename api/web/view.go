@@ -23,6 +23,8 @@ type Frame struct {
 	Query string // content of the search field
 	Every int    // refresh interval in seconds; 0 disables refreshing
 
+	Refusal string // why the form that the client has just sent was refused
+
 	Accounts bool   // the registry has accounts
 	Account  string // the client's account; empty if anonymous
 	Admin    bool   // the client may see the mesh's settings
