@@ -97,6 +97,7 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	n.catalog = cfg.Catalog
 	if n.auth, err = auth.New(auth.Config{
 		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Now: n.now, Log: cfg.Log,
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -40,6 +40,10 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	if status, isPoller := w.n.site.LocalStatus(); isPoller {
 		collectSiteMetrics(ch, status)
 	}
+	if teams, robots := w.n.auth.CountTeams(); teams > 0 {
+		emit(prometheus.GaugeValue, "teams", "Teams of the mesh, of which there can be 500. Absent without teams.", float64(teams))
+		emit(prometheus.GaugeValue, "team_robots", "Robots of all teams together, of which there can be 4,000. Absent without teams.", float64(robots))
+	}
 	collectRetentionMetrics(ch, w.n.retention)
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))

@@ -75,7 +75,9 @@ func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.Passwo
 	if err := checkNewPassword(in.New); err != nil {
 		return false, err
 	}
-	if _, err := a.loginAndCountRefusal(r, p.name, in.Old); errors.Is(err, oci.ErrUnauthorized) {
+	_, err = a.identifyByPassword(r, p.name, in.Old)
+	a.refusals.recordLoginResult(err)
+	if errors.Is(err, oci.ErrUnauthorized) {
 		return false, oci.ErrDenied.Because("the old password is wrong")
 	} else if err != nil {
 		return false, err

@@ -245,6 +245,7 @@ func (a *Authority) Notes() (lines []string) {
 	if a.htpasswd != nil {
 		lines = append(lines, a.htpasswd.statusWarnings(a.now())...)
 	}
+	lines = append(lines, a.listTeamWarnings()...)
 	all, _ := a.Accounts() // the health check reports this error
 	ending := 0
 	for _, acc := range all {

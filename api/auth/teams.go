@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -166,16 +167,43 @@ func (a *Authority) checkNewTeamRobot(s *snapshot, name string, rec *accountReco
 	if len(s.listRobotsOf(t.name)) >= maxRobotsPerTeam {
 		return oci.ErrDenied.Because("the team %s has %d robots already, which is the maximum", t.name, maxRobotsPerTeam)
 	}
-	total := 0
-	for _, acc := range s.accounts {
-		if acc.team != "" {
-			total++
-		}
-	}
-	if total >= maxRobotsOfTeams {
+	if s.countTeamRobots() >= maxRobotsOfTeams {
 		return oci.ErrDenied.Because("all teams together have %d robots already, which is the maximum", maxRobotsOfTeams)
 	}
 	return nil
+}
+
+// CountTeams returns the number of teams and of their robots, for the metrics.
+func (a *Authority) CountTeams() (teams, robots int) {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return 0, 0
+	}
+	return len(s.teams), s.countTeamRobots()
+}
+
+func (s *snapshot) countTeamRobots() (count int) {
+	for _, acc := range s.accounts {
+		if acc.team != "" {
+			count++
+		}
+	}
+	return count
+}
+
+// listTeamWarnings returns the status warnings about teams. They contain no names.
+func (a *Authority) listTeamWarnings() (lines []string) {
+	s, err := a.currentSnapshot()
+	if err != nil || len(s.teams) == 0 {
+		return nil
+	}
+	if a.hasNoAccounts(s) {
+		lines = append(lines, "there are teams but no accounts, so anyone may do everything in their folders; add an administrator with flotilla user add")
+	}
+	if slices.ContainsFunc(slices.Collect(maps.Values(s.teams)), func(t *team) bool { return t.isBroken }) {
+		lines = append(lines, "this node cannot read some teams, which therefore grant nothing here; a newer version may have written them")
+	}
+	return lines
 }
 
 var errTeamRobotAsAdmin = oci.ErrUnsupported.Because("a team's robot cannot be an administrator, because the team's administrators can replace its secret")

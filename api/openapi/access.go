@@ -5,8 +5,9 @@ type access string
 
 const (
 	forAdmins           access = "Needs an administrator."
-	forAdminsUnlessOpen access = "Needs an administrator, unless the mesh has no accounts."
-	forTeamAdmins       access = "Needs an administrator of the mesh, or of a team for that team's rules and robots."
+	forAuditors         access = "Needs an administrator or an auditor."
+	forAdminsUnlessOpen access = "Needs an administrator or an auditor, unless the mesh has no accounts."
+	forTeamAdmins       access = "Needs an administrator of the mesh, or of a team for that team's rules and robots. An auditor may GET."
 	forOwnAccount       access = "Needs an account."
 	forAccounts         access = "Needs an account, unless the mesh has none."
 	forAccountsThatPull access = "Needs an account that may pull from the repository, unless the mesh has no accounts."
@@ -27,7 +28,7 @@ func (a access) describeSecurity() []object {
 	scheme := func(name string) object { return object{name: []string{}} }
 	password, certificate, token, operator := scheme("password"), scheme("clientCertificate"), scheme("registryToken"), scheme("operatorToken")
 	switch a {
-	case forAdmins, forTeamAdmins, forOwnAccount:
+	case forAdmins, forAuditors, forTeamAdmins, forOwnAccount:
 		return []object{password, certificate, operator}
 	case forAdminsUnlessOpen:
 		return []object{password, certificate, operator, {}}

@@ -70,6 +70,9 @@ func TestOperationsMatchRoutes(t *testing.T) {
 	middleware := map[access]string{
 		forAdmins:           `require(Admin|Bundles|FleetAdmin|RestorableRepository)\(`,
 		forAdminsUnlessOpen: `requireAdminUnlessOpen\(`,
+		forAuditors:         `require(AdminOrAuditor|Bundles|FleetAdmin)\(`,
+		forTeamAdmins:       `requireManager\(`,
+		forOwnAccount:       `requireOwnAccount\(`,
 		forAccounts:         `requireAccount\(s\.\w+\)`,
 		forAccountsThatPull: `requireAccount\(s\.requireActionOrOperator\(auth\.Pull,`,
 		forPullers:          `requireActionOrOperator\(auth\.Pull,`,

@@ -68,7 +68,7 @@ func listMeshOperations() []operation {
 			params{textParam("value", "The name of the zone.").asRequired()}, nil, 202, emptyObject{}},
 		{"DELETE /settings/main-zone", "clearMainZone", forAdmins, "Let any zone lead", nil, nil, 202, emptyObject{}},
 		{"POST /scrub", "startScrub", forAdmins, "Start a check of this node's blobs for damage", nil, nil, 202, emptyObject{}},
-		{"GET /statehash", "getStateHash", forAdmins, "Get a hash of this node's metadata", nil, nil, 200, admin.StateHash{}},
+		{"GET /statehash", "getStateHash", forAuditors, "Get a hash of this node's metadata", nil, nil, 200, admin.StateHash{}},
 	}
 }
 
@@ -98,7 +98,7 @@ func listImageOperations() []operation {
 			textParam("digest", "The digest of the file, or that of the manifest to get the manifest.").asRequired(),
 			switchParam("view", "Send a text file as text/plain."),
 		}, nil, 200, rawBody{mediaTypes: []string{"application/octet-stream", "text/plain"}, description: "The file."}},
-		{"GET /broken", "listBrokenImages", forAdmins, "List the images that cannot be pulled", params{repoPatternParam(), afterParam()}, nil, 200, admin.BrokenList{}},
+		{"GET /broken", "listBrokenImages", forAuditors, "List the images that cannot be pulled", params{repoPatternParam(), afterParam()}, nil, 200, admin.BrokenList{}},
 		{"POST /broken/rollback", "rollBackTag", forAdmins, "Move a tag from a broken image to a complete one", nil, admin.Rollback{}, 200, admin.Rollback{}},
 	}
 }
@@ -131,7 +131,7 @@ func listStorageOperations() []operation {
 		{"GET /retention", "getRetentionStatus", forAdminsUnlessOpen, "Show the retention rules, and what they would remove now", nil, nil, 200, admin.RetentionStatus{}},
 		{"POST /retention/confirm", "confirmRetention", forAdmins, "Confirm a mass deletion by the number of its tags",
 			nil, admin.RetentionConfirmation{}, 200, admin.RetentionConfirmation{}},
-		{"GET /gc", "listGarbage", forAdmins, "List unused data", params{pageSizeParam()}, nil, 200, admin.Garbage{}},
+		{"GET /gc", "listGarbage", forAuditors, "List unused data", params{pageSizeParam()}, nil, 200, admin.Garbage{}},
 		{"POST /gc", "collectGarbage", forAdmins, "Delete unused data now", params{
 			switchParam("deleted", "Also delete the blobs of recently deleted images, and respond with Dropped."),
 		}, nil, 202, anyOf{admin.Dropped{}, emptyObject{}}},
@@ -163,7 +163,7 @@ func listAccessOperations() []operation {
 		{"PUT /accounts/{account}/admin", "promoteAccount", forAdmins, "Make an account an administrator", nil, nil, 200, admin.MadeAccount{}},
 		{"DELETE /accounts/{account}/admin", "demoteAccount", forAdmins, "Make an administrator an ordinary account", nil, nil, 200, admin.MadeAccount{}},
 		{"DELETE /tokens", "revokeTokens", forAdmins, "Revoke all issued tokens and sessions", nil, nil, 200, admin.Done{}},
-		{"GET /policy", "getConfiguration", forAdmins, "Get the configuration document; its revision is the ETag",
+		{"GET /policy", "getConfiguration", forAuditors, "Get the configuration document; its revision is the ETag",
 			params{switchParam("all", "Include all sections, not only the access policy and the upstreams.")},
 			nil, 200, rawBody{mediaTypes: []string{"application/yaml"}, description: document}},
 		{"PUT /policy", "applyConfiguration", forAdmins, "Apply a configuration document, which has no references such as passwordFrom", params{
@@ -199,18 +199,18 @@ func listSiteOperations() []operation {
 	site := textParam("site", "A pattern of site names, such as shop-*.")
 	labels := listParam("label", "Labels such as ring=1. A site must have all of them.")
 	return []operation{
-		{"GET /sites", "listSites", forAdmins, "List sites, and count them by state",
+		{"GET /sites", "listSites", forAuditors, "List sites, and count them by state",
 			params{site, labels, listParam("state", "Only sites in one of these states."), pageSizeParam(), afterParam()}, nil, 200, admin.SiteList{}},
 		{"POST /sites", "addSite", forAdmins, "Add a site, and get its enrolment token", nil, admin.NewSite{}, 201, admin.EnrolmentToken{}},
 		{"PATCH /sites", "editSites", forAdmins, "Change labels, rights or settings of sites", params{site.asRequired(), labels}, admin.SiteEdit{}, 200, admin.SitesChanged{}},
-		{"GET /sites/{site}", "getSite", forAdmins, "Get a site with its pins, list and last report", nil, nil, 200, admin.SiteDetails{}},
+		{"GET /sites/{site}", "getSite", forAuditors, "Get a site with its pins, list and last report", nil, nil, 200, admin.SiteDetails{}},
 		{"DELETE /sites/{site}", "removeSite", forAdmins, "Remove a site", nil, nil, 200, admin.SitesChanged{}},
 		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
-		{"GET /site-where", "locateImageAtSites", forAdmins, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
-		{"GET /site-tokens", "listSiteTokens", forAdmins, "List the reusable enrolment tokens", nil, nil, 200, admin.SiteTokenList{}},
+		{"GET /site-where", "locateImageAtSites", forAuditors, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
+		{"GET /site-tokens", "listSiteTokens", forAuditors, "List the reusable enrolment tokens", nil, nil, 200, admin.SiteTokenList{}},
 		{"POST /site-tokens", "addSiteToken", forAdmins, "Add a reusable enrolment token", nil, admin.NewSiteToken{}, 201, admin.EnrolmentToken{}},
 		{"DELETE /site-tokens/{token}", "removeSiteToken", forAdmins, "Remove a reusable enrolment token", nil, nil, 200, admin.SitesChanged{}},
-		{"GET /site-pins", "listSitePins", forAdmins, "List the pins for sites", nil, nil, 200, admin.SitePinList{}},
+		{"GET /site-pins", "listSitePins", forAuditors, "List the pins for sites", nil, nil, 200, admin.SitePinList{}},
 		{"POST /site-pins", "addSitePin", forAdmins, "Add or change a pin for sites", nil, admin.SitePin{}, 201, admin.PinChange{}},
 		{"DELETE /site-pins", "removeSitePin", forAdmins, "Remove a pin for sites", params{
 			site.asRequired(), labels, textParam("repo", "The pin's repository pattern.").asRequired(), textParam("tag", "The pin's tag pattern."),
@@ -257,10 +257,10 @@ func listBundleOperations() []operation {
 		{"POST /bundles/import", "importBundle", forAdmins, "Import a bundle", params{
 			switchParam("dry-run", "Only show the changes, and the blobs that the mesh needs."), switchParam("allow-older", "Accept a bundle that is older than the last one."),
 		}, tarBody("The bundle, in the order of an export."), 200, admin.BundleImport{}},
-		{"GET /bundles/inventory", "getInventory", forAdmins, "List the blobs that a bundle for this mesh may omit", params{repoPatternParam()}, nil, 200, admin.Inventory{}},
+		{"GET /bundles/inventory", "getInventory", forAuditors, "List the blobs that a bundle for this mesh may omit", params{repoPatternParam()}, nil, 200, admin.Inventory{}},
 		{"POST /bundles/key", "ensureSigningKey", forAdmins, "Get the public key of this mesh's bundles, which is created on first use",
 			params{switchParam("replace", "Create a new key.")}, nil, 200, admin.BundleKey{}},
-		{"GET /bundles/trust", "listTrustedKeys", forAdmins, "List the trusted keys", nil, nil, 200, admin.TrustedKeys{}},
+		{"GET /bundles/trust", "listTrustedKeys", forAuditors, "List the trusted keys", nil, nil, 200, admin.TrustedKeys{}},
 		{"PUT /bundles/trust", "trustKey", forAdmins, "Trust a key", nil, admin.BundleKey{}, 200, emptyObject{}},
 		{"DELETE /bundles/trust", "distrustKey", forAdmins, "Remove a trusted key", params{textParam("key", "The public key, or its ID.").asRequired()}, nil, 200, emptyObject{}},
 	}
