@@ -88,7 +88,7 @@ func TestDocumentsThatAreRefused(t *testing.T) {
 		"a list for a text":          {"anonymous: {pull: [[public]]}", "must be a string"},
 		"nobody by name":             {rule("[anonymous]", "[a]", "[pull]"), "line 2: rules[0].who[0]"},
 		"two names in one":           {rule("[Ann Lee]", "[a]", "[pull]"), "rules[0].who[0]"},
-		"a pattern of accounts":      {rule(`["ci-*"]`, "[a]", "[pull]"), "rules[0].who[0]"},
+		"** in an account pattern":   {rule(`["ci-**"]`, "[a]", "[pull]"), "rules[0].who[0]"},
 		"nobody at all":              {rule("[]", "[a]", "[pull]"), "rules[0].who: is missing or empty"},
 		"no repository":              {rule("[ann]", "[]", "[pull]"), "rules[0].repositories: is missing or empty"},
 		"an unknown action":          {rule("[ann]", "[a]", "[pull, write]"), "line 4: rules[0].allow[1]"},

@@ -210,7 +210,7 @@ func TestHtpasswdAsPeopleSaveIt(t *testing.T) {
 }
 
 // TestNamesFromElsewhere: a file may have them, rules and tokens bear them, and
-// each is itself alone. The mesh's own accounts do not have them.
+// each is itself alone. Of these, the mesh's own accounts can have only the e-mail address.
 func TestNamesFromElsewhere(t *testing.T) {
 	names := []string{"Jenkins", "joe@example.org", "robot$team+ci"}
 	var text strings.Builder
@@ -223,7 +223,7 @@ func TestNamesFromElsewhere(t *testing.T) {
 		wantErr(t, name, f.may(basic(name, name+" has a password"), "team/x", auth.Pull), nil)
 		wantErr(t, name+"'s token", f.may(bearer(f.token(t, name, name+" has a password", "repository:team/x:pull")), "team/x", auth.Pull), nil)
 		wantErr(t, name+" in other letters", f.may(basic(strings.ToUpper(name), name+" has a password"), "team/x", auth.Pull), oci.ErrUnauthorized)
-		if _, _, err := f.AddUser(ctxOf(t), "test", name, annPassword, false); !errors.Is(err, oci.ErrUnsupported) {
+		if _, _, err := f.AddUser(ctxOf(t), "test", name, annPassword, false); errors.Is(err, oci.ErrUnsupported) == strings.Contains(name, "@") {
 			t.Errorf("%s as an account of the mesh: %v", name, err)
 		}
 	}
