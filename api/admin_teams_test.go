@@ -89,7 +89,10 @@ func callEveryRoute(t *testing.T, n *node, sender string) map[string]reply {
 			bodies[route] = []string{"{}"}
 		}
 		for _, target := range targets {
-			url := adminAPI + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(path, target) + "?repo=bank/vault&ref=latest&tag=x&account=alice&all=1"
+			url := adminAPI + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(path, target) + "?repo=bank/vault&ref=latest&account=alice&all=1"
+			if method != "GET" { // in a GET it would filter the history
+				url += "&tag=x"
+			}
 			for _, body := range bodies[route] {
 				if got := n.do(t, method, url, as(sender), body); got.status != 403 {
 					answered[route] = got

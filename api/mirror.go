@@ -200,7 +200,7 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 		rest = "/" + host + rest
 	}
 	moved.Path, moved.RawPath = "/v2"+rest, ""
-	if !hasOnlyAllowedEscapes(u, true) {
+	if !hasOnlyAllowedEscapes(u, true, false) {
 		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
 	}
 	return &moved, true
