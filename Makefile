@@ -7,9 +7,9 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross quotas mirror migration bundles web monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross quotas token-server mirror migration bundles web monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -66,6 +66,9 @@ clients: ## push and pull with docker, podman, helm and others (as root on Debia
 
 logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
 	@deploy/test/logins.sh
+
+token-server: ## grant the scopes of an external token server to docker, containerd and skopeo, and compare with CNCF distribution (as root on Debian)
+	@deploy/test/token-server.sh
 
 quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
 	@deploy/test/quotas.sh

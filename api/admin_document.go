@@ -21,7 +21,7 @@ const defaultSections = 2
 // Document returns the configuration document of a mesh. featureSections is Admin.Sections.
 func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
 	policy := a.PolicySection(func() uint32 { return MeshLevel(c) })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{meshSection{c}, a.TeamSection()})
+	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{meshSection{c}, a.TeamSection(), a.TokenServerSection()})
 	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
 }
 

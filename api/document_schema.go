@@ -30,6 +30,8 @@ type documentFields struct {
 	Robots    []admin.RobotEntry    `yaml:"robots"`
 	Teams     []admin.TeamEntry     `yaml:"teams"`
 	Settings  admin.MeshSettings    `yaml:"settings"`
+
+	TokenServer admin.TokenServer `yaml:"tokenServer"`
 }
 
 // CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
@@ -80,6 +82,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	}
 	return cmp.Or(
 		checkMeshSettings(d.Settings, src, checks),
+		auth.CheckTokenServer(src, d.TokenServer),
 		checkEntries(src, "upstreams", d.Upstreams, checks.Upstream),
 		checkEntries(src, "syncs", d.Syncs, checks.Sync),
 		checkEntries(src, "pins", d.Pins, checks.Pin),
@@ -96,7 +99,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 // because it depends on the members that will join.
 func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
 	policy := a.PolicySection(func() uint32 { return level })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}, a.TeamSection()})
+	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}, a.TeamSection(), a.TokenServerSection()})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
 }
@@ -160,6 +163,17 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"limits.addressRequests": {Text: "Anonymous requests per second and address."},
 	"limits.wrongPasswords":  {Text: "Failed logins per second and address."},
 	"limits.uploads":         {Text: "Concurrent uploads per account."},
+
+	"tokenServer":                   {Text: "An external server whose tokens decide for the registry API, as auth.token in CNCF distribution. {} removes it."},
+	"tokenServer.realm":             {Text: "The URL at which clients get tokens. Required unless autoRedirect is set."},
+	"tokenServer.service":           {Text: "The audience that tokens must have. Required."},
+	"tokenServer.issuer":            {Text: "The issuer that tokens must have. Required."},
+	"tokenServer.rootCertBundle":    {Text: "Certificates in PEM whose keys sign tokens, or at which the chains in tokens end."},
+	"tokenServer.jwks":              {Text: "Keys that sign tokens: a JSON Web Key Set, or public keys in PEM."},
+	"tokenServer.signingAlgorithms": {Text: "Such as RS256. The default is all algorithms with RSA, ECDSA or Ed25519."},
+	"tokenServer.autoRedirect":      {Text: "Send clients to autoRedirectPath at the host that they used, instead of realm."},
+	"tokenServer.autoRedirectPath":  {Text: "The default is /auth/token."},
+	"tokenServer.repositoryPrefix":  {Text: "The folder of the repositories that tokens name, such as the host of a registry that was taken over."},
 
 	"upstreams":             {Text: "All registries that the mesh mirrors."},
 	"upstreams.host":        {Text: `The registry's name in image references, such as docker.io; "*" serves all other names.`, IsRequired: true},

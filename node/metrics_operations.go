@@ -48,6 +48,10 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
 	}
+	verifications := prometheus.NewDesc("flotilla_token_server_verifications_total", "Tokens of the external token server that this node verified: accepted, malformed, with a wrong signature or an unknown key, with wrong claims of issuer or audience, or outside their time.", []string{"result"}, nil)
+	for result, count := range w.n.auth.TokenServerVerifications() {
+		ch <- prometheus.MustNewConstMetric(verifications, prometheus.CounterValue, float64(count), result)
+	}
 	refused := w.n.auth.Refusals()
 	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, or too many attempts.", []string{"reason"}, nil)
 	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit} {

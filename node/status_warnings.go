@@ -57,6 +57,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
 		newWarnings(zoneSpellingWarnings(n.catalog.Members()), "", seeNodes),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),
+		newWarnings(n.auth.TokenServerWarnings(), "the token server needs attention", seeStatus),
 		newWarnings(n.mirror.Warnings(), "an upstream needs attention", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}),
 		newWarnings(n.mirror.SyncWarnings(), "a sync is behind", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla sync status"}),
 		newWarnings(n.site.Warnings(ctx), "this site does not follow its centre as it should", web.More{Command: "flotilla edge status"}),

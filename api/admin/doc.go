@@ -11,6 +11,7 @@
 //	accounts.go   accounts, and the result of applying a configuration document
 //	teams.go      teams, and the access check
 //	document.go   accounts, robots and mesh settings in a configuration document
+//	token_server.go  the external token server in a configuration document
 //	images.go     repositories, tags and their history
 //	inspect.go    the description of one image, with its config and attachments
 //	deletions.go  deleting many tags and images at once

@@ -92,6 +92,8 @@ type Authority struct {
 	verifiedTokens  *lru.Cache[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
 	unknownKeySyncs *rate.Limiter                             // limits the syncs that tokens with unknown keys can trigger
 
+	externalTokens externalTokens
+
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
@@ -137,6 +139,7 @@ func New(cfg Config) (*Authority, error) {
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 	}
 	a.expiryMark.Store(&cfg.ExpiryMark)
+	a.externalTokens = newExternalTokens()
 	if cfg.Htpasswd != "" {
 		if a.htpasswd, err = openHtpasswd(cfg.Htpasswd, cfg.Now(), cfg.Log); err != nil {
 			return nil, err
@@ -176,6 +179,8 @@ func normalizePublicURL(text string) (string, error) {
 
 // snapshot is the parsed form of this package's settings at one version. It is immutable.
 type snapshot struct {
+	tokenServer *tokenServer // nil without an external token server
+
 	accounts map[string]*account
 	teams    map[string]*team
 	rotated  []*account // the accounts that have further secrets with bcrypt hashes
@@ -224,6 +229,8 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			s.teams[name], err = parseTeam(name, record)
 		case record.Key == rosterKey:
 			s.rosterRevision = record.Revision
+		case record.Key == tokenServerKey:
+			s.tokenServer, err = parseTokenServer(record.Value)
 		case record.Key == signingKeysKey:
 			s.keys, err = parseKeyring(record)
 		case record.Key == policyKey:
@@ -269,5 +276,5 @@ func (a *Authority) Open() bool {
 // hasNoAccounts reports whether the mesh has no accounts, and this node accepts neither an htpasswd
 // file nor client certificates.
 func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && a.htpasswd == nil && !a.acceptsClientCerts
+	return len(s.accounts) == 0 && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
 }

@@ -23,24 +23,32 @@ const basicChallenge = `Basic realm="flotilla", charset="UTF-8"`
 // Authentication Specification"), and what was wrong with the token that it sent (RFC 6750, section
 // 3.1). Scopes with an invalid repository name are omitted.
 //
-// The realm is based on Origin. If the request's Host is invalid, the result is a Basic challenge
-// without a URL.
+// The realm is that of the external token server if one decides for r, and is otherwise based on Origin.
+// If the request's Host is invalid, the result is then a Basic challenge without a URL.
 func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) string {
-	realm, _ := a.Origin(r)
-	if realm == "" {
+	if challenge, ok := a.tokenServerChallenge(r, why, scopes); ok {
+		return challenge
+	}
+	origin, _ := a.Origin(r)
+	if origin == "" {
 		return basicChallenge
 	}
+	return formatBearerChallenge(origin+TokenPath, a.serviceFor(r), scopes) + bearerErrorParam(r, why)
+}
+
+// formatBearerChallenge requires a realm and a service that need no escapes.
+func formatBearerChallenge(realm, service string, scopes []Scope) string {
 	var texts []string
 	for _, s := range scopes {
 		if text := s.String(); text != "" {
 			texts = append(texts, text)
 		}
 	}
-	out := `Bearer realm="` + realm + TokenPath + `",service="` + a.serviceFor(r) + `"`
+	out := `Bearer realm="` + realm + `",service="` + service + `"`
 	if len(texts) > 0 {
 		out += `,scope="` + strings.Join(texts, " ") + `"`
 	}
-	return out + bearerErrorParam(r, why)
+	return out
 }
 
 // errInsufficientScope is the cause of an ErrUnauthorized that a valid token with a wider scope

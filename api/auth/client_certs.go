@@ -41,10 +41,14 @@ func (a *Authority) identifyCertificate(s *snapshot, r *http.Request) (Principal
 // Docker reads a challenge only in a 401 response, so it gets ErrUnauthorized. Without a login, it
 // then receives certificateToken, provided that its certificate reaches the token endpoint.
 //
-// In both cases Identify falls back to the certificate.
+// In both cases Identify falls back to the certificate. With an external token server every client gets
+// ErrUnauthorized, because its login is meant for that server.
 func (a *Authority) InviteLogin(w http.ResponseWriter, r *http.Request) error {
 	if r.Header.Get("Authorization") != "" {
 		return nil
+	}
+	if s, err := a.currentSnapshot(); err == nil && s.usesTokenServer(r) {
+		return oci.ErrUnauthorized.Because("get a token from the token server")
 	}
 	origin, _ := a.Origin(r)
 	host, secure := strings.CutPrefix(origin, "https://")

@@ -29,6 +29,8 @@
 //	challenge.go            the WWW-Authenticate header
 //	scope.go                token scopes
 //	scope_takeover.go       scopes under the host name of a registry that was taken over
+//	token_server.go         tokens of an external token server, and the challenge that names it
+//	token_server_section.go  the external token server as a section of the configuration document
 //	origin.go               the URL with which a client reaches the registry
 //	session.go              sessions for the web pages
 //	session_revocation.go   the list of logged-out sessions

@@ -48,6 +48,8 @@ type Principal struct {
 	generation    string // the account's generation when the credentials were checked
 	byCertificate bool   // authenticated by a client certificate
 	grant         *grant // the token's scope; nil if no token was used
+
+	external *externalToken // set for a token of the external token server; name is then no account's
 }
 
 // anonymousName stands for clients without an account. No account may have this name.
@@ -97,7 +99,7 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	credentials = strings.Trim(credentials, " ")
 	switch {
 	case strings.EqualFold(scheme, "Bearer"):
-		return a.identifyToken(r.Context(), credentials)
+		return a.identifyBearer(s, r, credentials)
 	case strings.EqualFold(scheme, "Basic"):
 		name, password, err := parseBasicCredentials(credentials)
 		if err != nil {
@@ -206,6 +208,9 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	if err != nil {
 		return err
 	}
+	if p.external != nil {
+		return p.external.allow(s, repo, act)
+	}
 	if a.hasNoAccounts(s) && repositoryActions.includes(act) {
 		return nil
 	}
@@ -238,6 +243,9 @@ func (a *Authority) Enter(p Principal) error {
 	if err != nil || a.hasNoAccounts(s) {
 		return err
 	}
+	if p.external != nil {
+		return p.external.checkStillTrusted(s)
+	}
 	if p.Anonymous() && p.grant == nil {
 		return oci.ErrUnauthorized
 	}
@@ -252,6 +260,9 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil, err
+	}
+	if p.external != nil {
+		return p.external.catalog(s)
 	}
 	if a.hasNoAccounts(s) {
 		return func(string) bool { return true }, nil

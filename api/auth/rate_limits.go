@@ -61,7 +61,7 @@ func (a *Authority) Admit(r *http.Request, p Principal) (wait time.Duration, err
 		return 0, err
 	}
 	l := s.document.Limits.withDefaults()
-	if p.Anonymous() {
+	if p.Anonymous() || p.name == unnamedSubject {
 		if a.hasNoAccounts(s) && s.document.Limits.AddressRequests == 0 {
 			return 0, nil
 		}

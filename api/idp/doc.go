@@ -6,6 +6,9 @@
 //	keys.go       sets of public keys, from JWKS or PEM
 //	token.go      verifying a token, and reading its claims
 //
+//	registry_token.go  verifying the tokens of a registry's token server
+//	registry_keys.go   its root certificates, certificate chains and key IDs
+//
 // Verifying never uses the network. The caller fetches the keys and stores them, so tokens are
 // accepted while their provider is out of reach.
 package idp

@@ -23,7 +23,7 @@ const referenceSuffix = "From"
 const maxReferencedSize = 128 << 10
 
 // referableFields are the fields whose value may come from a file or an environment variable.
-var referableFields = []string{"ca", "clientCert", "clientKey", "password", "secret", "url", "username"}
+var referableFields = []string{"ca", "clientCert", "clientKey", "jwks", "password", "rootCertBundle", "secret", "url", "username"}
 
 // LoadFile reads a configuration document and resolves its references, as Load does. Relative
 // paths start at the directory of the file.
@@ -208,7 +208,7 @@ func readReferencedFile(path string) ([]byte, error) {
 // to follow the name of the file.
 func decodeReferenced(field string, content []byte) (text string, err error) {
 	switch field {
-	case "ca", "clientCert":
+	case "ca", "clientCert", "rootCertBundle":
 		content, err = textfile.Certificates(content)
 	case "clientKey":
 		content, err = textfile.PrivateKey(content)

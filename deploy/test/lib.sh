@@ -358,6 +358,17 @@ install() {
   esac
 }
 
+old_registry=$cache/tools/docker-registry # Debian's distribution 2.8
+
+# unpack_old_registry takes the program out of Debian's package, whose installation would start a service.
+unpack_old_registry() {
+  [[ ! -x $old_registry ]] || return 0
+  apt-get update -qq
+  (cd "$work" && apt-get download -qq docker-registry && dpkg-deb -x docker-registry_*.deb package)
+  mkdir -p "$cache/tools"
+  mv "$work/package/usr/bin/docker-registry" "$old_registry"
+}
+
 # engine finds a Docker engine, or starts one of our own.
 engine() { docker info >/dev/null 2>&1 || own_engine; }
 

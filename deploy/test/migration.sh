@@ -8,18 +8,8 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 
 tools=(containerd ctr crane cosign registry)
-old_registry=$cache/tools/docker-registry # Debian's distribution 2.8
 mesh_address=192.0.2.1 old_address=192.0.2.2
 arch=$(go env GOARCH)
-
-# unpack_old_registry takes the program out of Debian's package, whose installation would start a service.
-unpack_old_registry() {
-  [[ ! -x $old_registry ]] || return 0
-  apt-get update -qq
-  (cd "$work" && apt-get download -qq docker-registry && dpkg-deb -x docker-registry_*.deb package)
-  mkdir -p "$cache/tools"
-  mv "$work/package/usr/bin/docker-registry" "$old_registry"
-}
 
 if [[ -z ${MIGRATION_INSIDE:-} ]]; then
   ((EUID == 0)) || die "run as root: the check makes a network of its own, and the clients are installed here"

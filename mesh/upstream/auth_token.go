@@ -97,11 +97,29 @@ func WithForeignBases(ctx context.Context) context.Context {
 
 // firstToken returns the token for the first attempt of q.
 func (r *Registry) firstToken(ctx context.Context, q request) Token {
-	// Only a request to a mesh has a deltaHeader, and every mesh takes Basic authentication.
-	if len(q.deltaHeader) > 0 && r.cfg.Password != "" && ctx.Value(foreignBasesKey{}) != nil && r.LoginRefusedAt().IsZero() {
+	// Only a request to a mesh has a deltaHeader, and a mesh takes Basic authentication for its own accounts.
+	if len(q.deltaHeader) > 0 && r.cfg.Password != "" && ctx.Value(foreignBasesKey{}) != nil && r.LoginRefusedAt().IsZero() && !r.isPasswordForTokenServer() {
 		return Token{Value: credentials{user: r.cfg.Username, password: r.cfg.Password}.basicAuth()}
 	}
 	return r.currentToken(ctx, q.repository)
+}
+
+// passwordRetryInterval is how long requests go without the password after recordTokenFallback.
+const passwordRetryInterval = time.Hour
+
+// recordTokenFallback notes a request that was refused with the password and accepted with a token. The
+// account is then one of the mesh's external token server, and each further try would count there as a
+// wrong password.
+func (r *Registry) recordTokenFallback(first, accepted Token) {
+	if strings.HasPrefix(first.Value, "Basic ") && strings.HasPrefix(accepted.Value, "Bearer ") {
+		now := time.Now()
+		r.tokenFallbackAt.Store(&now)
+	}
+}
+
+func (r *Registry) isPasswordForTokenServer() bool {
+	at := r.tokenFallbackAt.Load()
+	return at != nil && time.Since(*at) < passwordRetryInterval
 }
 
 // currentToken returns the cached token for a repository. It renews a token that is about to
@@ -162,6 +180,9 @@ func (r *Registry) renewToken(ctx context.Context, repository, refused string) (
 // login obtains a new token by following the registry's last challenge.
 func (r *Registry) login(ctx context.Context, repository, refused string) (Token, error) {
 	c := r.authCache.get(repository).challenge
+	if r.cfg.UsesOwnTokenEndpoint {
+		c = challenge{scheme: "bearer", realm: r.base.JoinPath("token").String()}
+	}
 	if c.scheme == "" {
 		// Another client needs a token before this one has seen a challenge.
 		open, err := r.probeChallenge(ctx, repository)

@@ -56,6 +56,9 @@ type Config struct {
 	// SendsPasswordFirst sends the account with the first request, which saves the two round trips of a
 	// challenge and a token. It is for a registry that is known to take Basic authentication.
 	SendsPasswordFirst bool
+	// UsesOwnTokenEndpoint gets tokens from /token of the registry, whatever its challenges say. It is for
+	// the credential of a site, which a centre's external token server neither knows nor may see.
+	UsesOwnTokenEndpoint bool
 	// Helper is the NAME of a program docker-credential-NAME on the PATH. It is run to get the
 	// account, and again whenever its password has expired.
 	Helper string
@@ -86,7 +89,8 @@ type Registry struct {
 	refusesBlobHead        atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
 	refusesRepeatedHeaders atomic.Bool // see offerDelta
 
-	loginRefusedAt atomic.Pointer[time.Time] // see LoginRefusedAt
+	loginRefusedAt  atomic.Pointer[time.Time] // see LoginRefusedAt
+	tokenFallbackAt atomic.Pointer[time.Time] // see recordTokenFallback
 
 	credentials *credentialSource
 	authCache   authCache

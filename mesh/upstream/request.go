@@ -85,8 +85,8 @@ func (r *Registry) newManifestRequest(method, repository, reference string) (req
 // doWithAuth sends q with the repository's cached token, and retries with a new token if that is
 // refused. It returns only successful responses, whose body the caller must close.
 func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, error) {
-	token := r.firstToken(ctx, q)
-	renewals := 1
+	first := r.firstToken(ctx, q)
+	token, renewals := first, 1
 	if r.cfg.Tokens != nil {
 		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid
 	}
@@ -107,7 +107,9 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 			continue
 		}
 		if renewals == 0 || !r.needsNewToken(resp, token) {
-			resp, err = r.checkResponse(resp, q)
+			if resp, err = r.checkResponse(resp, q); err == nil {
+				r.recordTokenFallback(first, token)
+			}
 			if r.isPasswordExpired(ctx, err, token) {
 				err = r.credentialsError(errors.Join(errPasswordRefused, err))
 			}

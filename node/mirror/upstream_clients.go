@@ -50,6 +50,7 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClien
 		return nil, err
 	}
 	cfg.ClientCert, cfg.ClientKey = []byte(u.ClientCert), []byte(key)
+	cfg.UsesOwnTokenEndpoint = isCentre(u)
 	if u.URL != "" { // an upstream with a URL may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}

@@ -1,0 +1,295 @@
+package auth
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/idp"
+	"github.com/flotilla-registry/flotilla/api/lru"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// With an external token server, challenges of the registry API name that server, and its tokens grant
+// what they name without the rules of the access policy. The mesh's own credentials stay valid for
+// clients that send them unasked, as sites, the commands and the mirror agent's machines do.
+
+// maxCachedExternalTokenLength leaves room for a certificate chain. The cache holds at most
+// maxCachedTokens times this many bytes of tokens, and only of genuine ones.
+const maxCachedExternalTokenLength = 8 << 10
+
+const (
+	// externalPrefix starts the name of a token's subject. No account's name has a colon, so a subject
+	// shares neither rights, nor uploads, nor limits with an account.
+	externalPrefix = "token:"
+	// unnamedSubject is the name for tokens without a subject: those of anonymous clients, and in GitLab
+	// also those of deploy tokens and of GitLab itself.
+	unnamedSubject = externalPrefix + "(none)"
+	// maxSubjectLength keeps a name within the 128 bytes that the history stores.
+	maxSubjectLength = 96
+)
+
+// ownTokenPrefix is how every token of signToken begins: {"alg":"HS256","kid": in base64. No token of an
+// external server with that algorithm could be accepted.
+const ownTokenPrefix = "eyJhbGciOiJIUzI1NiIsImtpZCI6"
+
+var errUnreadableTokenServer = oci.ErrUnavailable.Because("this node cannot read the settings of the token server; a newer version may have written them")
+
+// tokenServer is the section "tokenServer", prepared for requests. It is immutable.
+type tokenServer struct {
+	config   admin.TokenServer
+	sum      [sha256.Size]byte // hash of the stored record
+	roots    idp.RootCerts
+	jwks     idp.KeySet
+	verifier *idp.RegistryVerifier // nil if the stored record cannot be parsed
+	prefix   string                // RepositoryPrefix and a slash, or ""
+}
+
+// externalToken is a verified token of the token server. It is immutable.
+type externalToken struct {
+	content   *idp.RegistryToken
+	name      string
+	grant     grant
+	serverSum [sha256.Size]byte // tokenServer.sum at the verification
+}
+
+// externalTokenKey has the token itself, because hashing some kilobytes would be the main cost of a request.
+type externalTokenKey struct {
+	token     string
+	serverSum [sha256.Size]byte
+}
+
+// externalTokens is a node's state for the token server.
+type externalTokens struct {
+	verified *lru.Cache[externalTokenKey, *externalToken]
+	results  map[string]*atomic.Uint64 // by classifyVerification; the keys never change
+}
+
+func newExternalTokens() externalTokens {
+	t := externalTokens{lru.New[externalTokenKey, *externalToken](maxCachedTokens), map[string]*atomic.Uint64{}}
+	for _, result := range []string{"accepted", "malformed", "signature", "claims", "time"} {
+		t.results[result] = new(atomic.Uint64)
+	}
+	return t
+}
+
+func classifyVerification(err error) string {
+	switch {
+	case err == nil:
+		return "accepted"
+	case errors.Is(err, idp.ErrAlgorithm), errors.Is(err, idp.ErrUnknownKey), errors.Is(err, idp.ErrBadSignature):
+		return "signature"
+	case errors.Is(err, idp.ErrIssuer), errors.Is(err, idp.ErrAudience):
+		return "claims"
+	case errors.Is(err, idp.ErrExpired), errors.Is(err, idp.ErrNotYetValid):
+		return "time"
+	}
+	return "malformed"
+}
+
+// TokenServerVerifications counts the external tokens that this node has verified, by result. A token
+// that is accepted from the cache does not count again.
+func (a *Authority) TokenServerVerifications() map[string]uint64 {
+	counts := map[string]uint64{}
+	for result, count := range a.externalTokens.results {
+		counts[result] = count.Load()
+	}
+	return counts
+}
+
+// usesTokenServer reports whether an external token server decides for r. The extension _flotilla is a
+// part of the admin API.
+func (s *snapshot) usesTokenServer(r *http.Request) bool {
+	if s.tokenServer == nil {
+		return false
+	}
+	path := r.URL.Path
+	return path == "/v2" || strings.HasPrefix(path, "/v2/") && !strings.HasPrefix(path, "/v2/_flotilla/")
+}
+
+// identifyBearer verifies a token of this mesh or of the external token server.
+func (a *Authority) identifyBearer(s *snapshot, r *http.Request, token string) (Principal, error) {
+	switch {
+	case s.tokenServer == nil, strings.HasPrefix(token, ownTokenPrefix):
+		return a.identifyToken(r.Context(), token)
+	case !s.usesTokenServer(r):
+		return Principal{}, oci.ErrUnauthorized.Because("this request needs an account of the mesh; tokens of the token server count only in the registry API")
+	case s.tokenServer.verifier == nil:
+		return Principal{}, errUnreadableTokenServer
+	case len(token) > maxTokenLength:
+		return Principal{}, oci.ErrUnauthorized.Because("the token is too long")
+	}
+	t, err := a.externalTokens.verify(s.tokenServer, token, a.now())
+	if err != nil {
+		return Principal{}, oci.ErrUnauthorized.Because("%v", err)
+	}
+	return Principal{name: t.name, external: t}, nil
+}
+
+func (e externalTokens) verify(server *tokenServer, token string, now time.Time) (*externalToken, error) {
+	key := externalTokenKey{token, server.sum}
+	if t, ok := e.verified.Get(key); ok && t.content.CheckTime(now) == nil {
+		return t, nil
+	}
+	content, err := server.verifier.Verify(token, now)
+	e.results[classifyVerification(err)].Add(1)
+	if err != nil {
+		return nil, err
+	}
+	t := &externalToken{content: content, name: formatSubject(content.Subject), grant: server.grantFor(content.Access), serverSum: server.sum}
+	if len(token) <= maxCachedExternalTokenLength {
+		key.token = strings.Clone(token) // the header may be padded with any number of blanks
+		e.verified.GetOrAdd(key, t)
+	}
+	return t, nil
+}
+
+// grantFor returns what the claim "access" grants. A token server lists a scope that it denies without
+// actions. As in distribution, a push also needs "pull".
+func (ts *tokenServer) grantFor(access []idp.RegistryAccess) grant {
+	g := grant{repositories: make(map[string]Action, len(access))}
+	for _, one := range access {
+		switch {
+		case one.Type == registryType && one.Name == catalogName && slices.Contains(one.Actions, anyAction):
+			g.coversCatalog = true
+		case one.Type == repositoryType && oci.CheckName(one.Name) == nil:
+			for _, action := range one.Actions {
+				g.repositories[ts.prefix+one.Name] |= parseScopeAction(action)
+			}
+		}
+	}
+	for repo, act := range g.repositories {
+		if !act.includes(Pull) {
+			g.repositories[repo] &^= Push
+		}
+	}
+	return g
+}
+
+// formatSubject returns the name of a token's subject for logs, the history and limits. Characters that
+// could mislead a reader are percent-encoded. Different subjects get different names.
+func formatSubject(subject string) string {
+	if subject == "" {
+		return unnamedSubject
+	}
+	var b strings.Builder
+	for _, r := range subject {
+		if b.Len() >= maxSubjectLength {
+			sum := sha256.Sum256([]byte(subject))
+			return fmt.Sprintf("%s%s~%x", externalPrefix, b.String(), sum[:6])
+		}
+		if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("._-+@:/=,$", r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, c := range []byte(string(r)) {
+			fmt.Fprintf(&b, "%%%02X", c)
+		}
+	}
+	return externalPrefix + b.String()
+}
+
+// checkStillTrusted fails if the token's key was removed since the verification. A request that began
+// in time may outlast the token's expiry, because one upload can take hours.
+func (t *externalToken) checkStillTrusted(s *snapshot) error {
+	if ts := s.tokenServer; ts != nil && (ts.sum == t.serverSum || ts.verifier != nil && ts.verifier.TrustsAnchor(t.content.Anchor)) {
+		return nil
+	}
+	return oci.ErrUnauthorized.Because("the key of the token is no longer trusted")
+}
+
+// allow is Authority.Allow for an external token.
+func (t *externalToken) allow(s *snapshot, repo string, act Action) error {
+	if err := t.checkStillTrusted(s); err != nil {
+		return err
+	}
+	if t.grant.repositories[repo].includes(act) || (Pull|List).includes(act) && matchAny(s.policy.anonymous, oci.Components(repo)) {
+		return nil
+	}
+	if prefix := s.tokenServer.prefix; !strings.HasPrefix(repo, prefix) {
+		return oci.ErrUnauthorized.Because("tokens of the token server do not cover %s", repo).Wrap(errInsufficientScope)
+	}
+	return oci.ErrUnauthorized.Because("the token server has not granted %s on %s to %s", act, repo, t.name).Wrap(errInsufficientScope)
+}
+
+// catalog is Authority.Catalog for an external token. As in distribution, the scope shows every repository.
+func (t *externalToken) catalog(s *snapshot) (sees func(repo string) bool, err error) {
+	if err := t.checkStillTrusted(s); err != nil {
+		return nil, err
+	}
+	if !t.grant.coversCatalog {
+		return nil, oci.ErrUnauthorized.Because("the token server has not granted the repository list to %s", t.name).Wrap(errInsufficientScope)
+	}
+	return func(repo string) bool { return strings.HasPrefix(repo, s.tokenServer.prefix) }, nil
+}
+
+// tokenServerChallenge returns the challenge that sends r's client to the external token server. ok is
+// false if none decides for r.
+func (a *Authority) tokenServerChallenge(r *http.Request, why error, scopes []Scope) (challenge string, ok bool) {
+	s, err := a.currentSnapshot()
+	if err != nil || !s.usesTokenServer(r) {
+		return "", false
+	}
+	ts := s.tokenServer
+	realm := ts.realmFor(r)
+	if realm == "" { // the mesh's own realm would receive the passwords of the token server's users
+		return `Bearer error="invalid_request"`, true
+	}
+	var named []Scope
+	for _, scope := range scopes {
+		if name, isBelow := strings.CutPrefix(scope.Repository, ts.prefix); isBelow || scope.Repository == "" {
+			named = append(named, Scope{Repository: name, Actions: scope.Actions})
+		}
+	}
+	return formatBearerChallenge(realm, ts.config.Service, named) + bearerErrorParam(r, why), true
+}
+
+// realmFor returns "" if the realm is unknown. With autoRedirect the scheme is https unless a proxy
+// reports http, as in distribution: a proxy that silently terminates TLS looks like a plain client.
+func (ts *tokenServer) realmFor(r *http.Request) string {
+	switch {
+	case !ts.config.AutoRedirect || !isValidHost(r.Host):
+		return ts.config.Realm
+	case r.Header.Get("X-Forwarded-Proto") == "http":
+		return "http://" + r.Host + ts.config.AutoRedirectPath
+	}
+	return "https://" + r.Host + ts.config.AutoRedirectPath
+}
+
+// TokenServerWarnings returns status warnings about the external token server.
+func (a *Authority) TokenServerWarnings() []string {
+	s, err := a.currentSnapshot()
+	switch {
+	case err != nil || s.tokenServer == nil: // the health check reports the error
+		return nil
+	case s.tokenServer.verifier == nil:
+		return []string{"this node cannot read the section tokenServer, and refuses the tokens of that server; upgrade the node, or apply the section again"}
+	}
+	if warning := s.tokenServer.describeExpiry(a.now()); warning != "" {
+		return []string{warning}
+	}
+	return nil
+}
+
+// describeExpiry returns a warning if all root certificates expire soon, and otherwise "".
+func (ts *tokenServer) describeExpiry(now time.Time) string {
+	const notice = 14 * 24 * time.Hour
+	var last time.Time
+	for _, cert := range ts.roots.Certificates() {
+		if cert.NotAfter.After(last) {
+			last = cert.NotAfter
+		}
+	}
+	if last.IsZero() || last.Sub(now) > notice {
+		return ""
+	}
+	return fmt.Sprintf("no certificate in tokenServer.rootCertBundle is valid after %s; from then on, tokens that carry a certificate chain are refused; apply the token server's new certificate",
+		last.UTC().Format(time.DateOnly))
+}
