@@ -70,6 +70,9 @@
 //	page_login.go       login and logout
 //	page_forms.go       what pages with forms share: the session, refusals, and secrets shown once
 //	page_account.go     the page of one's own account
+//	page_teams.go       the pages of teams, and the forms for their rules
+//	page_robots.go      the page of a robot, and the forms that add, rotate and remove one
+//	page_access_check.go  the access check on the pages
 //	page_lists.go       the lists of repositories and of tags, and their orders
 //	page_search.go      what the search field accepts
 //	page_images.go      the page of an image

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"mime"
@@ -97,7 +98,7 @@ func contextOfSingleUseForm(r *http.Request, account string) context.Context {
 // writeOutcome responds to a form with its result. A secret is in this response only: it is never
 // part of a URL or a cookie, and browsers do not store pages.
 func (s *server) writeOutcome(w http.ResponseWriter, r *http.Request, outcome web.Outcome) error {
-	outcome.Frame, outcome.Back = s.newPageFrame(r, outcome.Heading), r.URL.RequestURI()
+	outcome.Frame, outcome.Back = s.newPageFrame(r, outcome.Heading), cmp.Or(outcome.Back, r.URL.RequestURI())
 	outcome.Plain = s.isRemotePlainHTTP(r)
 	return s.pages.Write(w, http.StatusOK, outcome)
 }

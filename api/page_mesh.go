@@ -11,54 +11,35 @@ import (
 // serveAccessPage handles GET /access?who=&what=. It shows the accounts and the access policy, and
 // checks what the account who may do to the repository what.
 func (s *server) serveAccessPage(w http.ResponseWriter, r *http.Request) error {
-	q := r.URL.Query()
-	view := web.Access{Frame: s.newPageFrame(r, "Access"), Who: truncateForLog(strings.TrimSpace(q.Get("who"))), What: truncateForLog(strings.TrimSpace(q.Get("what")))}
+	view := web.Access{Frame: s.newPageFrame(r, "Access")}
+	view.Who, view.What = readCheckQuery(r)
 	view.Here = "/access"
 	if s.Auth.Open() {
 		return s.pages.Write(w, http.StatusOK, view)
 	}
-	accounts, err := s.Auth.Accounts()
+	accounts, err := s.managerFor(r).Accounts()
 	if err != nil {
 		return err
 	}
-	for _, a := range accounts {
-		view.All = append(view.All, web.Account{Name: a.Name, Kind: string(a.Kind), Admin: a.Admin, Broken: a.Broken, Expires: a.Expires})
+	for _, a := range accounts.Accounts {
+		view.All = append(view.All, web.Account{
+			Name: a.Name, Kind: string(a.Kind), Admin: a.Admin, Broken: a.Broken, Expires: a.Expires,
+			LastUsed: a.LastUsed, Groups: strings.Join(accounts.Groups[a.Name], ", "),
+		})
 	}
 	d, _, err := s.Auth.Document()
 	if err != nil {
 		return err
 	}
+	view.Answer = s.answerAccessCheck(r, view.Who, view.What)
 	for i, rule := range d.Rules {
-		view.Rules = append(view.Rules, web.Rule{Number: i + 1, Who: rule.Who, Repositories: rule.Repositories, Allow: rule.Allow})
+		view.Rules = append(view.Rules, web.Rule{Number: i + 1, Who: rule.Who, Repositories: rule.Repositories, Allow: rule.Allow, Decides: view.Answer.IsDecidedBy("", i+1)})
 	}
 	view.Anonymous = d.Anonymous.Pull
 	for _, one := range d.Immutable {
 		view.Immutable = append(view.Immutable, web.Immutable(one))
 	}
-	if view.What != "" {
-		s.addPermissionCheck(&view)
-	}
 	return s.pages.Write(w, http.StatusOK, view)
-}
-
-// addPermissionCheck adds what the account may do to the repository and which rule decides, or the
-// error that prevented the check.
-func (s *server) addPermissionCheck(view *web.Access) {
-	decided, err := s.Auth.Decide(view.Who, view.What)
-	view.Answer = &web.Answer{Allow: decided.Allow}
-	switch {
-	case err != nil:
-		view.Answer.Why = toClientError(err).Message
-	case decided.Admin:
-		view.Answer.Why = view.Who + " is an administrator."
-	case decided.Rule >= 0:
-		view.Answer.Why = "Rule " + strconv.Itoa(decided.Rule+1) + " decides."
-		view.Rules[decided.Rule].Decides = true
-	case len(decided.Allow) > 0:
-		view.Answer.Why = "Every client may."
-	default:
-		view.Answer.Why = "No rule names both."
-	}
 }
 
 const maxShownSyncFailures = 5

@@ -64,6 +64,18 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
 	}
 	for path, on := range map[string]methodHandlers{
+		teamsPagePath: s.pageWithForms(s.buildTeamsView, formHandlers{"add-robot": s.handleAddRobotForm}),
+		teamsPagePath + "/{team}": s.pageWithForms(s.buildTeamView, formHandlers{
+			"add-robot": s.handleAddRobotForm, "save-rule": s.handleRuleForm(saveRule),
+			"remove-rule": s.handleRuleForm(removeRule), "move-rule-up": s.handleRuleForm(moveRuleUp),
+		}),
+		"/robots/{account}": s.pageWithForms(s.buildRobotView, formHandlers{
+			"rotate": s.handleRotateRobotForm, "revoke-old": s.handleRevokeOldSecretsForm, "remove": s.handleRemoveRobotForm,
+		}),
+	} {
+		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
+	}
+	for path, on := range map[string]methodHandlers{
 		"/tags/delete": {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
 		"/tags/set":    {"POST": s.requireAction(auth.Push, s.handleRestoreTagForm)},
 		"/fetch":       {"POST": s.requireAccount(s.requireAction(auth.Pull, s.handlePrefetchForm))},
@@ -93,7 +105,8 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 		f.Account = principal.Name()
 	}
 	f.Refusal = requestStateFrom(r).formRefusal
-	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Admin) == nil
+	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
+	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
 	f.HasSites = f.Admin && s.Fleet != nil && s.Fleet.CountSites() > 0
 	return f
 }

@@ -102,10 +102,10 @@ func TestChangesNeedTheirRights(t *testing.T) {
 	for question, answer := range map[string]string{
 		"who=ann&what=team-a/api":   "May pull and list.",
 		"who=ann&what=team-b/x":     "May do nothing.",
-		"who=root&what=team-b/x":    "root is an administrator.",
-		"who=&what=team-a/api":      "No rule names both.",
+		"who=root&what=team-b/x":    "root is an administrator",
+		"who=&what=team-a/api":      "no rule matches",
 		"who=ann&what=No":           "invalid repository name",
-		"who=%3Cb%3E&what=team-a/x": "May do nothing.",
+		"who=%3Cb%3E&what=team-a/x": "invalid account name",
 	} {
 		root.get("/access?"+question).want(200, answer).lacks("<b>")
 	}

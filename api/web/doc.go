@@ -9,6 +9,7 @@
 //	view_retention.go  the data of the page about retention
 //	view_hooks.go  the data of the page of webhooks
 //	view_accounts.go  the data of the pages about accounts, and of the outcome of a form
+//	view_teams.go  the data of the pages about teams and robots
 //	zone_map.go    the diagram of zones and their traffic
 //	view_image.go  the orders of lists, and the files and attachments of an image
 //	compat.go      released types that the pages no longer use

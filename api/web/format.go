@@ -46,6 +46,9 @@ func formatAge(t, now time.Time) string {
 	return "on " + t.UTC().Format("2 January 2006")
 }
 
+// FormatTime formats a point in time as the pages show it, such as "2030-01-31 14:05 UTC".
+func FormatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
+
 // formatDuration formats d in a single unit, such as "3 h". It returns "" unless d is positive.
 func formatDuration(d time.Duration) string {
 	switch {

@@ -28,6 +28,7 @@ type Frame struct {
 	Accounts bool   // the registry has accounts
 	Account  string // the client's account; empty if anonymous
 	Admin    bool   // the client may see the mesh's settings
+	HasTeams bool   // the client may see teams and robots
 	HasSites bool   // the mesh has edge sites, and the client may see them
 }
 
@@ -393,6 +394,8 @@ type Account struct {
 	Name, Kind    string
 	Admin, Broken bool
 	Expires       time.Time // zero means never
+	LastUsed      time.Time // the day; zero if no use is recorded
+	Groups        string    // separated by commas
 }
 
 // Rule is one rule of the access policy.
@@ -407,8 +410,15 @@ type Immutable struct{ Repositories, Tags, Except []string }
 
 // Answer is the result of a permission check: the allowed actions and the reason.
 type Answer struct {
-	Allow []string
-	Why   string
+	Allow   []string
+	Why     string // why the check failed; empty if there are Actions
+	Actions []admin.ActionDecision
+}
+
+// IsDecidedBy reports whether a rule decides any action. team is empty for a rule of the access policy.
+// a may be nil.
+func (a *Answer) IsDecidedBy(team string, number int) bool {
+	return a != nil && slices.ContainsFunc(a.Actions, func(d admin.ActionDecision) bool { return d.Team == team && d.Rule == number })
 }
 
 // Login is the login page.

@@ -10,7 +10,7 @@ type Outcome struct {
 	Secret   string   // a new password or secret; empty if the form made none
 	Commands []string // to copy; they must not contain the secret, which would end up in a shell's history
 	Warnings []string
-	Back     string // path of the form's page
+	Back     string // the page to continue with
 	Plain    bool   // the client uses plain HTTP to a remote host
 }
 

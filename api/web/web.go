@@ -62,6 +62,10 @@ func New() (*Pages, error) {
 		"kind":  inspect.KindLabel,
 		"args":  inspect.FormatArguments,
 
+		"time":       FormatTime,
+		"ordinal":    func(index int) int { return index + 1 },
+		"expiry":     describeExpiryProblem,
+		"ending":     countEnding,
 		"components": func(name string) []string { return strings.SplitAfter(name, "/") },
 		"siteClass":  classOfSiteState,
 	}).ParseFS(embeddedFiles, "*.html")

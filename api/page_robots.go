@@ -1,0 +1,187 @@
+package api
+
+import (
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// newRobotList returns the list of a team's robots, or for "" of those without a team, still without
+// its rows. It keeps the input of a refused form.
+func (s *server) newRobotList(r *http.Request, team string) web.RobotList {
+	list := web.RobotList{
+		Path: pathOfTeamPage(team), MayChange: s.managerFor(r).AllowTeam(auth.Admin, team) == nil,
+		NewName: r.PostForm.Get("name"), NewLifetime: r.PostForm.Get("lifetime"),
+	}
+	if team != "" {
+		list.Prefix = team + "+"
+	}
+	return list
+}
+
+// buildRobotView collects the data of GET /robots/NAME.
+func (s *server) buildRobotView(r *http.Request) (web.View, error) {
+	// The version is read first, so that a form never has a newer one than the page that it is on.
+	version := s.Auth.AccountVersion(mux.Vars(r)["account"])
+	robot, err := s.findRobotOfPage(r, auth.Audit)
+	if err != nil {
+		return nil, err
+	}
+	view := web.Robot{
+		Frame: s.newPageFrame(r, robot.Name), Robot: robot, Version: version,
+		MayChange: s.managerFor(r).AllowTeam(auth.Admin, robot.Team) == nil, Plain: s.isRemotePlainHTTP(r),
+	}
+	view.Here = teamsPagePath
+	return view, nil
+}
+
+// findRobotOfPage returns the robot in the path, if the sender has act for its team. A refusal does
+// not reveal whether the robot exists.
+func (s *server) findRobotOfPage(r *http.Request, act auth.Action) (admin.Account, error) {
+	manager, name := s.managerFor(r), mux.Vars(r)["account"]
+	if err := manager.AllowTeam(act, auth.TeamOfRobot(name)); err != nil {
+		return admin.Account{}, err
+	}
+	list, err := manager.Accounts()
+	if err != nil {
+		return admin.Account{}, err
+	}
+	i := slices.IndexFunc(list.Accounts, func(a admin.Account) bool { return a.Name == name && a.Kind == admin.RobotAccount })
+	if i < 0 {
+		return admin.Account{}, oci.ErrNotFound.Because("there is no robot %.80q", name)
+	}
+	return list.Accounts[i], nil
+}
+
+// readDurationField returns a duration from the submitted form, or 0 if the field is empty.
+func readDurationField(r *http.Request, field string) (time.Duration, error) {
+	text := r.PostForm.Get(field)
+	if text == "" {
+		return 0, nil
+	}
+	d, err := settings.ParseDuration(text)
+	if err != nil || d <= 0 {
+		return 0, oci.ErrUnsupported.Because("the field %s must be a duration such as 90d or 12h", field)
+	}
+	return d, nil
+}
+
+// readExpiryField returns the end of the form's lifetime. It is zero for "forever", and for an empty field.
+func readExpiryField(r *http.Request) (expires time.Time, isForever bool, err error) {
+	if r.PostForm.Get("lifetime") == "forever" {
+		return time.Time{}, true, nil
+	}
+	lifetime, err := readDurationField(r, "lifetime")
+	if lifetime > 0 {
+		expires = time.Now().Add(lifetime).Truncate(time.Second)
+	}
+	return expires, false, err
+}
+
+// handleAddRobotForm adds a robot to the team in the path, if there is one. A reload makes no second
+// secret, because the name is then taken.
+func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) error {
+	team, name := mux.Vars(r)["team"], strings.TrimSpace(r.PostForm.Get("name"))
+	if team != "" {
+		name = team + "+" + strings.TrimPrefix(name, team+"+")
+	}
+	requestStateFrom(r).subject = truncateForLog(name)
+	if team != "" && auth.TeamOfRobot(name) != team {
+		return oci.ErrUnsupported.Because("invalid robot name %.80q: use lower-case letters, digits, . _ and -, starting with a letter or digit, and at most 64 with the team's name", name)
+	}
+	expires, _, err := readExpiryField(r)
+	if err != nil {
+		return err
+	}
+	made, err := s.managerFor(r).Add(r.Context(), admin.NewAccount{Name: name, Kind: admin.RobotAccount, Expires: expires})
+	if err != nil {
+		return err
+	}
+	outcome := s.newSecretOutcome(r, "The robot "+name+" was added", made)
+	if made.Account.Admin {
+		outcome.Warnings = append(outcome.Warnings, "It is the first account of the mesh, so it is an administrator.")
+	} else {
+		outcome.Message += " It may do only what the rules allow."
+	}
+	for _, rule := range made.Rules {
+		outcome.Warnings = append(outcome.Warnings, "An existing rule applies to it: "+rule)
+	}
+	return s.writeOutcome(w, r, outcome)
+}
+
+// handleRotateRobotForm gives the robot in the path a new secret.
+func (s *server) handleRotateRobotForm(w http.ResponseWriter, r *http.Request) (err error) {
+	name, in := mux.Vars(r)["account"], admin.NewSecret{}
+	if in.KeepOld, err = readDurationField(r, "keep"); err != nil {
+		return err
+	}
+	if in.Expires, in.Forever, err = readExpiryField(r); err != nil {
+		return err
+	}
+	made, err := s.managerFor(r).Rotate(contextOfSingleUseForm(r, name), name, in)
+	if err != nil {
+		return err
+	}
+	outcome := s.newSecretOutcome(r, name+" has a new secret", made)
+	if until := made.Account.OldSecretExpires; until.IsZero() {
+		outcome.Message += " The old secret has stopped working."
+	} else {
+		outcome.Message += " The old secret works until " + web.FormatTime(until) + "."
+		state := requestStateFrom(r)
+		state.auditAttrs = append(state.auditAttrs, slog.Time("oldSecretExpires", until))
+	}
+	return s.writeOutcome(w, r, outcome)
+}
+
+// newSecretOutcome returns the page that shows a robot's secret and its expiry.
+func (s *server) newSecretOutcome(r *http.Request, heading string, made admin.MadeAccount) web.Outcome {
+	_, host := s.clientSchemeAndHost(r)
+	outcome := web.Outcome{
+		Heading: heading, Message: "It does not expire.", Secret: made.Secret, Warnings: warnUnlessEverywhere(made.Everywhere),
+		Commands: []string{"docker login -u " + made.Account.Name + " " + host},
+	}
+	if !made.Account.Expires.IsZero() {
+		outcome.Message = "It is valid until " + web.FormatTime(made.Account.Expires) + "."
+	}
+	return outcome
+}
+
+// handleRevokeOldSecretsForm ends the secrets that rotations of the robot in the path have kept.
+func (s *server) handleRevokeOldSecretsForm(w http.ResponseWriter, r *http.Request) error {
+	name := mux.Vars(r)["account"]
+	done, err := s.managerFor(r).EndOldSecrets(contextOfSingleUseForm(r, name), name)
+	if err != nil {
+		return err
+	}
+	return s.writeOutcome(w, r, web.Outcome{Heading: "The old secret was revoked", Message: "Only the newest secret of " + name + " works now.", Warnings: warnUnlessEverywhere(done.Everywhere)})
+}
+
+// handleRemoveRobotForm removes the robot in the path.
+func (s *server) handleRemoveRobotForm(w http.ResponseWriter, r *http.Request) error {
+	robot, err := s.findRobotOfPage(r, auth.Admin) // Remove would also accept a user
+	if err != nil {
+		return err
+	}
+	if strings.TrimSpace(r.PostForm.Get("confirm")) != robot.Name {
+		return oci.ErrUnsupported.Because("to remove the robot, type its name: %s", robot.Name)
+	}
+	done, err := s.managerFor(r).Remove(contextOfSingleUseForm(r, robot.Name), robot.Name, false)
+	if err != nil {
+		return err
+	}
+	outcome := web.Outcome{Heading: "The robot " + robot.Name + " was removed", Warnings: warnUnlessEverywhere(done.Everywhere), Back: pathOfTeamPage(robot.Team)}
+	for _, rule := range done.Rules {
+		outcome.Warnings = append(outcome.Warnings, "A rule still names it, and will apply to a new robot of that name: "+rule)
+	}
+	return s.writeOutcome(w, r, outcome)
+}
