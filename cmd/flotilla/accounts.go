@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"slices"
@@ -26,7 +27,7 @@ func userCommand() *cobra.Command {
 
 A mesh without accounts lets anyone do everything. Once it has an account, a client
 may do only what the access policy allows (see flotilla apply). Administrators
-may do everything: these are accounts added with --admin, and the first account.`, userAddCommand())
+may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), passwordCommand())
 }
 
 func robotCommand() *cobra.Command {
@@ -36,14 +37,18 @@ robot's secret and shows it once, unless you supply one with --secret-stdin. A r
 account can have an expiry date.
 
 The first account of a mesh always becomes an administrator. Add a user before you
-add a robot that should be limited by the access policy.`, robotAddCommand())
+add a robot that should be limited by the access policy.
+
+A name such as shop+ci is a robot of the team shop, which that team's administrators
+manage too; see flotilla team.`, robotAddCommand(), robotRevokeOldCommand())
 }
 
 // accountCommands builds the user or robot command, with the subcommands that both share.
-func accountCommands(kind admin.AccountKind, short, long string, add *cobra.Command) *cobra.Command {
+func accountCommands(kind admin.AccountKind, short, long string, own ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: noArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(add, accountListCommand(kind), accountUpdateCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
+	c.AddCommand(own...)
+	c.AddCommand(accountListCommand(kind), accountUpdateCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
 	return c
 }
 
@@ -122,12 +127,18 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 				return err
 			}
 			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool { return commandKind(a) != kind })
+			maps.DeleteFunc(list.Groups, func(name string, _ []string) bool {
+				return !slices.ContainsFunc(list.Accounts, func(a admin.Account) bool { return a.Name == name })
+			})
 			if err := printResult(c, asJSON, list, printAccounts); err != nil {
 				return err
 			}
 			for _, a := range list.Accounts {
 				if a.Kind == kind && a.Ending(time.Now()) {
 					fmt.Fprintf(c.ErrOrStderr(), "warning: %s %s; flotilla robot rotate %s issues a new secret with the same lifetime\n", a.Name, formatExpiry(a.Expires), a.Name)
+				}
+				if !a.OldSecretExpires.IsZero() {
+					fmt.Fprintf(c.ErrOrStderr(), "note: an old secret of %s works until %s\n", a.Name, formatTimestamp(a.OldSecretExpires))
 				}
 			}
 			return nil
@@ -161,9 +172,13 @@ func (r *remote) fetchAccountKind(ctx context.Context, name string) (admin.Accou
 
 func printAccounts(out io.Writer, list admin.AccountList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tADMIN\tCREATED\tEXPIRES")
+	fmt.Fprintln(w, "NAME\tADMIN\tCREATED\tEXPIRES\tLAST USED\tGROUPS")
 	for _, a := range list.Accounts {
-		fmt.Fprintf(w, "%s\t%t\t%s\t%s\n", a.Name, a.Admin, formatTimestamp(a.Made), formatTimestamp(a.Expires))
+		lastUsed := "-"
+		if !a.LastUsed.IsZero() {
+			lastUsed = a.LastUsed.UTC().Format(time.DateOnly)
+		}
+		fmt.Fprintf(w, "%s\t%t\t%s\t%s\t%s\t%s\n", a.Name, a.Admin, formatTimestamp(a.Made), formatTimestamp(a.Expires), lastUsed, joinOrDash(list.Groups[a.Name]))
 	}
 	return w.Flush()
 }
@@ -197,13 +212,16 @@ func credentialNoun(kind admin.AccountKind) string {
 func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var stdin, asJSON bool
-	var expires time.Duration
+	var expires, keepOld time.Duration
 	c := &cobra.Command{
 		Use:   "rotate NAME",
 		Short: "Replace a " + string(kind) + "'s " + credentialNoun(kind) + "; the old one and its tokens stop working immediately",
 		Args:  oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			in, read := admin.NewSecret{}, readPassword
+			if keepOld < 0 {
+				return usageError{errors.New("--keep-old must be a duration such as 24h or 7d")}
+			}
+			in, read := admin.NewSecret{KeepOld: keepOld}, readPassword
 			if kind == admin.RobotAccount {
 				in.Kind, read = kind, readRobotSecret
 			}
@@ -235,6 +253,11 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 				} else if expiresGiven {
 					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier release, which ignores --expires here\n", args[0])
 				}
+				if until := made.Account.OldSecretExpires; !until.IsZero() {
+					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; flotilla robot revoke-old %s ends it earlier\n", formatTimestamp(until), args[0])
+				} else if keepOld > 0 {
+					printWarnings(c, []string{"the old secret had expired, so it was not kept"})
+				}
 			})
 		},
 	}
@@ -245,47 +268,88 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	} else {
 		addSecretStdinFlag(c, &stdin)
 		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
+		c.Flags().Var((*dayDuration)(&keepOld), "keep-old", "keep the old secret and its tokens valid for this long, such as 24h; at most 90d")
+		c.Short += ", unless you use --keep-old"
 	}
+	return c
+}
+
+func robotRevokeOldCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "revoke-old NAME",
+		Short: "Revoke the old secrets that rotate --keep-old has kept, and their tokens",
+		Args:  oneArgument("name"),
+		RunE: func(c *cobra.Command, args []string) error {
+			done, err := r.client().EndOldSecrets(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, "only the newest secret of "+args[0]+" works now")
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
 	return c
 }
 
 func accountUpdateCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
 	var isAdmin, asJSON bool
+	var groups []string
 	c := &cobra.Command{
-		Use:   "update NAME --admin[=false]",
-		Short: "Make a " + string(kind) + " an administrator or an ordinary account",
+		Use:   "update NAME (--admin[=false] | --groups GROUPS)",
+		Short: "Make a " + string(kind) + " an administrator or an ordinary account, or set its groups",
 		Long: "Make a " + string(kind) + ` an administrator, or with --admin=false an ordinary account.
-
 The account's tokens and web sessions end; its ` + credentialNoun(kind) + ` stays valid.
-The last administrator cannot be made an ordinary account.`,
+The last administrator cannot be made an ordinary account.
+
+--groups replaces the account's groups, which rules name as group:NAME. To make auditors,
+who may read all settings and change none, allow audit for "**" in the access policy.`,
 		Args: oneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if !c.Flags().Changed("admin") {
-				return usageError{errors.New("--admin or --admin=false is required")}
+			if c.Flags().Changed("admin") == c.Flags().Changed("groups") { // both would be two changes, of which one could fail
+				return usageError{errors.New("either --groups, or --admin or --admin=false is required")}
 			}
 			if actual, err := r.fetchAccountKind(c.Context(), args[0]); err != nil {
 				return err
 			} else if actual != "" && actual != kind {
 				return fmt.Errorf("%s is a %s, not a %s; use flotilla %[2]s update", args[0], actual, kind)
 			}
-			updated, err := r.client().SetAdmin(c.Context(), args[0], isAdmin)
-			if err != nil {
-				return err
+			if c.Flags().Changed("groups") {
+				return r.setGroups(c, args[0], groups, asJSON)
 			}
-			return reportAccount(c, asJSON, updated, func(updated admin.MadeAccount) {
-				role := "an ordinary account"
-				if updated.Account.Admin {
-					role = "an administrator"
-				}
-				fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", args[0], role)
-			})
+			return r.setAdmin(c, args[0], isAdmin, asJSON)
 		},
 	}
 	r.addFlags(c)
 	addJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
+	c.Flags().StringSliceVar(&groups, "groups", nil, "the account's groups, separated by commas; --groups= removes all")
 	return c
+}
+
+func (r *remote) setAdmin(c *cobra.Command, name string, isAdmin, asJSON bool) error {
+	updated, err := r.client().SetAdmin(c.Context(), name, isAdmin)
+	if err != nil {
+		return err
+	}
+	return reportAccount(c, asJSON, updated, func(updated admin.MadeAccount) {
+		role := "an ordinary account"
+		if updated.Account.Admin {
+			role = "an administrator"
+		}
+		fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", name, role)
+	})
+}
+
+func (r *remote) setGroups(c *cobra.Command, name string, groups []string, asJSON bool) error {
+	done, err := r.client().SetGroups(c.Context(), name, append([]string{}, groups...))
+	if err != nil {
+		return err
+	}
+	return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, name+" is in "+cmp.Or(strings.Join(groups, ", "), "no group"))
 }
 
 func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {

@@ -144,7 +144,7 @@ type conventionRow struct {
 // conventionRows uses every command, and leaves the mesh as it was, so that it can be repeated. A removal
 // follows its dry run, and so shows that this has changed nothing.
 func conventionRows(receiver, dir string) []conventionRow {
-	backup, document := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "mesh.yaml")
+	backup, document, rules := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "mesh.yaml"), filepath.Join(dir, "rules.yaml")
 	return []conventionRow{
 		{"status --node-only", 0, "n1", `"copies":3`},
 		{"settings set keep-untagged 30d", exitFailed, "add --yes", ""},
@@ -233,6 +233,28 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"robot add ci --secret-stdin", 0, "ci was added", `"created"`},
 		{"robot rotate ci --secret-stdin", 0, "the secret of ci was replaced", `"everywhere":true`},
 		{"robot list", 0, "ci", `"created"`},
+		{"robot rotate ci --keep-old 1d", 0, "the old secret works until", `"oldSecretExpires"`},
+		{"robot rotate ci --keep-old 91d", exitFailed, "at most 90d", ""},
+		{"robot rotate ci --keep-old=-1h", exitUsage, "--keep-old must be", ""},
+		{"robot revoke-old ci", 0, "only the newest secret", `"everywhere":true`},
+		{"robot update ci --groups a,b", 0, "ci is in a, b", `"everywhere":true`},
+		{"robot list", 0, "a,b", `"groups":{"ci":["a","b"]}`},
+		{"robot update ci --groups=", 0, "ci is in no group", `"everywhere":true`},
+		{"robot update ci --groups a --admin", exitUsage, "either", ""},
+		{"user passwd --password-stdin", exitUsage, "flotilla login", ""},
+		{"team add shop --admin ann", 0, "the team shop was saved", `"everywhere":true`},
+		{"team rules get shop", 0, "rules: []", `"rules":[]`},
+		{"team rules set shop --dry-run -f " + rules, 0, "dry run", `"changes"`},
+		{"access check ci pull shop/api", exitFailed, "denied: no rule", `"allowed":false`},
+		{"team rules set shop -f " + rules, 0, "shop/**", `"changes"`},
+		{"team rules set shop -f " + document, exitFailed, "unknown field", ""},
+		{"access check ci pull shop/api", 0, "allowed: rule 1 of the team shop", `"team":"shop","rule":1`},
+		{"access check ci write shop/api", exitUsage, "pull, push, delete or list", ""},
+		{"team list", 0, "shop", `"folder":"shop"`},
+		{"team remove shop", exitFailed, "add --yes", ""},
+		{"team remove shop --dry-run --yes", 0, "with 1 rule and 0 robots", `"preview"`},
+		{"team remove shop --yes", 0, "team: shop", `"everywhere":true`},
+		{"team rules get shop", exitFailed, "there is no team", ""},
 		{"robot update ci --admin", 0, "ci is an administrator", `"admin":true`},
 		{"user update ci --admin", exitFailed, "use flotilla robot update", ""},
 		{"robot remove ci --dry-run --yes", 0, "The robot ci would be removed", `"preview"`},
@@ -292,8 +314,10 @@ func TestCommandsAgree(t *testing.T) {
 	defer receiver.Close()
 	for _, flag := range []string{"", " --json"} {
 		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte(document), 0o600); err != nil {
-			t.Fatal(err)
+		for name, text := range map[string]string{"mesh.yaml": document, "rules.yaml": `rules: [{who: [ci], repositories: ["shop/**"], allow: [pull]}]`} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
 		}
 		for _, row := range conventionRows(receiver.URL, dir) {
 			check := func() error {

@@ -63,6 +63,10 @@
 //
 //	login.go              login, logout, and the file of saved logins
 //	accounts.go           user and robot
+//	password.go           user passwd
+//	teams.go              team
+//	teams_rules.go        team rules
+//	access.go             access check
 //	policy.go             policy and token
 //	document.go           apply, get and schema: the configuration document
 //

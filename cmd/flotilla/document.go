@@ -41,9 +41,11 @@ changed since, a document that would change it is refused, so that no change is 
     robots:
       - {name: ci, secretFrom: {env: CI_SECRET}, expires: 2030-01-31}
     rules:                          # the first rule that matches account and repository decides
-      - who: [ci]                   # account names; "*" is every account
+      - who: [ci]                   # names, patterns, group:NAME, team:NAME; "*" is every account
         repositories: ["team-a/**"] # * matches within a path component, ** any number of components
-        allow: [pull, push, list]   # also delete, admin
+        allow: [pull, push, list]   # also delete; for "**" also admin, and audit (read-only)
+    teams:                          # see flotilla team
+      - {name: shop, admins: [ann, "group:shop-leads"]}
     anonymous:
       pull: ["public/**"]           # for anyone, without an account
     immutable:
@@ -89,13 +91,7 @@ func applyCommand(short string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, done, printApplied); err != nil {
-				return err
-			}
-			if err = finishChange(c, done.Warnings, done.Everywhere); opts.DryRun {
-				fmt.Fprintln(c.ErrOrStderr(), dryRunNote)
-			}
-			return err
+			return reportApplied(c, asJSON, done, opts.DryRun)
 		},
 	}
 	r.addFlags(c)
@@ -114,6 +110,18 @@ func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 		return settings.Load(c.InOrStdin(), ".")
 	}
 	return settings.LoadFile(file)
+}
+
+// reportApplied prints the changes of a document, and ends as finishChange does.
+func reportApplied(c *cobra.Command, asJSON bool, done admin.Applied, isDryRun bool) error {
+	if err := printResult(c, asJSON, done, printApplied); err != nil {
+		return err
+	}
+	err := finishChange(c, done.Warnings, done.Everywhere)
+	if isDryRun {
+		fmt.Fprintln(c.ErrOrStderr(), dryRunNote)
+	}
+	return err
 }
 
 func printApplied(out io.Writer, done admin.Applied) error {

@@ -43,7 +43,7 @@ func rootCommand() *cobra.Command {
 	}{
 		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand(), scaleCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), historyCommand(), tagCommand(), rmCommand(), retentionCommand(), whereCommand(), brokenCommand(), pinCommand(), bundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
-		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), policyCommand(), tokenCommand()}},
+		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{applyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),

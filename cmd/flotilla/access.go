@@ -1,0 +1,80 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func accessCommand() *cobra.Command {
+	c := &cobra.Command{Use: "access", Short: "Check what an account may do, and which rule decides", Args: noArguments}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	c.AddCommand(accessCheckCommand())
+	return c
+}
+
+// accessCheckResult is the JSON output of access check.
+type accessCheckResult struct {
+	Account    string `json:"account"`
+	Repository string `json:"repository"`
+	admin.ActionDecision
+}
+
+func accessCheckCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "check ACCOUNT ACTION REPOSITORY",
+		Short: "Tell whether an account may pull, push, delete or list, and name the deciding rule",
+		Long: `Tell whether an account may pull, push, delete or list in a repository, and name the
+deciding rule. The command exits with 1 if the action is denied. The account "anonymous"
+is a client without an account.
+
+Every account may check itself, a team's administrator any account in the team's
+folder, and an auditor everything. Immutable tags and quotas can still refuse a push.`,
+		Example: `  flotilla access check shop+ci push shop/api`,
+		Args: func(c *cobra.Command, args []string) error {
+			if len(args) != 3 {
+				return usageError{fmt.Errorf("%s needs three arguments: the account, the action and the repository", c.CommandPath())}
+			}
+			if !slices.Contains([]string{"pull", "push", "delete", "list"}, args[1]) {
+				return usageError{fmt.Errorf("the action must be pull, push, delete or list, but is %q", args[1])}
+			}
+			return nil
+		},
+		RunE: func(c *cobra.Command, args []string) error {
+			check, err := r.client().CheckAccess(c.Context(), args[0], args[2])
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(check.Actions, func(d admin.ActionDecision) bool { return d.Action == args[1] })
+			if i < 0 {
+				return fmt.Errorf("the node's response has no decision about %s", args[1])
+			}
+			result := accessCheckResult{check.Account, check.Repository, check.Actions[i]}
+			if err := printResult(c, asJSON, result, printAccessCheck); err != nil || result.Allowed {
+				return err
+			}
+			return fmt.Errorf("%s may not %s %s", result.Account, result.Action, result.Repository)
+		},
+	}
+	r.addFlags(c)
+	addJSONFlag(c, &asJSON)
+	return c
+}
+
+func printAccessCheck(out io.Writer, result accessCheckResult) error {
+	text := "denied: "
+	if result.Allowed {
+		text = "allowed: "
+	}
+	if text += result.Reason; result.RuleText != "" {
+		text += "\n  " + result.RuleText
+	}
+	_, err := fmt.Fprintln(out, text)
+	return err
+}
