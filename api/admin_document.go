@@ -20,9 +20,19 @@ const defaultSections = 2
 
 // Document returns the configuration document of a mesh. featureSections is Admin.Sections.
 func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
-	policy := a.PolicySection(func() uint32 { return MeshLevel(c) })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{meshSection{c}, a.TeamSection(), a.TokenServerSection()})
+	sections := listSections(a, func() uint32 { return MeshLevel(c) }, featureSections, meshSection{c})
 	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
+}
+
+// listSections returns all sections in the order in which they are staged.
+func listSections(a *auth.Authority, meshLevel func() uint32, featureSections []settings.Section, mesh settings.Section) []settings.Section {
+	return slices.Concat(
+		[]settings.Section{a.PolicySection(meshLevel)},
+		featureSections,
+		[]settings.Section{a.TrustSection(meshLevel)},
+		a.AccountSections(),
+		[]settings.Section{mesh, a.TeamSection(), a.TokenServerSection()},
+	)
 }
 
 func (s *server) document() settings.Document { return Document(s.Catalog, s.Auth, s.Admin.Sections) }

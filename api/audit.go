@@ -35,6 +35,9 @@ func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, 
 	if state.proxy != "" {
 		attrs = append(attrs, slog.String("proxy", state.proxy))
 	}
+	if issuer, subject, ok := state.principal.Workload(); ok {
+		attrs = append(attrs, slog.String("issuer", issuer), slog.String("workload", subject))
+	}
 	vars := mux.Vars(r)
 	for _, field := range []struct{ variable, key string }{
 		{"name", "repository"}, {"reference", "reference"}, {"digest", "reference"}, {"id", "upload"},

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -26,6 +25,7 @@ type documentFields struct {
 	Quotas    []admin.QuotaEntry    `yaml:"quotas"`
 	Retention []admin.RetentionRule `yaml:"retention"`
 	Webhooks  []admin.Webhook       `yaml:"webhooks"`
+	Trust     []admin.TrustEntry    `yaml:"trust"`
 	Accounts  []admin.UserEntry     `yaml:"accounts"`
 	Robots    []admin.RobotEntry    `yaml:"robots"`
 	Teams     []admin.TeamEntry     `yaml:"teams"`
@@ -90,6 +90,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "quotas", d.Quotas, checks.Quota),
 		checkEntries(src, "webhooks", d.Webhooks, checks.Webhook),
 		checkEntries(src, "teams", d.Teams, auth.CheckTeamEntry),
+		auth.CheckTrustEntries(src, d.Trust),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -98,8 +99,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 // and featureSections must stand for such a mesh. The section "settings" is left to CheckDocumentWith,
 // because it depends on the members that will join.
 func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
-	policy := a.PolicySection(func() uint32 { return level })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}, a.TeamSection(), a.TokenServerSection()})
+	sections := listSections(a, func() uint32 { return level }, featureSections, ignoredMeshSection{})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
 }
@@ -138,7 +138,7 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"robots.admin":   {Text: "An administrator may do everything, whatever the rules say."},
 	"robots.groups":  {Text: "Groups of the robot, which rules and teams name as group:NAME."},
 	"robots.expires": {Text: "A date such as 2030-01-31, or a time in RFC 3339. If omitted, the robot does not expire."},
-	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept."},
+	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept. A robot that trust names needs none."},
 
 	"teams":        {Text: "All teams. Their rules and robots are not part of the document, and stay as they are."},
 	"teams.name":   {Text: "Up to 32 lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
@@ -246,6 +246,15 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"webhooks.batch":        {Text: "The most events in one request, up to 256. The default is 1."},
 	"webhooks.registry":     {Text: "The host by which the receiver knows this registry. The default is --registry-name."},
 	"webhooks.zone":         {Text: "The zone that sends the requests. The default is the leader's."},
+
+	"trust":               {Text: "All issuers, such as CI systems and Kubernetes clusters, whose tokens are the passwords of robots."},
+	"trust.issuer":        {Text: "The claim iss of the tokens, exactly.", IsRequired: true},
+	"trust.audience":      {Text: "The name of this registry in the claim aud of the tokens.", IsRequired: true},
+	"trust.keys":          {Text: "The issuer's public keys, as JWKS or PEM. If omitted, the leader fetches them from the issuer."},
+	"trust.ca":            {Text: "Certificates in PEM to trust in addition to the system's, when the keys are fetched."},
+	"trust.robots":        {Text: "Which tokens may log in as which robot.", IsRequired: true},
+	"trust.robots.robot":  {Text: "The robot's name, which clients send as the user name.", IsRequired: true},
+	"trust.robots.claims": {Text: "The values that a token's claims must all have. A value that ends in * is a prefix.", IsRequired: true},
 
 	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},

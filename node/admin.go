@@ -158,6 +158,7 @@ func (n *Node) memberHandler() http.Handler {
 	mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
 	mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
 	mux.HandleFunc("POST "+webhook.TestPath, n.webhooks.TestHandler(writePeerError))
+	mux.HandleFunc("POST "+issuerKeysPath, n.serveIssuerKeysRequest)
 	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
 	return mux
 }

@@ -30,6 +30,7 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
 		{"note expired accounts", n.minTaskInterval(), nil, n.saveExpiryMark},
 		{"note used accounts", 120 * n.minTaskInterval(), nil, n.saveLastUse},
+		{"refresh the keys of trusted issuers", n.minTaskInterval(), nil, n.refreshIssuerKeys},
 		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},

@@ -58,6 +58,7 @@
 //	public_port.go            listeners, timeouts and certificate reloading
 //	public_limits.go          limits of connections and requests
 //	public_auth.go            accounts and client certificates
+//	public_issuer_keys.go     the leader fetches the keys of trusted issuers
 //	public_audit.go           the audit log
 //	peer_port.go              authorization of requests between nodes
 //	admin.go                  drain, remove, garbage collection and scrub

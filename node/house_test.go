@@ -86,7 +86,7 @@ var (
 
 		"node": {
 			"api/progress",
-			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "metadata",
+			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/broken", "node/internal/bundle", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",

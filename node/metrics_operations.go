@@ -52,9 +52,10 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	for result, count := range w.n.auth.TokenServerVerifications() {
 		ch <- prometheus.MustNewConstMetric(verifications, prometheus.CounterValue, float64(count), result)
 	}
+	emit(prometheus.GaugeValue, "trust_issuers_failing", "Trusted issuers whose keys the leader cannot fetch or refresh.", float64(len(w.n.auth.IssuerWarnings())))
 	refused := w.n.auth.Refusals()
-	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, or too many attempts.", []string{"reason"}, nil)
-	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit} {
+	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, a workload's token that is not accepted, or too many attempts.", []string{"reason"}, nil)
+	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit, "token": refused.Token} {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), reason)
 	}
 }

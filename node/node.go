@@ -251,6 +251,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if err := n.restoreDisplacedState(); err != nil {
 		return err
 	}
+	if n.auth, err = n.openAuth(); err != nil {
+		return err
+	}
 	n.servePeers()
 	if err := n.servePublic(); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
 func (n *Node) openAuth() (*auth.Authority, error) {
@@ -24,6 +25,9 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		LogTime:      n.catalog.LogTime,
 		ExpiryMark:   n.loadExpiryMark(),
 		Log:          n.log,
+
+		RequestKeys: n.requestIssuerKeys,
+		CheckHost:   upstream.CheckHost,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,

@@ -295,10 +295,7 @@ func listFeatureSections(m *mirror.Mirror, pins, centre, quotas, rules interface
 	return append(m.Sections(), pins.Section(), centre.Section(), quotas.Section(), rules.Section(), webhooks)
 }
 
-func (n *Node) servePublic() (err error) {
-	if n.auth, err = n.openAuth(); err != nil {
-		return err
-	}
+func (n *Node) servePublic() error {
 	audit, err := n.openAuditLog()
 	if err != nil {
 		return err

@@ -1,9 +1,11 @@
 package auth
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"net/netip"
 	"net/url"
@@ -56,6 +58,11 @@ type Config struct {
 	LookupSite func(name string) (site Site, ok bool, err error)
 	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
 	FeatureLevel func() uint32
+	// RequestKeys has the leader call RefreshIssuerKeys, and returns when that has. If it is nil, this
+	// node fetches the keys.
+	RequestKeys func(ctx context.Context, issuer string) error
+	// CheckHost, if set, can refuse the hosts and addresses of identity providers.
+	CheckHost func(host string) error
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -95,6 +102,14 @@ type Authority struct {
 	externalTokens externalTokens
 
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
+
+	cacheSeed      maphash.Seed // of the keys of verifiedTokens and workloadLogins
+	workloadLogins *lru.Cache[uint64, *atomic.Pointer[cachedWorkload]]
+	mismatchLog    rate.Sometimes // limits the log lines about claims that do not match
+	requestKeys    func(ctx context.Context, issuer string) error
+	checkHost      func(host string) error // may be nil
+	keyRequests    issuerPacers            // this node's requests to the leader
+	keyFetches     issuerPacers            // the leader's requests to issuers
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
 	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
@@ -137,6 +152,13 @@ func New(cfg Config) (*Authority, error) {
 		initialSync: newInitialSync(),
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
+
+		cacheSeed: maphash.MakeSeed(), workloadLogins: lru.New[uint64, *atomic.Pointer[cachedWorkload]](maxCachedWorkloads),
+		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
+		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
+	}
+	if a.requestKeys == nil {
+		a.requestKeys = a.RefreshIssuerKeys
 	}
 	a.expiryMark.Store(&cfg.ExpiryMark)
 	a.externalTokens = newExternalTokens()
@@ -189,6 +211,7 @@ type snapshot struct {
 	rosterRevision uint64 // 0 if the roster key does not exist
 	keys           keyring
 	revocations    revocationList
+	trust          trustSet
 	policy         *compiledPolicy
 	document       Document
 	policyRevision uint64 // 0 if no access policy is stored
@@ -227,6 +250,8 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 		case strings.HasPrefix(record.Key, teamKeyPrefix):
 			name = record.Key[len(teamKeyPrefix):]
 			s.teams[name], err = parseTeam(name, record)
+		case strings.HasPrefix(record.Key, trustPrefix):
+			err = s.trust.addRecord(record)
 		case record.Key == rosterKey:
 			s.rosterRevision = record.Revision
 		case record.Key == tokenServerKey:
@@ -273,8 +298,8 @@ func (a *Authority) Open() bool {
 	return err == nil && a.hasNoAccounts(s)
 }
 
-// hasNoAccounts reports whether the mesh has no accounts, and this node accepts neither an htpasswd
-// file nor client certificates.
+// hasNoAccounts reports whether the mesh has no accounts, trusted issuers or token server, and this node
+// accepts neither an htpasswd file nor client certificates.
 func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
+	return len(s.accounts) == 0 && !s.trust.isConfigured && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
 }

@@ -23,6 +23,12 @@
 //	sites.go                credentials and rights of the sites that follow this mesh
 //	password.go             password checks with bounded CPU use and uniform timing
 //
+//	trust.go                the issuers whose tokens are the passwords of robots, and their keys
+//	trust_login.go          logins with such tokens, and their cache
+//	trust_keys.go           fetching the keys of these issuers
+//	trust_section.go        the section "trust" of the configuration document
+//	trust_validate.go       checks of its entries
+//
 //	tokens.go               signing and verifying tokens
 //	token_keys.go           signing keys and their rotation
 //	token_endpoint.go       the token endpoint

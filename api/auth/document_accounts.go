@@ -200,6 +200,9 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 	if err != nil {
 		return err
 	}
+	if old == nil && spec.password == "" && l.kind == admin.RobotAccount && isTrustedRobot(p, spec.name) {
+		spec.password = generateRobotSecret() // nobody learns it, so only tokens can log in
+	}
 	if err := checkReplaceable(old, spec); err != nil {
 		return err
 	}

@@ -13,10 +13,11 @@ type Refusals struct {
 	Password uint64 // wrong name or password
 	Account  uint64 // correct password, but the account has expired or cannot be parsed
 	Limit    uint64 // too many wrong passwords, or too many concurrent logins
+	Token    uint64 // a workload's token that is expired, or that no trust entry accepts
 }
 
 // refusalCounters holds the live counters behind Refusals.
-type refusalCounters struct{ password, account, limit atomic.Uint64 }
+type refusalCounters struct{ password, account, limit, token atomic.Uint64 }
 
 // recordLoginResult increments the counter for err, if err is a refusal.
 func (c *refusalCounters) recordLoginResult(err error) {
@@ -32,5 +33,5 @@ func (c *refusalCounters) recordLoginResult(err error) {
 
 // Refusals returns the number of logins refused since this process started.
 func (a *Authority) Refusals() Refusals {
-	return Refusals{Password: a.refusals.password.Load(), Account: a.refusals.account.Load(), Limit: a.refusals.limit.Load()}
+	return Refusals{Password: a.refusals.password.Load(), Account: a.refusals.account.Load(), Limit: a.refusals.limit.Load(), Token: a.refusals.token.Load()}
 }

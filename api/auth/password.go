@@ -240,6 +240,9 @@ func (p *passwordChecker) compareInUniformTime(ctx context.Context, secrets []se
 
 // loginAndCountRefusal authenticates a name and password, and counts a refusal for the metrics.
 func (a *Authority) loginAndCountRefusal(r *http.Request, name, password string) (Principal, error) {
+	if isWorkloadToken(password) {
+		return a.loginWorkload(r, name, password)
+	}
 	who, err := a.identifyByPassword(r, name, password)
 	a.refusals.recordLoginResult(err)
 	return who, err

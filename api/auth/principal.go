@@ -50,6 +50,7 @@ type Principal struct {
 	grant         *grant // the token's scope; nil if no token was used
 
 	external *externalToken // set for a token of the external token server; name is then no account's
+	workload *workloadLogin // nil unless the login began with a workload's token
 }
 
 // anonymousName stands for clients without an account. No account may have this name.
@@ -69,9 +70,9 @@ func (p Principal) Anonymous() bool { return p.name == "" }
 // ByCertificate reports whether p was authenticated by a client certificate rather than a login.
 func (p Principal) ByCertificate() bool { return p.byCertificate }
 
-// maxBasicCredentialsLength limits the base64 text of Basic credentials. A name has at most 64
-// bytes, and a password 72.
-const maxBasicCredentialsLength = 512
+// maxBasicCredentialsLength limits the base64 text of Basic credentials. It leaves room for a name
+// and a token of maxWorkloadTokenLength.
+const maxBasicCredentialsLength = 12 << 10
 
 // Identify authenticates a request by its Authorization header (RFC 7617, RFC 6750), or else by its
 // client certificate. A request with neither is anonymous. Invalid credentials give ErrUnauthorized,
@@ -89,7 +90,12 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	if len(values) > 1 {
 		return Principal{}, oci.ErrUnauthorized.Because("the request has more than one Authorization header")
 	}
-	if len(values) == 1 && strings.ContainsAny(values[0], "\r\n") { // base64 decoding would silently skip line breaks
+	if len(values) == 1 {
+		if p, ok := a.findCachedWorkload(s, values[0]); ok {
+			return p, nil
+		}
+	}
+	if len(values) == 1 && (strings.Contains(values[0], "\r") || strings.Contains(values[0], "\n")) { // base64 decoding would silently skip line breaks
 		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
 	}
 	if len(values) == 0 || values[0] == "" || values[0] == "Bearer "+certificateToken {
@@ -136,7 +142,7 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 	if err != nil {
 		return Principal{}, err
 	}
-	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant}
+	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant, workload: v.workload}
 	s, err := a.currentSnapshot()
 	if err == nil {
 		_, err = a.revalidatePrincipal(s, p)
@@ -170,6 +176,9 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	if _, isSite := p.SiteName(); isSite {
 		_, err := a.revalidateSite(p)
 		return false, err
+	}
+	if p.workload != nil && !s.trust.stillAllows(p.workload) {
+		return false, errTrustWithdrawn
 	}
 	acc, ok := a.lookupAccount(s, p.name)
 	switch {

@@ -76,7 +76,7 @@ func (a *Authority) verifySession(ctx context.Context, token string) (Principal,
 	if err != nil {
 		return Principal{}, revocation{}, err
 	}
-	p := Principal{name: v.subject, generation: v.generation}
+	p := Principal{name: v.subject, generation: v.generation, workload: v.workload}
 	if p.Anonymous() {
 		return p, revocation{}, oci.ErrUnauthorized.Because("the session names no account")
 	}

@@ -168,7 +168,7 @@ func (a *Authority) identifyRefreshToken(r *http.Request, token string) (Princip
 	if v.subject == "" {
 		return Principal{}, oci.ErrUnauthorized.Because("the token names no account")
 	}
-	p := Principal{name: v.subject, generation: v.generation}
+	p := Principal{name: v.subject, generation: v.generation, workload: v.workload}
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return Principal{}, err
@@ -203,7 +203,7 @@ func (a *Authority) issueTokens(r *http.Request, req tokenRequest) (tokenRespons
 		return tokenResponse{}, err
 	}
 	out := tokenResponse{
-		Token: token, Access: token, Type: "Bearer", ExpiresIn: int(accessTokenTTL / time.Second),
+		Token: token, Access: token, Type: "Bearer", ExpiresIn: int(p.workload.limitExpiry(now.Add(accessTokenTTL)).Sub(now) / time.Second),
 		IssuedAt: now.UTC().Format(time.RFC3339), Scope: granted.String(),
 	}
 	if req.wantsRefreshToken && !p.Anonymous() {

@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -44,8 +45,9 @@ const (
 // Bearer token specification".
 type tokenClaims struct {
 	jwt.RegisteredClaims
-	Generation string        `json:"acc,omitempty"` // the account's generation when the token was issued
-	Access     []accessClaim `json:"access,omitempty"`
+	Generation string         `json:"acc,omitempty"` // the account's generation when the token was issued
+	Access     []accessClaim  `json:"access,omitempty"`
+	Workload   *workloadLogin `json:"wld,omitempty"`
 }
 
 type accessClaim struct {
@@ -61,13 +63,16 @@ type verifiedToken struct {
 	grant      grant
 	id         string
 	issued     time.Time
+	workload   *workloadLogin // may be nil
+	text       string         // the token itself
 
-	validFrom, validUntil time.Time // validity period, including clockLeeway
+	validFrom, validUntil time.Time // validity period, including clockLeeway, which does not extend a workload's token
 }
 
 // tokenCacheKey identifies a token together with every input of its verification except the time.
 type tokenCacheKey struct {
-	sum             [sha256.Size]byte // hash of the token type, the mesh ID and the token
+	sum             uint64 // seeded hash of the token; a hit must be compared with verifiedToken.text
+	tokenType, mesh string
 	keyringRevision uint64
 }
 
@@ -84,10 +89,11 @@ func (a *Authority) signToken(ctx context.Context, tokenType string, p Principal
 	t := jwt.NewWithClaims(jwt.SigningMethodHS256, tokenClaims{
 		RegisteredClaims: jwt.RegisteredClaims{
 			Issuer: mesh, Audience: jwt.ClaimStrings{mesh}, Subject: p.name, ID: rand.Text(),
-			IssuedAt: jwt.NewNumericDate(now), NotBefore: jwt.NewNumericDate(now), ExpiresAt: jwt.NewNumericDate(expires),
+			IssuedAt: jwt.NewNumericDate(now), NotBefore: jwt.NewNumericDate(now), ExpiresAt: jwt.NewNumericDate(p.workload.limitExpiry(expires)),
 		},
 		Generation: p.generation,
 		Access:     g.toAccessClaims(),
+		Workload:   p.workload,
 	})
 	t.Header["typ"], t.Header["kid"] = tokenType, k.ID
 	text, err := t.SignedString(k.Key)
@@ -129,8 +135,8 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 	if mesh == "" || s.keys.isBroken {
 		return nil, oci.ErrUnavailable.Because("this node cannot check tokens now")
 	}
-	cacheKey := tokenCacheKey{sha256.Sum256([]byte(tokenType + " " + mesh + " " + token)), s.keys.revision}
-	if v, ok := a.verifiedTokens.Get(cacheKey); ok {
+	cacheKey := tokenCacheKey{maphash.String(a.cacheSeed, token), tokenType, mesh, s.keys.revision}
+	if v, ok := a.verifiedTokens.Get(cacheKey); ok && v.text == token {
 		switch {
 		case now.Before(v.validFrom):
 			return nil, errTokenNotYetValid
@@ -203,9 +209,14 @@ func (a *Authority) parseAndValidateToken(text, tokenType, mesh string, s *snaps
 	if err != nil {
 		return nil, err
 	}
+	validUntil := c.Workload.limitExpiry(c.ExpiresAt.Add(clockLeeway))
+	if !now.Before(validUntil) {
+		return nil, jwt.ErrTokenExpired
+	}
 	return &verifiedToken{
 		subject: c.Subject, generation: c.Generation, grant: grantFromClaims(c.Access), id: c.ID, issued: c.NotBefore.Time,
-		validFrom: c.NotBefore.Add(-clockLeeway), validUntil: c.ExpiresAt.Add(clockLeeway),
+		validFrom: c.NotBefore.Add(-clockLeeway), validUntil: validUntil, workload: c.Workload,
+		text: strings.Clone(text), // a part of a header or form would keep all of it in memory
 	}, nil
 }
 

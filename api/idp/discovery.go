@@ -76,7 +76,7 @@ func fetchBody(ctx context.Context, client *http.Client, url string) ([]byte, er
 type shortError struct{ err error }
 
 func (e shortError) Error() string {
-	words := strings.FieldsFunc(fmt.Sprintf("%.300s", e.err), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	words := strings.FieldsFunc(strings.ToValidUTF8(fmt.Sprintf("%.300s", e.err), "?"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
 	return strings.Join(words, " ")
 }
 

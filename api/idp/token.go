@@ -51,19 +51,28 @@ func parseSigned(text string) (*jose.JSONWebSignature, error) {
 	return signed, nil
 }
 
-// UnverifiedIssuer returns the issuer that a token claims. It is good only for choosing keys.
-func UnverifiedIssuer(text string) (string, error) {
+// Screen refuses, without any key, a token that is malformed, unsigned or expired by its own account.
+// It returns the issuer that the token claims, which is good only for choosing keys.
+func Screen(text string, now time.Time) (unverifiedIssuer string, err error) {
 	signed, err := parseSigned(text)
 	if err != nil {
 		return "", err
 	}
-	var claims struct {
-		Issuer string `json:"iss"`
-	}
+	var claims jwt.Claims
 	if json.Unmarshal(signed.UnsafePayloadWithoutVerification(), &claims) != nil {
 		return "", ErrMalformed
 	}
-	return claims.Issuer, nil
+	return claims.Issuer, checkExpiry(claims.Expiry.Time(), now)
+}
+
+func checkExpiry(expiry, now time.Time) error {
+	switch {
+	case expiry.IsZero():
+		return fmt.Errorf("%w: it has no expiry", ErrMalformed)
+	case !now.Before(expiry):
+		return fmt.Errorf("%w: it was valid until %s", ErrExpired, expiry.UTC().Format(time.RFC3339))
+	}
+	return nil
 }
 
 // VerifySignature returns the payload of a token that one of the keys has signed. It implements
@@ -160,14 +169,10 @@ func (t *Token) Check(audience string, now time.Time) error {
 	switch {
 	case audience == "" || !slices.Contains(t.Audience, audience):
 		return fmt.Errorf("%w: it is for %.200q", ErrAudience, strings.Join(t.Audience, ", "))
-	case t.Expiry.IsZero():
-		return fmt.Errorf("%w: it has no expiry", ErrMalformed)
-	case !now.Before(t.Expiry):
-		return fmt.Errorf("%w: it was valid until %s", ErrExpired, t.Expiry.UTC().Format(time.RFC3339))
 	case now.Add(clockLeeway).Before(t.NotBefore):
 		return fmt.Errorf("%w: it starts at %s; check the clocks", ErrNotYetValid, t.NotBefore.UTC().Format(time.RFC3339))
 	}
-	return nil
+	return checkExpiry(t.Expiry, now)
 }
 
 // Claim returns the values of a claim as text: one for a string, number or boolean, and one for each

@@ -104,6 +104,8 @@ func (b *schemaBuilder) describeType(path string, t reflect.Type, values []strin
 		return schemaNode{"type": "integer"}
 	case kind == reflect.Float64:
 		return schemaNode{"type": "number"}
+	case kind == reflect.Map:
+		return schemaNode{"type": "object", "additionalProperties": schemaNode{"type": []string{"string", "number", "boolean"}}}
 	case kind == reflect.Slice:
 		return schemaNode{"type": "array", "items": b.describeType(path, t.Elem(), values)}
 	}

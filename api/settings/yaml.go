@@ -313,6 +313,8 @@ func (s *Source) decodeValue(path string, n *yaml.Node, ptr any) {
 		} else if ok {
 			*ptr = int(v)
 		}
+	case *map[string]string:
+		*ptr = s.decodeStringMap(path, n)
 	default:
 		if target := reflect.ValueOf(ptr).Elem(); target.Kind() == reflect.Slice {
 			s.decodeList(path, n, target)
@@ -330,6 +332,27 @@ func (s *Source) decodeList(path string, n *yaml.Node, list reflect.Value) {
 	for i, item := range n.Content {
 		s.decodeValue(fmt.Sprintf("%s[%d]", path, i), item, list.Index(i).Addr().Interface())
 	}
+}
+
+// decodeStringMap decodes a mapping whose keys the operator chooses. They are taken as they are spelled.
+func (s *Source) decodeStringMap(path string, n *yaml.Node) map[string]string {
+	if !s.expectKind(path, n, yaml.MappingNode, "a mapping") {
+		return nil
+	}
+	values := map[string]string{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		name, value := strings.TrimSpace(pair[0].Value), ""
+		itemPath := fmt.Sprintf("%s.%.40q", path, name)
+		if !s.expectKind(itemPath, pair[0], yaml.ScalarNode, "a name") {
+			continue
+		}
+		if _, isRepeated := values[name]; isRepeated {
+			s.addProblem(itemPath, "appears twice")
+		}
+		s.decodeValue(itemPath, pair[1], &value)
+		values[name] = value
+	}
+	return values
 }
 
 // decodeBool accepts the words of YAML 1.1 for true and false, with or without quotes.

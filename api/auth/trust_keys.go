@@ -1,0 +1,212 @@
+package auth
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/idp"
+	"github.com/flotilla-registry/flotilla/api/lru"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// These constants pace the fetching of an issuer's keys.
+const (
+	keyRefreshInterval = 15 * time.Minute // bounds how long a key is accepted after its issuer has withdrawn it
+	keyRetryInterval   = time.Minute      // after a failure
+	minFetchInterval   = 10 * time.Second // at the leader, however many tokens with unknown keys arrive
+	minRequestInterval = time.Second      // between the requests of one node to the leader
+	keyFetchTimeout    = 10 * time.Second
+	keyStoreTimeout    = 3 * time.Second
+)
+
+// keyFetchActor is the author of fetched keys in the log. No account can have this name.
+const keyFetchActor = "key refresh"
+
+// pacer lets one attempt run at a time, with a pause between two.
+type pacer struct {
+	lock      chan struct{} // held during an attempt; guards the other fields
+	endedAt   time.Time
+	hasFailed bool
+}
+
+// runIfDue waits for a running attempt, and then makes one unless the last has ended within interval.
+// After a failure, the pause is at most keyRetryInterval.
+func (p *pacer) runIfDue(ctx context.Context, now func() time.Time, interval time.Duration, attempt func() error) error {
+	select {
+	case p.lock <- struct{}{}:
+		defer func() { <-p.lock }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if p.hasFailed {
+		interval = min(interval, keyRetryInterval)
+	}
+	if now().Sub(p.endedAt).Abs() < interval { // a clock that was set back must not stop the attempts
+		return nil
+	}
+	err := attempt()
+	p.endedAt, p.hasFailed = now(), err != nil
+	return err
+}
+
+// issuerPacers holds a pacer for each issuer. New certificates get a new one, so that a correction
+// takes effect at once.
+type issuerPacers struct{ byIssuer *lru.Cache[[2]string, *pacer] }
+
+func newIssuerPacers() issuerPacers {
+	return issuerPacers{lru.New[[2]string, *pacer](2 * maxTrustEntries)}
+}
+
+func (p issuerPacers) pacerFor(issuer *trustedIssuer) *pacer {
+	return p.byIssuer.GetOrAdd([2]string{issuer.name, issuer.ca}, &pacer{lock: make(chan struct{}, 1)})
+}
+
+// RefreshDueKeys fetches the keys of all trusted issuers that are due. Call it often, at the leader only.
+func (a *Authority) RefreshDueKeys(ctx context.Context) {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return // the health check reports this error
+	}
+	var running sync.WaitGroup
+	for _, issuer := range s.trust.fetchedIssuers() {
+		interval := keyRefreshInterval
+		if _, isStored := s.trust.fetched[issuer.settingKey]; !isStored {
+			interval = minFetchInterval
+		}
+		running.Go(func() { a.refreshKeysIfDue(ctx, issuer, interval) })
+	}
+	running.Wait()
+}
+
+// RefreshIssuerKeys fetches the keys of one trusted issuer, unless that was done moments ago. The leader
+// calls it for another node's Config.RequestKeys. The outcome is in the settings.
+func (a *Authority) RefreshIssuerKeys(ctx context.Context, name string) error {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return err
+	}
+	issuer := s.trust.issuers[name]
+	if issuer == nil || !issuer.isFetched {
+		return oci.ErrNotFound.Because("the keys of %.200q are not fetched", name)
+	}
+	// The fetch outlives the client that caused it. Otherwise a stranger could use up each turn by hanging up.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keyFetchTimeout+keyStoreTimeout)
+	defer cancel()
+	a.refreshKeysIfDue(ctx, issuer, minFetchInterval)
+	return nil
+}
+
+func (a *Authority) refreshKeysIfDue(ctx context.Context, issuer *trustedIssuer, interval time.Duration) {
+	err := a.keyFetches.pacerFor(issuer).runIfDue(ctx, a.now, interval, func() error {
+		keys, fetchErr := a.fetchIssuerKeys(ctx, issuer)
+		if err := a.storeIssuerKeys(ctx, issuer.name, keys, fetchErr); err != nil {
+			return err
+		}
+		return fetchErr
+	})
+	if err != nil && ctx.Err() == nil {
+		a.log.Warn("cannot refresh the keys of a trusted issuer; the stored keys stay in use", "issuer", issuer.name, "error", err)
+	}
+}
+
+func (a *Authority) fetchIssuerKeys(ctx context.Context, issuer *trustedIssuer) (idp.KeySet, error) {
+	ctx, cancel := context.WithTimeout(ctx, keyFetchTimeout)
+	defer cancel()
+	client, err := idp.NewClient(idp.ClientOptions{CA: issuer.ca, CheckHost: a.checkHost})
+	if err != nil {
+		return idp.KeySet{}, err
+	}
+	provider, err := idp.Discover(ctx, client, issuer.name)
+	if err != nil {
+		return idp.KeySet{}, err
+	}
+	return idp.FetchKeys(ctx, client, provider.KeysURL)
+}
+
+// storeIssuerKeys replicates the outcome of a fetch, if it is news. A failure keeps the stored keys.
+func (a *Authority) storeIssuerKeys(ctx context.Context, name string, keys idp.KeySet, fetchErr error) error {
+	ctx, cancel := context.WithTimeout(ctx, keyStoreTimeout)
+	defer cancel()
+	_, err := a.updateSettings(ctx, keyFetchActor, func(s *snapshot) ([]settings.Change, error) {
+		issuer := s.trust.issuers[name]
+		if issuer == nil || !issuer.isFetched { // removed during the fetch
+			return nil, nil
+		}
+		old := s.trust.fetched[issuer.settingKey]
+		next := issuerKeysRecord{Keys: keys.String()}
+		if fetchErr != nil {
+			next = issuerKeysRecord{Keys: old.record.Keys, Failure: fetchErr.Error(), FailingSince: old.record.FailingSince}
+			if next.FailingSince.IsZero() {
+				next.FailingSince = a.now().UTC().Truncate(time.Second)
+			}
+		}
+		if next.Keys == old.record.Keys && withoutDigits(next.Failure) == withoutDigits(old.record.Failure) {
+			return nil, nil
+		}
+		value, err := json.Marshal(next)
+		return []settings.Change{{Key: issuer.settingKey, Value: value, If: &old.revision}}, err
+	})
+	return err
+}
+
+// withoutDigits drops the ports, addresses and times in which reports of one cause differ.
+func withoutDigits(text string) string {
+	return strings.Join(strings.FieldsFunc(text, unicode.IsDigit), "")
+}
+
+// requestIssuerKeys has the leader refresh the keys of an issuer, and waits until this node has the
+// result. It reports no error: without a leader, the stored keys decide.
+func (a *Authority) requestIssuerKeys(ctx context.Context, issuer *trustedIssuer) {
+	_ = a.keyRequests.pacerFor(issuer).runIfDue(ctx, a.now, minRequestInterval, func() error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keyFetchTimeout+keyStoreTimeout) // other logins wait for this request
+		defer cancel()
+		if err := a.requestKeys(ctx, issuer.name); err != nil {
+			return err
+		}
+		return a.settings.Sync(ctx)
+	})
+}
+
+// fetchFirstKeys requests the keys of issuers that a document has added, and returns warnings for its
+// sender.
+func (a *Authority) fetchFirstKeys(ctx context.Context, names []string) (warnings []string) {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return nil
+	}
+	var running sync.WaitGroup
+	for _, name := range names {
+		if issuer := s.trust.issuers[name]; issuer != nil {
+			running.Go(func() { a.requestIssuerKeys(ctx, issuer) })
+		}
+	}
+	running.Wait()
+	return a.IssuerWarnings()
+}
+
+// IssuerWarnings returns one status warning for each trusted issuer whose keys are missing or cannot be
+// refreshed. It reads replicated settings, so all nodes report the same.
+func (a *Authority) IssuerWarnings() (lines []string) {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return nil // the health check reports this error
+	}
+	for _, issuer := range s.trust.fetchedIssuers() {
+		switch record := s.trust.fetched[issuer.settingKey].record; {
+		case record.Keys == "" && record.Failure == "":
+			lines = append(lines, fmt.Sprintf("the leader has not fetched the keys of %s yet, so its tokens are refused", issuer.name))
+		case record.Keys == "":
+			lines = append(lines, fmt.Sprintf("the leader cannot fetch the keys of %s, so its tokens are refused: %s", issuer.name, record.Failure))
+		case record.Failure != "":
+			lines = append(lines, fmt.Sprintf("the leader has been unable to refresh the keys of %s since %s, so tokens with newer keys are refused: %s",
+				issuer.name, record.FailingSince.Format(time.RFC3339), record.Failure))
+		}
+	}
+	return lines
+}

@@ -1,0 +1,209 @@
+package auth
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/idp"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// These constants limit the tokens of workloads, and the cache of their logins.
+const (
+	maxWorkloadTokenLength = 8 << 10
+	maxCachedWorkloads     = 2048
+)
+
+// workloadLogin records how a workload has logged in. The mesh's tokens carry it as a claim, so that
+// every node ends them with the presented token, with its key, and with its trust entry. It is immutable.
+type workloadLogin struct {
+	Issuer  string `json:"iss"`
+	Subject string `json:"sub,omitempty"` // for the audit log; may be shortened
+	Binding string `json:"bnd"`           // see trustBinding.id
+	Key     string `json:"jkt"`           // thumbprint of the issuer's key
+	Expiry  int64  `json:"exp"`           // Unix seconds
+}
+
+// Workload returns the issuer and subject of the token with which p has logged in. ok is false if p has
+// used no workload's token.
+func (p Principal) Workload() (issuer, subject string, ok bool) {
+	if p.workload == nil {
+		return "", "", false
+	}
+	return p.workload.Issuer, p.workload.Subject, true
+}
+
+// limitExpiry returns t, or the expiry of the presented token if that is earlier. w may be nil.
+func (w *workloadLogin) limitExpiry(t time.Time) time.Time {
+	if w != nil && w.Expiry <= t.Unix() {
+		return time.Unix(w.Expiry, 0)
+	}
+	return t
+}
+
+var errTrustWithdrawn = oci.ErrUnauthorized.Because("the trust entry or the issuer's key has changed since the login: log in again")
+
+// isWorkloadToken reports whether a password is a workload's token. No account's own password is as long.
+func isWorkloadToken(password string) bool {
+	return len(password) > maxPasswordLength && idp.LooksLikeToken(password)
+}
+
+// cachedWorkload is a successful login. It is found by the whole Authorization header and a seeded,
+// fast hash, because decoding a token and hashing it with SHA-256 would cost as much as serving a
+// manifest. Clients do not know the seed, so they cannot learn from the time of the comparison.
+type cachedWorkload struct {
+	header string
+	robot  string
+	login  *workloadLogin
+}
+
+// findCachedWorkload returns the robot that has logged in with this header before, if it still may.
+func (a *Authority) findCachedWorkload(s *snapshot, header string) (Principal, bool) {
+	if !s.trust.isConfigured || !strings.HasPrefix(header, "Basic ") {
+		return Principal{}, false
+	}
+	slot, ok := a.workloadLogins.Get(maphash.String(a.cacheSeed, header))
+	if !ok {
+		return Principal{}, false
+	}
+	c := slot.Load()
+	if c == nil || c.header != header || a.now().Unix() >= c.login.Expiry || !s.trust.stillAllows(c.login) {
+		return Principal{}, false
+	}
+	p, err := a.principalOfWorkload(s, c.robot, c.login)
+	return p, err == nil
+}
+
+func (a *Authority) principalOfWorkload(s *snapshot, robot string, login *workloadLogin) (Principal, error) {
+	acc := s.accounts[robot]
+	if acc == nil || acc.kind != admin.RobotAccount {
+		return Principal{}, oci.ErrUnauthorized.Because("the token is trusted, but there is no robot %s", robot)
+	}
+	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+		return Principal{}, err
+	}
+	return Principal{name: robot, generation: acc.generation, workload: login}, nil
+}
+
+// loginWorkload authenticates a robot by a workload's token, and counts a refusal for the metrics.
+func (a *Authority) loginWorkload(r *http.Request, robot, token string) (Principal, error) {
+	p, err := a.identifyWorkload(r, robot, token)
+	if errors.Is(err, oci.ErrUnauthorized) {
+		a.refusals.token.Add(1)
+	} else {
+		a.refusals.recordLoginResult(err)
+	}
+	return p, err
+}
+
+func (a *Authority) identifyWorkload(r *http.Request, robot, token string) (Principal, error) {
+	if len(token) > maxWorkloadTokenLength {
+		return Principal{}, oci.ErrUnauthorized.Because("the token is longer than %d KiB", maxWorkloadTokenLength>>10)
+	}
+	if CheckAccountName(robot) != nil {
+		return Principal{}, oci.ErrUnauthorized.Because("the user name for a token must be the name of a robot")
+	}
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return Principal{}, err
+	}
+	header := "Basic " + base64.StdEncoding.EncodeToString([]byte(robot+":"+token))
+	if p, ok := a.findCachedWorkload(s, header); ok {
+		return p, nil
+	}
+	login, err := a.verifyWorkloadRateLimited(r, s, robot, token)
+	if err != nil {
+		return Principal{}, err
+	}
+	p, err := a.principalOfWorkload(s, robot, login)
+	if err == nil {
+		slot := a.workloadLogins.GetOrAdd(maphash.String(a.cacheSeed, header), new(atomic.Pointer[cachedWorkload]))
+		slot.Store(&cachedWorkload{header, robot, login})
+	}
+	return p, err
+}
+
+// verifyWorkloadRateLimited checks a token, and asks for new keys if none verifies it. Only a token that
+// no trusted key has signed counts as a wrong password. Machines repeat an expired token for long, and
+// would lock out all clients at their address; its key may be gone too, so the expiry is checked first.
+func (a *Authority) verifyWorkloadRateLimited(r *http.Request, s *snapshot, robot, token string) (*workloadLogin, error) {
+	issuerName, err := idp.Screen(token, a.now())
+	if err != nil {
+		return nil, oci.ErrUnauthorized.Because("%v", err)
+	}
+	bucket := a.wrongPasswordLimiter(r, s)
+	if bucket.TokensAt(a.now()) < 1 {
+		return nil, oci.ErrTooManyRequests.Because("too many wrong passwords from this address")
+	}
+	login, err := a.matchTrustEntries(r.Context(), s, issuerName, robot, token)
+	if issuer := s.trust.issuers[issuerName]; err == errNoTrustedKey && issuer != nil && issuer.isFetched {
+		a.requestIssuerKeys(r.Context(), issuer)
+		if s, err = a.currentSnapshot(); err != nil {
+			return nil, err
+		}
+		login, err = a.matchTrustEntries(r.Context(), s, issuerName, robot, token)
+	}
+	if err == errNoTrustedKey {
+		bucket.ReserveN(a.now(), 1)
+		// An unknown issuer and an unknown key get one message, which does not tell whom the mesh trusts.
+		return nil, oci.ErrUnauthorized.Because("the token is not signed with a key that this registry trusts for the issuer %.200q", issuerName)
+	}
+	return login, err
+}
+
+var errNoTrustedKey = errors.New("no trusted key has signed the token")
+
+// matchTrustEntries finds an entry that lets the token log in as robot. Anybody can get a genuine token
+// from a public CI service, so a refusal quotes only the token, and is the same for unknown robots.
+func (a *Authority) matchTrustEntries(ctx context.Context, s *snapshot, issuerName, robot, text string) (*workloadLogin, error) {
+	issuer := s.trust.issuers[issuerName]
+	if issuer == nil {
+		return nil, errNoTrustedKey
+	}
+	refusal := errNoTrustedKey
+	var subject string
+	var mismatches []string
+	isAddressedHere := false
+	for _, e := range issuer.entries {
+		token, err := s.trust.keysOf(issuer, e).VerifyOrigin(ctx, text, issuerName)
+		if err != nil {
+			continue
+		}
+		if err := token.Check(e.audience, a.now()); err != nil {
+			if refusal == errNoTrustedKey || !errors.Is(err, idp.ErrAudience) {
+				refusal = oci.ErrUnauthorized.Because("%v", err)
+			}
+			continue
+		}
+		isAddressedHere, subject = true, fmt.Sprintf("%.200s", token.Subject)
+		for _, b := range e.bindings {
+			if b.robot != robot {
+				continue
+			}
+			names := b.findMismatches(token)
+			if len(names) == 0 {
+				return &workloadLogin{issuerName, subject, b.id, token.Signer.Thumbprint, token.Expiry.Unix()}, nil
+			}
+			if mismatches == nil || len(names) < len(mismatches) {
+				mismatches = names
+			}
+		}
+	}
+	if !isAddressedHere {
+		return nil, refusal
+	}
+	if mismatches != nil {
+		a.mismatchLog.Do(func() {
+			a.log.Info("a workload's token does not match the claims of its robot", "robot", robot, "issuer", issuerName, "subject", subject, "claims", strings.Join(mismatches, ","))
+		})
+	}
+	return nil, oci.ErrUnauthorized.Because("the token is valid, but no trust entry lets its claims log in as %s; its subject is %q", robot, subject)
+}

@@ -1,0 +1,41 @@
+package node
+
+// The leader fetches the keys of the issuers in the section "trust", and Raft shares them. So other nodes
+// need no route to an issuer.
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+)
+
+// issuerKeysPath is the peer route at which a node asks the leader to refresh an issuer's keys.
+const issuerKeysPath = "/node/issuer-keys"
+
+// refreshIssuerKeys fetches the keys that are due, if this node leads.
+func (n *Node) refreshIssuerKeys(ctx context.Context) {
+	if n.catalog.Status().Leader == n.id() {
+		n.auth.RefreshDueKeys(ctx)
+	}
+}
+
+// requestIssuerKeys implements auth.Config.RequestKeys.
+func (n *Node) requestIssuerKeys(ctx context.Context, issuer string) error {
+	switch leader := n.catalog.Status().Leader; leader {
+	case "":
+		return oci.ErrUnavailable.Because("the mesh has no leader")
+	case n.id():
+		return n.auth.RefreshIssuerKeys(ctx, issuer)
+	default:
+		return peer.Call(ctx, n.memberClient, peer.Request{Node: leader, Path: issuerKeysPath + "?issuer=" + url.QueryEscape(issuer), Idempotent: true}, nil)
+	}
+}
+
+func (n *Node) serveIssuerKeysRequest(w http.ResponseWriter, r *http.Request) {
+	if err := n.auth.RefreshIssuerKeys(r.Context(), r.URL.Query().Get("issuer")); err != nil {
+		writePeerError(w, err)
+	}
+}
