@@ -6,10 +6,10 @@ SHELL       := /bin/bash
 GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
-SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
+SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/flotilla-credential-provider deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln fuzz cross quotas token-server mirror migration bundles web monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -139,6 +139,9 @@ mirror-bench: ## measure pulls through a mirror beside the reference registry's 
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults.sh
+
+login-bench: ## check that a cached login with a workload's token adds at most 5 % to a manifest GET
+	@go test -run '^$$' -bench BenchmarkCachedLogin -benchtime 20000x -v ./api
 
 far-node: ## check that nodes 150 and 600 ms from the leader keep up with the log
 	@go test -run '^$$' -bench BenchmarkFarNode -benchtime 1x ./metadata

@@ -23,11 +23,13 @@ source "$root/deploy/test/kube/cases_use.sh"
 source "$root/deploy/test/kube/cases_disruption.sh"
 # shellcheck source=deploy/test/kube/cases_setups.sh
 source "$root/deploy/test/kube/cases_setups.sh"
+# shellcheck source=deploy/test/kube/cases_identity.sh
+source "$root/deploy/test/kube/cases_identity.sh"
 
 # Each case can run alone. In this order, most find the release that they need already installed.
 cases=(install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall
   rolling_upgrade drain lost_volume scale_up votes_apart scale_down old_volume recovery
-  rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk)
+  rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity)
 
 # run_case NAME: runs in a shell of its own, which ends the processes that the case leaves.
 run_case() {

@@ -4,6 +4,7 @@
 set -euo pipefail
 (($$ == 1)) || { echo "host.sh: only cluster.sh starts this" >&2 && exit 1; }
 host=$1 tools=$2/tools state=$2/state home=$2/state/$1 control_ip=10.77.0.1 upstream_ip=10.77.0.2
+repository=$(dirname "$0")/../../..
 
 # supervise LOG COMMAND...: runs a command in the background, and again two seconds after it has ended.
 supervise() { while true; do "${@:2}" || true; sleep 2; done >>"$home/$1.log" 2>&1 & }
@@ -121,6 +122,10 @@ END
  clusterDNS: [10.79.0.10], clusterDomain: cluster.local, cgroupDriver: cgroupfs, failCgroupV1: false, failSwapOn: false,
  oomScoreAdj: 0, maxOpenFiles: $(ulimit -Hn), volumePluginDir: /var/lib/flex, syncFrequency: 10s}
 END
+  # The manual's credential provider, for the registry of the case workload_identity only.
+  install -D -t /etc/credential-providers "$repository/deploy/flotilla-credential-provider"
+  sed -n '/^apiVersion: kubelet.config/,/tokenAttributes/p' "$repository/docs/workload-identity.md" |
+    sed "s/\[registry.example/['$control_ip:5000'/; s/registry.example/registry.test/" >/etc/credential-providers.yaml
 }
 
 # start_machine N CONTROLLER...
@@ -129,7 +134,8 @@ start_machine() {
   [[ -e $home/etc/kubelet.yaml ]] || configure_machine "$1"
   supervise containerd containerd
   supervise kubelet kubelet --config /etc/kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip "10.77.0.1$1" \
-    --node-labels "topology.kubernetes.io/zone=zone-$1"
+    --node-labels "topology.kubernetes.io/zone=zone-$1" \
+    --image-credential-provider-bin-dir /etc/credential-providers --image-credential-provider-config /etc/credential-providers.yaml
   supervise kube-proxy kube-proxy --kubeconfig "$KUBECONFIG" --cluster-cidr 10.78.0.0/16 --conntrack-max-per-core 0 --oom-score-adj 0
   # Hard links keep the logs of deleted pods.
   mkdir -p "$home/log/pods" "$home/pod-logs"
