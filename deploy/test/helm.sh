@@ -237,6 +237,7 @@ understood "a rule of one's own for the machines" -f "$work/manual.yaml" \
 lacks "replaces the chart's" "^      - '\*\*'$"
 refused "an account without an administrator" admin.passwordFrom --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann'
 refused "a closed mesh whose machines cannot log in" 'machines need a login' --set name=registry.internal,admin.passwordFrom=admin
+refused "a robot that cannot log in" 'needs secretFrom, or an entry in trust' --set-json 'robots=[{"name": "ci"}],policy={}'
 refused "a robot for the machines without a policy" 'needs a rule' --set name=registry.internal --set-json 'robots=[]'
 refused "a second secret for the machines" machines.secretFrom -f "$work/manual.yaml" --set 'join={a.example:5002}'
 refused "a name that hides an upstream" 'would hide' -f "$work/manual.yaml" --set name=docker.io

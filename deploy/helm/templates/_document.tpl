@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "trust" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
@@ -102,6 +102,13 @@ would need a section that they leave to commands.
 {{- $all := concat ($sections.accounts | default list) ($sections.robots | default list) -}}
 {{- $hasAdmin := false -}}
 {{- $seen := dict -}}
+{{- $trusted := list -}}
+{{- range $sections.trust }}{{ range .robots }}{{ $trusted = append $trusted .robot }}{{ end }}{{ end -}}
+{{- range $sections.robots -}}
+  {{- if not (or .secretFrom (has .name $trusted)) -}}
+    {{- fail (printf "the robot %s needs secretFrom, or an entry in trust" .name) -}}
+  {{- end -}}
+{{- end -}}
 {{- range $all -}}
   {{- if hasKey $seen .name -}}
     {{- fail (printf "the account %s is declared twice; the chart itself declares admin.name and the robot \"machines\"" .name) -}}
