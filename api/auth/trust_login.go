@@ -108,7 +108,7 @@ func (a *Authority) identifyWorkload(r *http.Request, robot, token string) (Prin
 	if len(token) > maxWorkloadTokenLength {
 		return Principal{}, oci.ErrUnauthorized.Because("the token is longer than %d KiB", maxWorkloadTokenLength>>10)
 	}
-	if CheckAccountName(robot) != nil {
+	if CheckRobotName(robot) != nil {
 		return Principal{}, oci.ErrUnauthorized.Because("the user name for a token must be the name of a robot")
 	}
 	s, err := a.currentSnapshot()

@@ -12,9 +12,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// levelTrust is the feature level from which all members accept the tokens of workloads.
-const levelTrust = 7
-
 // TrustSection returns the section "trust" of the configuration document. It must come before the
 // accounts, because a robot that it names needs no secret. meshLevel returns the feature level that all
 // members support.
@@ -89,6 +86,8 @@ func (a *Authority) verifyTrustChanges(p *settings.Plan) error {
 	}
 	for _, name := range after.trust.robotNames() {
 		switch acc := after.accounts[name]; {
+		case acc == nil && TeamOfRobot(name) != "":
+			p.Warnf("trust names %s, but its team has no such robot", name)
 		case acc == nil || acc.kind != admin.RobotAccount:
 			p.Warnf("trust names %s, but there is no such robot; add it under robots, where it needs no secret", name)
 		case acc.isAdmin:
@@ -130,8 +129,8 @@ func (trustList) Describe(e admin.TrustEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (l trustList) Put(_ context.Context, p *settings.Plan, e admin.TrustEntry) error {
-	if l.meshLevel() < levelTrust {
-		return oci.ErrUnsupported.Because("a mesh can have trust entries only once all members run this release, at feature level %d", levelTrust)
+	if err := checkLevelForIdentity(l.meshLevel(), "trust entries"); err != nil {
+		return err
 	}
 	return trustTable().Put(p, trustEntryID(e), e)
 }

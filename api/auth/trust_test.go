@@ -478,7 +478,7 @@ func TestTrustSectionRefusesMistakes(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", row[0], err, row[1])
 		}
 	}
-	if _, _, err := trustDocument(m.leader, 6).Apply(t.Context(), []byte(m.trust("other")), settings.ApplyOptions{}); err == nil || !strings.Contains(err.Error(), "feature level 7") {
+	if _, _, err := trustDocument(m.leader, 6).Apply(t.Context(), []byte(m.trust("other")), settings.ApplyOptions{}); err == nil || !strings.Contains(err.Error(), "run this release") {
 		t.Errorf("during an upgrade: %v", err)
 	}
 }

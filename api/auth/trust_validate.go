@@ -114,7 +114,7 @@ func isInClusterIssuer(issuer string) bool {
 // checkTrustedRobot returns ErrUnsupported unless the claims of r are valid, and single out some of the
 // issuer's tokens.
 func checkTrustedRobot(issuer string, r admin.TrustedRobot) error {
-	if err := CheckAccountName(r.Robot); err != nil {
+	if err := CheckRobotName(r.Robot); err != nil {
 		return err
 	}
 	if len(r.Claims) > maxClaimsPerRobot {
