@@ -58,6 +58,8 @@ type trustEntry struct {
 	audience string
 	ownKeys  idp.KeySet // empty if the keys are fetched
 	bindings []trustBinding
+
+	bindingIDs map[string]bool // for the check on every request
 }
 
 // trustBinding is a parsed admin.TrustedRobot.
@@ -102,7 +104,7 @@ func (t *trustSet) addRecord(record settings.Record) error {
 }
 
 func (t *trustSet) addEntry(e admin.TrustEntry) (err error) {
-	entry := &trustEntry{id: trustEntryID(e), audience: e.Audience}
+	entry := &trustEntry{id: trustEntryID(e), audience: e.Audience, bindingIDs: map[string]bool{}}
 	if e.Keys != "" {
 		if entry.ownKeys, err = idp.ParseKeys([]byte(e.Keys)); err != nil {
 			return err
@@ -112,7 +114,8 @@ func (t *trustSet) addEntry(e admin.TrustEntry) (err error) {
 		if err := checkTrustedRobot(e.Issuer, r); err != nil {
 			return err
 		}
-		entry.bindings = append(entry.bindings, trustBinding{shortHash(e.Audience, r.Robot, describeClaims(r.Claims)), r.Robot, r.Claims})
+		id := shortHash(e.Audience, r.Robot, describeClaims(r.Claims))
+		entry.bindings, entry.bindingIDs[id] = append(entry.bindings, trustBinding{id, r.Robot, r.Claims}), true
 	}
 	issuer := t.issuers[e.Issuer]
 	if issuer == nil {
@@ -163,9 +166,15 @@ func (t *trustSet) robotNames() (names []string) {
 // stillAllows reports whether one entry has both the binding and the key with which w logged in.
 func (t *trustSet) stillAllows(w *workloadLogin) bool {
 	issuer := t.issuers[w.Issuer]
-	return issuer != nil && slices.ContainsFunc(issuer.entries, func(e *trustEntry) bool {
-		return t.keysOf(issuer, e).HasThumbprint(w.Key) && slices.ContainsFunc(e.bindings, func(b trustBinding) bool { return b.id == w.Binding })
-	})
+	if issuer == nil {
+		return false
+	}
+	for _, e := range issuer.entries {
+		if e.bindingIDs[w.Binding] && t.keysOf(issuer, e).HasThumbprint(w.Key) {
+			return true
+		}
+	}
+	return false
 }
 
 // findMismatches returns the sorted names of the binding's claims that the token does not match.

@@ -160,7 +160,7 @@ func TestWorkloadTokenIsAPassword(t *testing.T) {
 	}
 	m.derivedLogins(token)
 	m.refuses("ci", m.job(idptest.Claims{"padding": strings.Repeat("x", 6000)}), "longer than 8 KiB")
-	m.refuses("", token, "name of a robot")
+	m.refuses("Not a robot", token, "name of a robot")
 	wantErr(t, "the token as a bearer token", m.follower.may(bearer(token), "team/app", auth.Pull), oci.ErrUnauthorized)
 	wantErr(t, "no password", m.follower.may(basic("ci", ""), "team/app", auth.Pull), oci.ErrUnauthorized)
 	if got := m.follower.Refusals().Token; got != 6 {
