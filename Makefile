@@ -87,6 +87,7 @@ proxies: ## upload and log in through nginx and haproxy, which end TLS (as root 
 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
+	@deploy/test/web-teams.sh
 
 screenshots: ## take the screenshots in docs/images again (as root on Debian)
 	@deploy/test/screenshots.sh

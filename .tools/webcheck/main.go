@@ -36,12 +36,13 @@ func main() {
 	out := flag.String("out", ".", "directory for the pictures")
 	login := flag.String("login", "", "name:password of an account to log in with first")
 	scripts := flag.Bool("scripts", true, "let pages run their scripts")
+	refusals := flag.Bool("refusals", false, "accept responses with the statuses 400 and 409, for a story with refused forms")
 	flag.Parse()
 	if flag.NArg() < 1 {
 		fmt.Fprintln(os.Stderr, "usage: webcheck [flags] URL [PATH...]")
 		os.Exit(2)
 	}
-	n, err := check(*out, *login, *scripts, flag.Arg(0), flag.Args()[1:])
+	n, err := check(*out, *login, *scripts, *refusals, flag.Arg(0), flag.Args()[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -74,7 +75,7 @@ func (c *complaints) take() []string {
 }
 
 // listener notes what no page may do.
-func (c *complaints) listener(host string) func(event any) {
+func (c *complaints) listener(host string, acceptsRefusals bool) func(event any) {
 	return func(event any) {
 		switch e := event.(type) {
 		case *network.EventRequestWillBeSent:
@@ -84,6 +85,9 @@ func (c *complaints) listener(host string) func(event any) {
 		case *runtime.EventExceptionThrown:
 			c.add("exception: %s line %d", e.ExceptionDetails.Text, e.ExceptionDetails.LineNumber)
 		case *log.EventEntryAdded:
+			if acceptsRefusals && (strings.Contains(e.Entry.Text, "status of 400") || strings.Contains(e.Entry.Text, "status of 409")) {
+				return
+			}
 			if e.Entry.Level == log.EntryLevelError || e.Entry.Level == log.EntryLevelWarning {
 				c.add("console: %s %s", e.Entry.Text, e.Entry.URL)
 			}
@@ -91,7 +95,7 @@ func (c *complaints) listener(host string) func(event any) {
 	}
 }
 
-func check(out, login string, scripts bool, base string, paths []string) (n int, err error) {
+func check(out, login string, scripts, refusals bool, base string, paths []string) (n int, err error) {
 	u, err := url.Parse(base)
 	if err != nil {
 		return 0, err
@@ -103,7 +107,7 @@ func check(out, login string, scripts bool, base string, paths []string) (n int,
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
 	defer cancel()
 	var c complaints
-	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.listener(u.Host)))
+	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.listener(u.Host, refusals)))
 	defer cancel()
 	ctx, cancel = context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -31,6 +32,9 @@ const patience = 30 * time.Second
 //	paste NAME       pastes into it
 //	enter            presses Enter where the focus is
 //	stay             fails if the page was loaded again since run
+//	reload           loads the page again, as the browser's button does
+//	width PIXELS     sets the width of the window
+//	save FILE        writes the secret that the page shows to a file
 //	picture NAME     keeps a picture
 //	run COMMAND      runs a command of bash
 //	# ...            is for readers
@@ -70,6 +74,14 @@ func step(ctx context.Context, out, base, word, rest string) error {
 		return errors.Join(focus(ctx, name), edit(ctx, "selectAll"), chromedp.Do(ctx, chromedp.KeyEvent(text)))
 	case "paste":
 		return errors.Join(focus(ctx, rest), edit(ctx, "selectAll"), edit(ctx, "paste"))
+	case "reload":
+		return chromedp.Do(ctx, chromedp.Reload())
+	case "width":
+		width, err := strconv.ParseInt(rest, 10, 64)
+		return errors.Join(err, chromedp.Do(ctx, chromedp.EmulateViewport(width, 844)))
+	case "save":
+		secret, err := chromedp.Run(ctx, chromedp.Evaluate[string](`document.getElementById('secret').textContent`))
+		return errors.Join(err, os.WriteFile(rest, []byte(secret), 0o600))
 	case "picture":
 		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))
 		return errors.Join(err, os.WriteFile(filepath.Join(out, rest+".png"), png, 0o644))

@@ -4,6 +4,7 @@
 # what it may not; then come tokens, certificates and policy by curl, the audit log, and a search for secrets in whatever
 # the nodes say. As root on Debian: what is missing is installed. All else happens in a network and mounts of the check's
 # own, where the balancer has a name and an address that no client takes for a machine to trust without TLS.
+# LOGINS_CASES=teams runs only that case.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -282,6 +283,59 @@ check_both() {
   say "with carol's certificate docker, podman and skopeo are carol, and root after a login; a wrong password is refused" >"$work/summary"
 }
 
+# push_until_stopped: pushes again and again with the first secret of shop+ci, and counts the pushes.
+push_until_stopped() {
+  until [[ -e $work/stop ]]; do
+    docker_push shop/api || return
+    say pushed >>"$work/pushes"
+  done
+}
+
+# has_pushed COUNT
+has_pushed() { (($(wc -l <"$work/pushes") >= $1)); }
+
+# check_teams: tina administers a team. Her robot pushes in its folder only, and gets a new secret while it pushes.
+check_teams() {
+  local pusher during
+  export HOME=$work/home/teams
+  mkdir -p "$HOME"
+  [[ -e $work/docker.tar ]] || docker_make
+  secret tina
+  manage user add tina --password-stdin <<<'a first password'
+  manage team add shop --admin tina
+  "$flotilla" login "https://$host" --username tina --password-stdin <<<'a first password'
+  "$flotilla" user passwd --password-stdin <"$work/tina.secret"
+
+  "$flotilla" robot add shop+ci --expires 1d >"$work/shop-old.secret"
+  "$flotilla" team rules set shop -f - <<<'rules: [{who: [shop+ci], repositories: ["shop/**"], allow: [pull, push]}]'
+  refused 'outside the team' "$flotilla" team rules set shop -f - <<<'rules: [{who: [shop+ci], repositories: ["**"], allow: [push]}]'
+  refused 'administers only' "$flotilla" robot rotate builder
+  refused 'administers only' "$flotilla" robot add free
+  "$flotilla" access check shop+ci push shop/api | grep 'rule 1 of the team shop'
+  refused 'denied: no rule' manage access check shop+ci push shopping/api
+  docker_login shop+ci <"$work/shop-old.secret"
+  docker_push shop/api
+  refused 'denied|403' docker_push shopping/api
+  refused 'denied|403' docker_push team/docker
+
+  : >"$work/pushes"
+  push_until_stopped &
+  pusher=$!
+  trap 'touch "$work/stop"' EXIT
+  await 120 has_pushed 1
+  "$flotilla" robot rotate shop+ci --keep-old 1h >"$work/shop-new.secret"
+  during=$(($(wc -l <"$work/pushes") + 3))
+  await 120 has_pushed "$during"
+  touch "$work/stop"
+  wait "$pusher"
+  "$flotilla" robot revoke-old shop+ci
+  refused 'unauthorized|401|authentication required' docker_push shop/api
+  docker_login shop+ci <"$work/shop-new.secret"
+  docker_push shop/api
+  "$flotilla" robot list | grep -E '^shop\+ci .* [0-9]{4}-[0-9]{2}-[0-9]{2} '
+  say "a team's robot pushes with docker in its folder only; none of $(wc -l <"$work/pushes") pushes failed while its secret was rotated" >"$work/summary"
+}
+
 # check_policy: changes are in force at every node when the command returns.
 check_policy() {
   local node
@@ -348,9 +402,9 @@ check_secrets() {
   manage get >"$work/said.policy"
   grep -q bob "$work/said.users"
   said+=("$work"/said.*)
-  for name in root ann bob wrong builder rotated; do
+  for name in root ann bob wrong builder rotated tina shop-old shop-new; do
     cat "$work/$name.secret"
-    for node in root ann bob builder; do printf '%s:%s' "$node" "$(<"$work/$name.secret")" | base64 -w 0 && say; done
+    for node in root ann bob builder tina shop+ci; do printf '%s:%s' "$node" "$(<"$work/$name.secret")" | base64 -w 0 && say; done
   done >"$work/passwords"
   cat "$work/passwords" "$work"/{access,refresh,refreshed,newer}.secret "$work/data/1/mesh.secret" >"$work/secrets"
   say eyJhbGciOi >>"$work/secrets" # how every token begins, the clients' too
@@ -366,6 +420,7 @@ start_mesh
 try accounts accounts
 own_engine >"$work/engine.out" 2>&1 || die "no Docker engine starts; $(tail -n 5 "$work/engine.out")"
 for name in "${clients[@]}"; do
+  [[ -z ${LOGINS_CASES:-} ]] || break
   case $name in
     docker | podman | skopeo) try "$name" story "$name" ann ;;
     *) try "$name" story "$name" builder ;;
@@ -373,7 +428,7 @@ for name in "${clients[@]}"; do
 done
 # Past the balancer, at an address for which Docker reads client certificates: it does not for loopback.
 spawn direct socat "TCP-LISTEN:${public[1]#*:},bind=192.0.2.1,fork" "TCP:${public[1]}"
-for name in tokens certificates both policy audit secrets; do try "$name" "check_$name"; done
+for name in ${LOGINS_CASES:-tokens certificates both teams policy audit secrets}; do try "$name" "check_$name"; done
 end direct || true
 end dockerd || true
 end balancer
