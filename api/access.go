@@ -40,6 +40,9 @@ type requestState struct {
 	keepsExistingTags bool // the request may create tags, but not move them
 	ignoresQuotas     bool // the request restores what an administrator provides
 
+	isWrite    bool   // the request changes something although its method is GET
+	returnPath string // where a login leads, if the query does not say
+
 	returnsToPage bool        // the URL is that of a page even for a POST, so a login can return to it
 	formPage      viewBuilder // the page of the submitted form; nil for other requests
 	formRefusal   string      // why that form was refused

@@ -161,6 +161,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		{"one's own access", "GET", "/flotilla/v1/access?repo=team-a/app", ok, ok, ok, ok, login},
 		{"bob's access", "GET", "/flotilla/v1/access?repo=team-a/app&account=bob", ok, denied, ok, denied, login},
 		{"the policy", "GET", "/flotilla/v1/policy", ok, denied, denied, denied, login},
+		{"passwords to revoke", "DELETE", "/flotilla/v1/accounts/nobody/passwords", 404, denied, denied, denied, login},
 		{"pins", "GET", "/flotilla/v1/pins", ok, denied, denied, denied, login},
 		{"a pin", "POST", "/flotilla/v1/pins", 400, denied, denied, denied, login},
 		{"a pin to remove", "DELETE", "/flotilla/v1/pins?zone=nowhere", 404, denied, denied, denied, login},

@@ -123,6 +123,13 @@ func (s *server) removeAccount(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, done)
 }
 
+// revokePasswords handles DELETE /flotilla/v1/accounts/NAME/passwords, for an account of the identity
+// provider.
+func (s *server) revokePasswords(w http.ResponseWriter, r *http.Request) error {
+	everywhere, err := s.Auth.RevokeAllPasswords(r.Context(), requestStateFrom(r).accountName, mux.Vars(r)["account"])
+	return writeChangeResult(w, everywhere, err)
+}
+
 // revokeTokens handles DELETE /flotilla/v1/tokens, which invalidates all tokens and sessions issued
 // so far.
 func (s *server) revokeTokens(w http.ResponseWriter, r *http.Request) error {

@@ -29,7 +29,7 @@ func listSections(a *auth.Authority, meshLevel func() uint32, featureSections []
 	return slices.Concat(
 		[]settings.Section{a.PolicySection(meshLevel)},
 		featureSections,
-		[]settings.Section{a.TrustSection(meshLevel)},
+		[]settings.Section{a.TrustSection(meshLevel), a.LoginSection()},
 		a.AccountSections(),
 		[]settings.Section{mesh, a.TeamSection(), a.TokenServerSection()},
 	)

@@ -22,7 +22,7 @@ func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, 
 	if s.Audit == nil || state.action == "" || served.Status == http.StatusUnauthorized && !auth.ShowsCredentials(r) {
 		return
 	}
-	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isRead := (r.Method == http.MethodGet || r.Method == http.MethodHead) && !state.isWrite
 	isRefused := served.Status == http.StatusUnauthorized || served.Status == http.StatusForbidden ||
 		served.Status == http.StatusTooManyRequests
 	if isRead && !isRefused && !s.AuditPulls {

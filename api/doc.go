@@ -68,6 +68,7 @@
 //
 //	page_routes.go      page routes, the home page, the pins page and error pages
 //	page_login.go       login and logout
+//	page_sso.go         login through the identity provider, and passwords for docker
 //	page_forms.go       what pages with forms share: the session, refusals, and secrets shown once
 //	page_account.go     the page of one's own account
 //	page_teams.go       the pages of teams, and the forms for their rules

@@ -26,6 +26,7 @@ type documentFields struct {
 	Retention []admin.RetentionRule `yaml:"retention"`
 	Webhooks  []admin.Webhook       `yaml:"webhooks"`
 	Trust     []admin.TrustEntry    `yaml:"trust"`
+	Login     admin.Login           `yaml:"login"`
 	Accounts  []admin.UserEntry     `yaml:"accounts"`
 	Robots    []admin.RobotEntry    `yaml:"robots"`
 	Teams     []admin.TeamEntry     `yaml:"teams"`
@@ -91,6 +92,7 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 		checkEntries(src, "webhooks", d.Webhooks, checks.Webhook),
 		checkEntries(src, "teams", d.Teams, auth.CheckTeamEntry),
 		auth.CheckTrustEntries(src, d.Trust),
+		auth.CheckLogin(src, d.Login),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -149,6 +151,17 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"rules.who":          {Text: `Account names, patterns such as ci-*, group:NAME, or team:NAME for a team's robots; "*" is every other account.`, IsRequired: true},
 	"rules.repositories": {Text: "Patterns: * matches within a path component, and ** any number of components.", IsRequired: true},
 	"rules.allow":        {Text: `Allowed actions; admin and audit require the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin", "audit"}},
+
+	"login":        {Text: "The OpenID Connect provider through which people log in. {} turns single sign-on off."},
+	"login.issuer": {Text: "The provider's issuer URL, exactly as in its tokens. Required."},
+	"login.client": {Text: "The client ID. Required."},
+	"login.secret": {Text: "The client secret. If omitted, the stored one is kept, unless issuer or client changes."},
+	"login.ca":     {Text: "Certificates in PEM to trust in addition to the system's."},
+	"login.name":   {Text: "The claim that becomes the account's name. The default is email, which must be verified."},
+	"login.groups": {Text: "The claim that lists groups, such as groups or realm_access/roles."},
+	"login.scopes": {Text: "Scopes to request beside openid. The default is email, profile, and groups if needed and offered."},
+	"login.who":    {Text: "Who may log in, as in a rule: group:staff or *@example.com. The default is everyone whom the provider accepts."},
+	"login.admins": {Text: "Groups whose members are administrators."},
 
 	"anonymous":      {Text: "Part of the access policy: what clients may do without an account."},
 	"anonymous.pull": {Text: "Patterns of the repositories that anyone may pull and list."},

@@ -16,7 +16,7 @@ const accountPath = "/account"
 func (s *server) buildAccountView(r *http.Request) (web.View, error) {
 	name := requestStateFrom(r).accountName
 	view := web.OwnAccount{Frame: s.newPageFrame(r, "Your account"), Version: s.Auth.AccountVersion(name), Plain: s.isRemotePlainHTTP(r)}
-	view.Here = accountPath
+	view.Here, view.SSO = accountPath, s.describeSSOAccount(r)
 	accounts, err := s.Auth.Accounts()
 	for _, account := range accounts {
 		if account.Name == name {

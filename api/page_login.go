@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
 	"strings"
@@ -20,7 +21,11 @@ func (s *server) serveLoginPage(w http.ResponseWriter, r *http.Request) error {
 
 // newLoginView returns the login page, with the error of the previous attempt if there was one.
 func (s *server) newLoginView(r *http.Request, lastError string) web.Login {
-	return web.Login{Frame: s.newPageFrame(r, "Log in"), Plain: s.isRemotePlainHTTP(r), To: sanitizeRedirectPath(r.URL.Query().Get("to")), Wrong: lastError, Name: auth.TriedName(r)}
+	to := sanitizeRedirectPath(cmp.Or(requestStateFrom(r).returnPath, r.URL.Query().Get("to")))
+	return web.Login{
+		Frame: s.newPageFrame(r, "Log in"), Plain: s.isRemotePlainHTTP(r), To: to, Wrong: lastError, Name: auth.TriedName(r),
+		Provider: s.Auth.ProviderName(), ProviderLink: s.ssoLink(r, to),
+	}
 }
 
 // handleLoginForm handles POST /login?to=. It starts a session and redirects to the path in to.

@@ -57,9 +57,12 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
 		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.serveWebhooksPage))},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
-		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm}),
+		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm, "issue-password": s.handleIssuePasswordForm, "revoke-password": s.handleRevokePasswordForm}),
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
 		"/logout":    {"POST": s.handleLogoutForm},
+
+		auth.SSOPath:         {"GET": s.beginSSO},
+		auth.SSOCallbackPath: {"GET": s.finishSSO},
 	} {
 		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
 	}
@@ -202,7 +205,7 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 	}
 	var view web.View = failure
 	switch {
-	case r.URL.Path == loginPath:
+	case r.URL.Path == loginPath, strings.HasPrefix(r.URL.Path, auth.SSOPath):
 		view = s.newLoginView(r, e.Message)
 	case status == http.StatusUnauthorized:
 		if requestStateFrom(r).principal.Anonymous() { // clear an expired session, which would otherwise block public pages too

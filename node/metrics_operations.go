@@ -58,4 +58,10 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit, "token": refused.Token} {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), reason)
 	}
+	sso := w.n.auth.SSOStats()
+	emit(prometheus.GaugeValue, "auth_sso_accounts", "Accounts that logins through the identity provider have created in the mesh, including expired ones.", float64(sso.Accounts))
+	desc = prometheus.NewDesc("flotilla_auth_sso_logins_total", "Logins through the identity provider at this node: accepted, refused, or failed because the provider or the mesh did not work.", []string{"result"}, nil)
+	for result, count := range map[string]uint64{"accepted": sso.Accepted, "refused": sso.Refused, "failed": sso.Failed} {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), result)
+	}
 }

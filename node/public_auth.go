@@ -28,6 +28,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
+		Sealer:      n.trust,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,

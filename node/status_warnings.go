@@ -57,6 +57,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(voterPlacementWarnings(s), "", seeStatus),
 		newWarnings(zoneSpellingWarnings(n.catalog.Members()), "", seeNodes),
 		newWarnings(n.auth.IssuerWarnings(), "the keys of a trusted issuer cannot be fetched", seeStatus),
+		newWarnings(n.auth.SSOWarnings(), "single sign-on needs attention", seeStatus),
 		newWarnings(n.auth.Notes(), "some accounts need attention", web.More{Page: "/access", Name: "Access", Command: "flotilla status"}),
 		newWarnings(n.auth.TokenServerWarnings(), "the token server needs attention", seeStatus),
 		newWarnings(n.mirror.Warnings(), "an upstream needs attention", web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}),

@@ -116,10 +116,10 @@ func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string)
 	return nil
 }
 
-// resealPasswords encrypts the upstreams' passwords, and the key that signs bundles, again with this
-// node's first secret. It retries until the mesh has a quorum or ctx ends.
+// resealPasswords encrypts the stored secrets of upstreams, bundles, webhooks and single sign-on again with
+// this node's first secret. It retries until the mesh has a quorum or ctx ends.
 func (n *Node) resealPasswords(ctx context.Context) {
-	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil || n.webhooks.ResealSecrets(ctx) != nil {
+	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil || n.webhooks.ResealSecrets(ctx) != nil || n.auth.ResealClientSecret(ctx) != nil {
 		select {
 		case <-ctx.Done():
 			return

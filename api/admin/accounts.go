@@ -10,6 +10,7 @@ const (
 	UserAccount  AccountKind = "user"  // a person, who chooses a password
 	RobotAccount AccountKind = "robot" // a program; its secret is random, and may expire
 	FileAccount  AccountKind = "file"  // an entry in a node's htpasswd file
+	SSOAccount   AccountKind = "sso"   // a person who logs in through the identity provider
 )
 
 // Account describes an account. It contains no secrets.
@@ -34,8 +35,9 @@ const expiryWarningWindow = 7 * 24 * time.Hour
 
 // Ending reports whether now is within a week of the account's expiry, before or after it.
 // For a secret that is valid for less than four weeks, the window is a quarter of its lifetime.
+// An account of the identity provider needs no operator, since a login renews it.
 func (acc Account) Ending(now time.Time) bool {
-	return !acc.Expires.IsZero() && acc.Expires.Sub(now).Abs() < min(expiryWarningWindow, acc.Expires.Sub(acc.Made)/4)
+	return acc.Kind != SSOAccount && !acc.Expires.IsZero() && acc.Expires.Sub(now).Abs() < min(expiryWarningWindow, acc.Expires.Sub(acc.Made)/4)
 }
 
 // AccountList is the response of GET /flotilla/v1/accounts.

@@ -13,6 +13,7 @@
 //	document.go   accounts, robots and mesh settings in a configuration document
 //	token_server.go  the external token server in a configuration document
 //	trust.go      issuers whose tokens are the passwords of robots
+//	login.go      the identity provider through which people log in
 //	images.go     repositories, tags and their history
 //	inspect.go    the description of one image, with its config and attachments
 //	deletions.go  deleting many tags and images at once

@@ -32,7 +32,8 @@ type accountRecord struct {
 	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
 	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
 	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.
-	Generation string `json:"generation,omitempty"`
+	Generation string      `json:"generation,omitempty"`
+	SSO        ssoIdentity `json:"sso,omitzero"` // set for an admin.SSOAccount, which has no Hash
 }
 
 // account is a parsed account, ready for password checks.
@@ -48,6 +49,8 @@ type account struct {
 
 	record   accountRecord // zero for an htpasswd account and for a broken one
 	groups   []string
+	size     int          // of the stored record, in bytes
+	refusal  error        // why the section "login" shuts this account out; nil if it does not
 	team     string       // the team whose robot this is, if any
 	notedDay atomic.Int64 // the last day on which usageTracker saw this account
 }
@@ -60,11 +63,11 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 	if err == nil {
 		err = checkNameForKind(name, rec.Kind)
 	}
-	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount {
+	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount && rec.Kind != admin.SSOAccount {
 		err = fmt.Errorf("unknown kind of account %.20q", rec.Kind)
 	}
 	var cost, secretsCost int
-	if err == nil {
+	if err == nil && rec.Kind != admin.SSOAccount {
 		cost, err = parseBcryptCost(rec.Hash)
 	}
 	if err == nil {
@@ -76,7 +79,7 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 	return &account{
 		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: max(cost, secretsCost), createdAt: rec.Made, expiresAt: rec.Expires,
 		revision: record.Revision, generation: cmp.Or(rec.Generation, strconv.FormatUint(record.Revision, 10)),
-		record: rec, groups: rec.Groups, team: TeamOfRobot(name),
+		record: rec, groups: rec.Groups, team: TeamOfRobot(name), size: len(record.Value),
 	}, nil
 }
 
@@ -271,6 +274,9 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 		if acc == nil || acc.isBroken {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
+		if acc.kind == admin.SSOAccount {
+			return nil, oci.ErrUnsupported.Because("%s is an account of the identity provider; admins in the section login, or a rule, makes it an administrator", name)
+		}
 		if isAdmin && acc.team != "" {
 			return nil, errTeamRobotAsAdmin
 		}
@@ -310,7 +316,7 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 		if acc == nil {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		if len(s.accounts) == 1 && !last {
+		if len(s.accounts) == 1 && s.login == nil && !last {
 			return nil, oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
 		}
 		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, nil)

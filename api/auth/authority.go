@@ -63,6 +63,8 @@ type Config struct {
 	RequestKeys func(ctx context.Context, issuer string) error
 	// CheckHost, if set, can refuse the hosts and addresses of identity providers.
 	CheckHost func(host string) error
+	// Sealer protects the client secret and the cookies of single sign-on, which is unavailable without one.
+	Sealer Sealer
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -121,6 +123,8 @@ type Authority struct {
 	logoutRates        *clientRateLimiter // logouts, by account
 	refusals           refusalCounters
 
+	sso ssoState
+
 	initialSync *initialSync
 	usage       usageTracker
 
@@ -160,6 +164,7 @@ func New(cfg Config) (*Authority, error) {
 	if a.requestKeys == nil {
 		a.requestKeys = a.RefreshIssuerKeys
 	}
+	a.sso.sealer, a.sso.issueRates = cfg.Sealer, newClientRateLimiter()
 	a.expiryMark.Store(&cfg.ExpiryMark)
 	a.externalTokens = newExternalTokens()
 	if cfg.Htpasswd != "" {
@@ -215,6 +220,8 @@ type snapshot struct {
 	policy         *compiledPolicy
 	document       Document
 	policyRevision uint64 // 0 if no access policy is stored
+
+	login *loginSettings // nil without single sign-on
 }
 
 // currentSnapshot returns the settings from this node's replica, and parses them again only after a
@@ -258,6 +265,8 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			s.tokenServer, err = parseTokenServer(record.Value)
 		case record.Key == signingKeysKey:
 			s.keys, err = parseKeyring(record)
+		case record.Key == loginKey:
+			s.login, err = parseLoginSettings(record)
 		case record.Key == policyKey:
 			s.policyRevision = record.Revision
 			s.document, s.policy, err = parsePolicy(record.Value)
@@ -268,6 +277,7 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", record.Key, "error", err)
 		}
 	}
+	s.linkSSOAccounts()
 	s.policy.link(s.accounts, s.teams)
 	return s
 }
@@ -298,8 +308,8 @@ func (a *Authority) Open() bool {
 	return err == nil && a.hasNoAccounts(s)
 }
 
-// hasNoAccounts reports whether the mesh has no accounts, trusted issuers or token server, and this node
-// accepts neither an htpasswd file nor client certificates.
+// hasNoAccounts reports whether the mesh has no accounts, trusted issuers, single sign-on or token server,
+// and this node accepts neither an htpasswd file nor client certificates.
 func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && !s.trust.isConfigured && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
+	return len(s.accounts) == 0 && s.login == nil && !s.trust.isConfigured && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
 }

@@ -29,6 +29,12 @@
 //	trust_section.go        the section "trust" of the configuration document
 //	trust_validate.go       checks of its entries
 //
+//	sso_section.go          the section "login": the identity provider of people
+//	sso_login.go            a login through that provider, and the protection of its state
+//	sso_accounts.go         the accounts that such logins create, renew and remove
+//	sso_passwords.go        their passwords for docker
+//	sso_status.go           counters and warnings of single sign-on
+//
 //	tokens.go               signing and verifying tokens
 //	token_keys.go           signing keys and their rotation
 //	token_endpoint.go       the token endpoint

@@ -54,8 +54,11 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 }
 
 // hasAdministrator reports whether an account that can log in at this node may use the admin API, by
-// its own flag or by a rule.
+// its own flag or by a rule. The groups in login.admins count, even before a member has an account.
 func (a *Authority) hasAdministrator(s *snapshot) bool {
+	if s.login != nil && len(s.login.Admins) > 0 {
+		return true
+	}
 	names := slices.Collect(maps.Keys(s.accounts))
 	if a.htpasswd != nil {
 		names = slices.AppendSeq(names, maps.Keys(a.htpasswd.accounts(a.now())))

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -154,16 +155,16 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 }
 
 // lookupAccount finds an account in the mesh or in the htpasswd file. An account of the mesh takes
-// precedence, even if its record is broken.
+// precedence, even if its record is broken, unless it is one of the identity provider: a login at a node
+// without that file must not displace a local account.
 func (a *Authority) lookupAccount(s *snapshot, name string) (*account, bool) {
-	if acc, ok := s.accounts[name]; ok {
-		return acc, true
+	acc, ok := s.accounts[name]
+	if a.htpasswd != nil && (!ok || acc.kind == admin.SSOAccount) {
+		if fromFile, isInFile := a.htpasswd.accounts(a.now())[name]; isInFile {
+			return fromFile, true
+		}
 	}
-	if a.htpasswd != nil {
-		acc, ok := a.htpasswd.accounts(a.now())[name]
-		return acc, ok
-	}
-	return nil, false
+	return acc, ok
 }
 
 // revalidatePrincipal checks that p's credentials are still valid for the account's current state,
@@ -195,11 +196,15 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	return acc.isAdmin, nil
 }
 
-// checkUsable returns ErrUnauthorized if the account has expired or is broken.
+// checkUsable returns ErrUnauthorized if the account has expired, is broken or is shut out.
 func (acc *account) checkUsable(now time.Time) error {
 	switch {
 	case acc.isBroken:
 		return oci.ErrUnauthorized.Because("this node cannot read the data of this account")
+	case acc.refusal != nil:
+		return acc.refusal
+	case acc.kind == admin.SSOAccount && !now.Before(acc.expiresAt):
+		return errSSOAccountExpired
 	case !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt):
 		return oci.ErrUnauthorized.Because("the account has expired")
 	}

@@ -32,12 +32,18 @@ func (a *Authority) BeginSession(w http.ResponseWriter, r *http.Request, secure 
 	if err != nil {
 		return Principal{}, nil, err
 	}
+	cookie, err := a.newSession(r.Context(), p, secure)
+	return p, cookie, err
+}
+
+// newSession returns the cookie of a session for p.
+func (a *Authority) newSession(ctx context.Context, p Principal, secure bool) (*http.Cookie, error) {
 	now := a.now().Truncate(time.Second)
-	text, err := a.signToken(r.Context(), sessionTokenType, p, grant{}, now, now.Add(sessionTTL))
+	text, err := a.signToken(ctx, sessionTokenType, p, grant{}, now, now.Add(sessionTTL))
 	if err != nil {
-		return p, nil, err
+		return nil, err
 	}
-	return p, newSessionCookie(text, secure), nil
+	return newSessionCookie(text, secure), nil
 }
 
 // EndSession returns a cookie that deletes the session cookie from the browser. RevokeSession ends

@@ -78,6 +78,11 @@ func (c *Client) RemoveAccount(ctx context.Context, name string, allowLast bool)
 	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name), query: switchQuery("last", allowLast)})
 }
 
+// RevokePasswords ends all passwords, tokens and sessions of an account of the identity provider.
+func (c *Client) RevokePasswords(ctx context.Context, name string) (admin.Done, error) {
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name) + "/passwords"})
+}
+
 // RevokeTokens invalidates all tokens that the registry has issued, and all web sessions.
 func (c *Client) RevokeTokens(ctx context.Context) (admin.Done, error) {
 	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: apiPrefix + "/tokens"})

@@ -18,6 +18,9 @@ type Provider struct {
 	KeysURL  string
 	AuthURL  string // empty for a provider without logins of people, such as a CI system
 	TokenURL string // likewise
+
+	UserInfoURL string   // may be empty
+	Scopes      []string // those that the provider lists; it may have more
 }
 
 // Discover reads the configuration that issuer publishes. client must come from NewClient.
@@ -29,7 +32,8 @@ func Discover(ctx context.Context, client *http.Client, issuer string) (*Provide
 		return nil, fmt.Errorf("read the provider's configuration: %w", shortError{err})
 	}
 	var published struct {
-		KeysURL string `json:"jwks_uri"`
+		KeysURL string   `json:"jwks_uri"`
+		Scopes  []string `json:"scopes_supported"`
 	}
 	if err := found.Claims(&published); err != nil || published.KeysURL == "" {
 		return nil, errors.New("the provider's configuration has no jwks_uri")
@@ -38,7 +42,10 @@ func Discover(ctx context.Context, client *http.Client, issuer string) (*Provide
 		return nil, errors.New("the provider's jwks_uri does not start with https://")
 	}
 	endpoint := found.Endpoint()
-	return &Provider{Issuer: issuer, KeysURL: published.KeysURL, AuthURL: endpoint.AuthURL, TokenURL: endpoint.TokenURL}, nil
+	return &Provider{
+		Issuer: issuer, KeysURL: published.KeysURL, AuthURL: endpoint.AuthURL, TokenURL: endpoint.TokenURL,
+		UserInfoURL: found.UserInfoEndpoint(), Scopes: published.Scopes,
+	}, nil
 }
 
 // FetchKeys reads the key set at keysURL. client must come from NewClient. A response without a

@@ -5,6 +5,7 @@
 //	discovery.go  a provider's endpoints, and fetching its keys
 //	keys.go       sets of public keys, from JWKS or PEM
 //	token.go      verifying a token, and reading its claims
+//	codeflow.go   the login of people with the authorization code flow
 //
 //	registry_token.go  verifying the tokens of a registry's token server
 //	registry_keys.go   its root certificates, certificate chains and key IDs

@@ -143,6 +143,7 @@ func listStorageOperations() []operation {
 func listAccessOperations() []operation {
 	const document = "The configuration document. flotilla schema prints its JSON Schema."
 	return []operation{
+		{"DELETE /accounts/{account}/passwords", "revokePasswords", forAdmins, "Revoke the passwords and sessions of a user of single sign-on", nil, nil, 200, admin.Done{}},
 		{"GET /accounts", "listAccounts", forTeamAdmins, "List the accounts", nil, nil, 200, admin.AccountList{}},
 		{"POST /accounts", "addAccount", forTeamAdmins, "Add a user or a robot", nil, admin.NewAccount{}, 201, admin.MadeAccount{}},
 		{"DELETE /accounts/{account}", "removeAccount", forTeamAdmins, "Remove an account",

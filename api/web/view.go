@@ -428,6 +428,9 @@ type Login struct {
 	To    string // path to redirect to after the login
 	Wrong string // error from the previous attempt, if any
 	Name  string // account name from the previous attempt
+
+	Provider     string // host of the identity provider; empty without single sign-on
+	ProviderLink string // starts a login there
 }
 
 // Failure is the error page.

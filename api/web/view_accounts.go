@@ -18,9 +18,10 @@ type Outcome struct {
 type OwnAccount struct {
 	Frame
 	Own         admin.Account
-	Version     string // for the field "version" of single-use forms
-	HasPassword bool   // the account has a password that its user can change
-	Plain       bool   // the client uses plain HTTP to a remote host
+	SSO         *SSOAccount // nil unless the account is one of the identity provider
+	Version     string      // for the field "version" of single-use forms
+	HasPassword bool        // the account has a password that its user can change
+	Plain       bool        // the client uses plain HTTP to a remote host
 }
 
 func (Outcome) templateName() string    { return "outcome" }

@@ -27,7 +27,7 @@ func userCommand() *cobra.Command {
 
 A mesh without accounts lets anyone do everything. Once it has an account, a client
 may do only what the access policy allows (see flotilla apply). Administrators
-may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), passwordCommand())
+may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), userRevokeCommand(), passwordCommand())
 }
 
 func robotCommand() *cobra.Command {

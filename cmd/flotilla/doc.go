@@ -63,6 +63,7 @@
 //
 //	login.go              login, logout, and the file of saved logins
 //	accounts.go           user and robot
+//	accounts_revoke.go    user revoke
 //	password.go           user passwd
 //	teams.go              team
 //	teams_rules.go        team rules

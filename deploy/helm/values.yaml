@@ -19,6 +19,7 @@ pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
 sitePins: null # [{site: "shop-*", repo: "pos/**", tag: stable, together: true}]
 retention: null # [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
 webhooks: null # [{name: flux, urlFrom: SECRET, secretFrom: SECRET}]; by default in the keys "url" and "token"
+login: null # {issuer: "https://id.example", client: flotilla, secretFrom: SECRET, groups: groups, admins: [platform]}
 trust: null # [{issuer: "https://gitlab.com", audience: registry.example, robots: [{robot: ci, claims: {project_id: "20"}}]}]
 settings: null # {copies: 3, survive: zone}
 

@@ -237,6 +237,9 @@ understood "a rule of one's own for the machines" -f "$work/manual.yaml" \
 lacks "replaces the chart's" "^      - '\*\*'$"
 refused "an account without an administrator" admin.passwordFrom --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann'
 refused "a closed mesh whose machines cannot log in" 'machines need a login' --set name=registry.internal,admin.passwordFrom=admin
+understood "single sign-on" --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "secretFrom": "oidc"}'
+holds "has its secret from the key password" 'secrets/oidc/password'
+refused "single sign-on whose machines cannot log in" 'machines need a login' --set name=registry.internal,login.issuer=https://id.example,login.client=a
 refused "a robot that cannot log in" 'needs secretFrom, or an entry in trust' --set-json 'robots=[{"name": "ci"}],policy={}'
 refused "a robot for the machines without a policy" 'needs a rule' --set name=registry.internal --set-json 'robots=[]'
 refused "a second secret for the machines" machines.secretFrom -f "$work/manual.yaml" --set 'join={a.example:5002}'

@@ -47,6 +47,7 @@ type Provider struct {
 	mu     sync.Mutex
 	keys   []jose.JSONWebKey // private keys; the last one signs
 	person Claims
+	info   Claims
 	codes  map[string]authorization
 }
 
@@ -68,6 +69,7 @@ func New(t testing.TB, now func() time.Time) *Provider {
 	mux.HandleFunc("GET /keys", p.serveKeys)
 	mux.HandleFunc("GET /authorize", p.serveAuthorize)
 	mux.HandleFunc("POST /token", p.serveToken)
+	mux.HandleFunc("GET /userinfo", p.serveUserInfo)
 	p.server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if p.isDown.Load() {
 			http.Error(w, "down for maintenance", http.StatusServiceUnavailable)
@@ -153,6 +155,21 @@ func (p *Provider) SetPerson(claims Claims) {
 	p.person = claims
 }
 
+// SetUserInfo sets the response of the userinfo endpoint. By default, that has only the person's subject.
+func (p *Provider) SetUserInfo(claims Claims) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.info = claims
+}
+
+func (p *Provider) serveUserInfo(w http.ResponseWriter, _ *http.Request) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	info := Claims{"sub": p.person["sub"]}
+	maps.Copy(info, p.info)
+	writeJSON(w, http.StatusOK, info)
+}
+
 func (p *Provider) check(err error) {
 	if err != nil {
 		p.t.Fatalf("test provider: %v", err)
@@ -162,6 +179,7 @@ func (p *Provider) check(err error) {
 func (p *Provider) serveConfiguration(w http.ResponseWriter, _ *http.Request) {
 	writeJSON(w, http.StatusOK, Claims{
 		"issuer": p.URL, "jwks_uri": p.URL + "/keys", "authorization_endpoint": p.URL + "/authorize", "token_endpoint": p.URL + "/token",
+		"userinfo_endpoint":                     p.URL + "/userinfo",
 		"id_token_signing_alg_values_supported": []string{"RS256", "ES256", "EdDSA"}, "code_challenge_methods_supported": []string{"S256"},
 	})
 }

@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "trust" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "login" "trust" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
@@ -44,10 +44,12 @@ would need a section that they leave to commands.
   "passwordFrom" "password" "usernameFrom" "username"
   "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt" "urlFrom" "url"
 -}}
-{{- range $name := list "accounts" "robots" "upstreams" "webhooks" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "webhooks" "login" -}}
   {{- /* A Flux Receiver reads its secret from the key "token", so both can name the same Kubernetes secret. */ -}}
   {{- $_ := set $defaultKeys "secretFrom" (eq $name "webhooks" | ternary "token" "password") -}}
-  {{- range $entry := get $sections $name | default list -}}
+  {{- $entries := get $sections $name | default list -}}
+  {{- if kindIs "map" $entries }}{{ $entries = list $entries }}{{ end -}}
+  {{- range $entry := $entries -}}
     {{- range $field, $defaultKey := $defaultKeys -}}
       {{- with get $entry $field -}}
         {{- $ref := include "flotilla.secretRef" (list . $defaultKey) | fromJson -}}
@@ -91,7 +93,7 @@ would need a section that they leave to commands.
   {{- if or (not $level) (ge (int $level) 7) -}}
     {{- range $sections.upstreams }}{{ if not (hasKey . "expectLogin") }}{{ $_ := set . "expectLogin" true }}{{ end }}{{ end -}}
   {{- end -}}
-{{- else if and (include "flotilla.machinesEnabled" $root) $sections.accounts (not $isChosen) (not ($sections.anonymous).pull) -}}
+{{- else if and (include "flotilla.machinesEnabled" $root) (or $sections.accounts $sections.login) (not $isChosen) (not ($sections.anonymous).pull) -}}
   {{- fail "with accounts, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
 {{- end -}}
 {{- end -}}

@@ -1,0 +1,146 @@
+package auth
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// issuedPasswordPrefix lets people and secret scanners recognise a password from IssuePassword.
+const issuedPasswordPrefix = "flp_"
+
+// These constants limit the passwords of one account of the provider.
+const (
+	maxIssuedPasswords     = 10
+	maxPasswordLabelLength = 40 // in characters
+)
+
+// Each new password and each revocation makes every node parse the settings again. Only new passwords are
+// rate-limited, which bounds revocations too.
+const (
+	issuedPasswordsPerSecond = 0.1
+	issuedPasswordBurst      = 2 * maxIssuedPasswords
+)
+
+// IssuedPassword describes a password from IssuePassword.
+type IssuedPassword struct {
+	Label string
+	Made  time.Time
+}
+
+// SSOAccountDetails is what the provider's users see of their own account.
+type SSOAccountDetails struct {
+	Groups    []string
+	Passwords []IssuedPassword
+	CanIssue  bool // the session began at the provider
+}
+
+// DescribeSSOAccount returns nil unless p's account is one of the provider.
+func (a *Authority) DescribeSSOAccount(p Principal) *SSOAccountDetails {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return nil
+	}
+	acc, err := a.findOwnSSOAccount(s, p)
+	if err != nil {
+		return nil
+	}
+	details := &SSOAccountDetails{Groups: acc.groups, CanIssue: p.generation == acc.generation}
+	for _, secret := range acc.record.Secrets {
+		details.Passwords = append(details.Passwords, IssuedPassword{secret.Label, secret.Made})
+	}
+	return details
+}
+
+// findOwnSSOAccount returns the account of p, which must have logged in with the provider or a password.
+func (a *Authority) findOwnSSOAccount(s *snapshot, p Principal) (*account, error) {
+	if _, err := a.revalidatePrincipal(s, p); err != nil {
+		return nil, err
+	}
+	acc, exists := a.lookupAccount(s, p.name)
+	if !exists || acc.kind != admin.SSOAccount || p.byCertificate || p.grant != nil {
+		return nil, oci.ErrDenied.Because("only users of the identity provider have such passwords")
+	}
+	return acc, nil
+}
+
+// IssuePassword adds a password to p's account, which is valid as long as the account. Only its hash is
+// stored. p must have logged in at the provider, or a stolen password could outlive its revocation.
+func (a *Authority) IssuePassword(ctx context.Context, p Principal, label string) (password string, everywhere bool, err error) {
+	label = strings.TrimSpace(label)
+	if label == "" || !utf8.ValidString(label) || utf8.RuneCountInString(label) > maxPasswordLabelLength || strings.ContainsFunc(label, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return "", false, oci.ErrUnsupported.Because("the name of a password has 1 to %d printable characters", maxPasswordLabelLength)
+	}
+	if _, err := a.sso.issueRates.takeToken(p.name, issuedPasswordsPerSecond, issuedPasswordBurst, a.now()); err != nil {
+		return "", false, err
+	}
+	password = issuedPasswordPrefix + rand.Text()
+	everywhere, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
+		acc, err := a.findOwnSSOAccount(s, p)
+		switch {
+		case err != nil:
+			return nil, err
+		case p.generation != acc.generation:
+			return nil, oci.ErrDenied.Because("a password cannot create another one: log in through the identity provider")
+		case len(acc.record.Secrets) >= maxIssuedPasswords:
+			return nil, oci.ErrConflict.Because("an account can have %d passwords; revoke one first", maxIssuedPasswords)
+		case slices.ContainsFunc(acc.record.Secrets, func(s secretRecord) bool { return s.Label == label }):
+			return nil, oci.ErrConflict.Because("you already have a password named %q; revoke it, or choose another name", label)
+		case s.measureSSOAccounts().bytes > maxSSOAccountBytes:
+			return nil, errSSOAccountsFull
+		}
+		rec := acc.recordKeepingTokens()
+		rec.Secrets = append(rec.Secrets, secretRecord{Label: label, Hash: hashRandomSecret(password), Generation: rand.Text(), Made: a.now().UTC().Truncate(time.Second)})
+		return replaceRecord(p.name, acc, rec)
+	})
+	if err != nil {
+		return "", false, err
+	}
+	return password, everywhere, nil
+}
+
+// RevokePassword ends one password of p's account, with the tokens and sessions that were made from it.
+func (a *Authority) RevokePassword(ctx context.Context, p Principal, label string) (everywhere bool, err error) {
+	return a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
+		acc, err := a.findOwnSSOAccount(s, p)
+		if err != nil {
+			return nil, err
+		}
+		rec := acc.recordKeepingTokens()
+		if rec.Secrets = slices.DeleteFunc(rec.Secrets, func(s secretRecord) bool { return s.Label == label }); len(rec.Secrets) == len(acc.record.Secrets) {
+			return nil, oci.ErrNotFound.Because("you have no password named %.80q", label)
+		}
+		return replaceRecord(p.name, acc, rec)
+	})
+}
+
+// RevokeAllPasswords ends all passwords, tokens and sessions of an account of the provider. Its user can
+// log in again there.
+func (a *Authority) RevokeAllPasswords(ctx context.Context, actor, name string) (everywhere bool, err error) {
+	return a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
+		acc := s.accounts[name]
+		if acc == nil {
+			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
+		}
+		if acc.kind != admin.SSOAccount {
+			return nil, oci.ErrUnsupported.Because("%s is not an account of the identity provider; rotate replaces its password or secret", name)
+		}
+		rec := acc.record
+		rec.Secrets, rec.Generation = nil, rand.Text()
+		return replaceRecord(name, acc, rec)
+	})
+}
+
+func replaceRecord(name string, old *account, rec accountRecord) ([]settings.Change, error) {
+	value, err := json.Marshal(rec)
+	return []settings.Change{{Key: accountPrefix + name, Value: value, If: &old.revision}}, err
+}

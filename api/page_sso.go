@@ -1,0 +1,100 @@
+package api
+
+import (
+	"log/slog"
+	"net/http"
+	"net/url"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// ssoLink returns the URL at which a login through the identity provider starts. The browser must get the
+// attempt's cookie from the host to which the provider sends it back.
+func (s *server) ssoLink(r *http.Request, returnPath string) string {
+	link := auth.SSOPath + "?" + url.Values{"to": {returnPath}}.Encode()
+	if origin, _ := s.Auth.Origin(r); origin == s.Auth.PublicURL() {
+		return origin + link
+	}
+	return link
+}
+
+// beginSSO handles GET /login/sso?to=. It is a link and not a form, because the pages' content security
+// policy keeps forms from leading to other sites.
+func (s *server) beginSSO(w http.ResponseWriter, r *http.Request) error {
+	if err := s.syncAndTreatAsAnonymous(requestStateFrom(r), w, r, "login", false); err != nil {
+		return err
+	}
+	providerURL, err := s.Auth.BeginSSO(w, r, sanitizeRedirectPath(r.URL.Query().Get("to")))
+	if err != nil {
+		return err
+	}
+	return redirectSeeOther(w, providerURL)
+}
+
+// finishSSO handles GET /login/sso/callback, to which the provider sends the browser.
+func (s *server) finishSSO(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	state.isWrite = true
+	if err := s.syncAndTreatAsAnonymous(state, w, r, "login", false); err != nil {
+		return err
+	}
+	login, err := s.Auth.FinishSSO(w, r)
+	state.returnPath = login.ReturnPath
+	if login.Subject != "" {
+		state.subject = truncateForLog(login.Name)
+		state.auditAttrs = append(state.auditAttrs, slog.String("issuer", login.Issuer), slog.String("sub", truncateForLog(login.Subject)))
+	}
+	if err != nil {
+		return err
+	}
+	state.accountName = login.Principal.Name()
+	return redirectSeeOther(w, sanitizeRedirectPath(login.ReturnPath))
+}
+
+// handleIssuePasswordForm creates a password for docker, and shows it once.
+func (s *server) handleIssuePasswordForm(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	password, everywhere, err := s.Auth.IssuePassword(contextOfSingleUseForm(r, state.accountName), state.principal, auditPasswordLabel(r))
+	if err != nil {
+		return err
+	}
+	_, host := s.clientSchemeAndHost(r)
+	return s.writeOutcome(w, r, web.Outcome{
+		Heading: "Your new password", Secret: password, Warnings: warnUnlessEverywhere(everywhere),
+		Message:  "It works as long as your account does. Log in here at least every 30 days to keep it valid.",
+		Commands: []string{"docker login -u " + state.accountName + " " + host},
+	})
+}
+
+// handleRevokePasswordForm revokes one password of the account that is logged in.
+func (s *server) handleRevokePasswordForm(w http.ResponseWriter, r *http.Request) error {
+	everywhere, err := s.Auth.RevokePassword(r.Context(), requestStateFrom(r).principal, auditPasswordLabel(r))
+	switch {
+	case err != nil:
+		return err
+	case !everywhere:
+		return s.writeOutcome(w, r, web.Outcome{Heading: "The password was revoked", Warnings: warnUnlessEverywhere(everywhere)})
+	}
+	return redirectSeeOther(w, accountPath)
+}
+
+// auditPasswordLabel returns the name of the password that a form is about, and adds it to the audit log.
+func auditPasswordLabel(r *http.Request) string {
+	state, label := requestStateFrom(r), r.PostForm.Get("label")
+	state.subject, state.auditAttrs = state.accountName, append(state.auditAttrs, slog.String("label", truncateForLog(label)))
+	return label
+}
+
+// describeSSOAccount returns nil unless the account that is logged in is one of the identity provider.
+func (s *server) describeSSOAccount(r *http.Request) *web.SSOAccount {
+	details := s.Auth.DescribeSSOAccount(requestStateFrom(r).principal)
+	if details == nil {
+		return nil
+	}
+	view := &web.SSOAccount{Provider: s.Auth.ProviderName(), Link: s.ssoLink(r, accountPath), Groups: details.Groups, CanIssue: details.CanIssue}
+	for _, password := range details.Passwords {
+		view.Passwords = append(view.Passwords, web.IssuedPassword(password))
+	}
+	return view
+}
