@@ -83,6 +83,7 @@ func BenchmarkWho(b *testing.B) {
 		b.Fatal(err)
 	}
 	token := closed.token(b, alice, "repository:public/app:pull")
+	external := closed.trustTokenServer(b)("eve", "repository:public/app:pull")
 	for _, row := range []struct {
 		name string
 		n    *node
@@ -92,6 +93,7 @@ func BenchmarkWho(b *testing.B) {
 		{"anonymous", closed, nil},
 		{"token", closed, token},
 		{"password", closed, as(alice)},
+		{"token server", closed, external},
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			r := httptest.NewRequest("GET", "/v2/public/app/manifests/v1", http.NoBody)

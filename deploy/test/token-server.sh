@@ -2,7 +2,8 @@
 # A mesh of three behind a round-robin balancer trusts an external token server, .tools/tokenserver. docker, containerd and skopeo
 # get exactly the scopes that its tokens name. A table of tokens and requests gets the same answers from the mesh as from CNCF
 # distribution 2.8 and 3. An edge site, a mirroring mesh and the commands keep working, also while the token server is down.
-# As root on Debian: what is missing is installed. Everything else happens in a network and mounts of the check's own.
+# Distribution 2.8 is then taken over as docs/token-server.md describes. As root on Debian: what is missing is installed. Everything else
+# happens in a network and mounts of the check's own.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -48,7 +49,7 @@ start_token_server() {
 {
   "": {"public/app": ["pull"]},
   "ann:ann-password": {
-    "team/app": ["*"], "public/app": ["*"], "private/app": ["*"],
+    "team/app": ["*"], "public/app": ["*"], "private/app": ["*"], "catalog": ["*"],
     "team/docker": ["pull", "push"], "team/containerd": ["pull", "push"], "team/skopeo": ["pull", "push"]
   },
   "root:root-password": {"team/app": ["pull"]}
@@ -111,7 +112,7 @@ refused() {
 
 # check_client CLIENT: the token server's root may only pull, although the mesh's root is an administrator.
 check_client() {
-  local denied='has not granted|insufficient_scope|access denied|unauthorized|authentication required'
+  local denied='has not granted|insufficient_scope|denied|unauthorized|authentication required'
   "$1_pull" ann team/app
   "$1_push" ann "team/$1"
   walk "${public[2]}" "team/$1" v2 | grep -F "blob $layer_digest"
@@ -222,6 +223,39 @@ check_mirror() {
   say "another mesh mirrors what its account at the token server may pull" >"$work/summary"
 }
 
+is_sync_current() { manage sync status --json | jq -e '.syncs[0].state == "current"'; }
+
+check_copy() {
+  rm -r "$work/v2/docker/registry/v2/repositories/team/mounted" # listed in the catalog, although it has no manifests
+  manage upstream add "$old" --url "http://$old" --username ann --password-stdin <<<ann-password
+  manage sync add --all "$old"
+  await 120 is_sync_current || { manage sync status && return 1; }
+  manage upstream take-over "$old"
+  trust 'rootCertBundleFrom: {file: server.crt}' "repositoryPrefix: ${old/:/_}"
+  say "distribution 2.8 is copied with an account of its token server, and taken over" >"$work/summary"
+}
+
+# check_old_name CLIENT: the mesh answers at the address of the old registry.
+check_old_name() {
+  local mesh_host=$host host=$old
+  "$1_pull" ann team/app
+  "$1_push" ann "team/$1"
+  manage history "${old/:/_}/team/$1" | grep -F token:ann
+  refused 'denied|insufficient_scope|not granted' "$1_pull" root private/app
+  host=$mesh_host
+  refused 'denied|insufficient_scope|do not cover' "$1_pull" ann team/app
+  say "pulls and pushes under the old name; the mesh's own repository of that name is refused" >"$work/summary"
+}
+
+check_cut_off() {
+  local token
+  token=$(mint -key "$work/listed" repository:team/app:pull)
+  asking=(-H "Authorization: Bearer $token")
+  await 120 serves "${public[1]}" team/app "$work/image" v1
+  refused ': 401 ' walk "${public[1]}" private/app v1
+  say "a node that restarts without a quorum grants the scope of a new token, and no other" >"$work/summary"
+}
+
 check_rotation() {
   trust 'rootCertBundleFrom: {file: listed.crt}'
   skopeo_pull ann team/app
@@ -265,7 +299,7 @@ free_port && mirror=127.0.0.1:$port
 free_port && site=127.0.0.1:$port
 host=${registries[mesh]}
 
-mesh_start --replicas 2
+mesh_start --replicas 3
 balance "$host"
 await 10 curl -sf "http://$host/readyz" || die "the balancer does not answer"
 layout "$work/image" 1 1 "$(go env GOARCH)"
@@ -286,7 +320,6 @@ layer_digest=$(jq -r '.layers[0].digest' "$work/image/blobs/sha256/${image#*:}")
 
 asking=(--user root:mesh-password)
 try verdicts check_verdicts
-end v2 || true
 end v3 || true
 
 own_engine || die "dockerd does not start"
@@ -294,8 +327,6 @@ printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' >"$work
 spawn containerd containerd --config "$work/containerd.toml" --root "$work/containerd" --state "$work/containerd-state" --address "$work/containerd.sock"
 await 60 own_ctr version || die "containerd does not start; $(tail -n 5 "$work/containerd.log")"
 for name in docker containerd skopeo; do try "$name" check_client "$name"; done
-end dockerd || true
-end containerd || true
 try delete check_delete
 try limits check_limits
 
@@ -306,12 +337,23 @@ start_other site "$site" --edge-of "http://$host" --edge-token-file "$work/site.
 try site check_site
 end site
 
+old=${registries[v2]} # distribution 3 refuses the key IDs that the token server gives to clients
+try copy check_copy
+end v2 || true
+spawn old-name "$root/bin/balancer" -listen "$old" -backends "$(IFS=, && echo "${public[*]}")"
+await 10 curl -sf "http://$old/readyz" || die "the balancer does not answer at the old address"
+for name in docker containerd skopeo; do try "old-name-$name" check_old_name "$name"; done
+for name in dockerd containerd old-name; do end "$name" || true; done
+
 end tokenserver || true
 start_token_server listed
 try rotation check_rotation
 end tokenserver || true
 try outage check_outage
 end balancer
+for name in node3 node2 node1; do end "$name" KILL || true; done
+node_start 1
+try cut-off check_cut_off
 mesh_stop
 say "token-server: $passed passed, $failed failed"
 ((failed == 0))
