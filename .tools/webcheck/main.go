@@ -17,6 +17,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -36,13 +37,14 @@ func main() {
 	out := flag.String("out", ".", "directory for the pictures")
 	login := flag.String("login", "", "name:password of an account to log in with first")
 	scripts := flag.Bool("scripts", true, "let pages run their scripts")
-	refusals := flag.Bool("refusals", false, "accept responses with the statuses 400 and 409, for a story with refused forms")
+	refusals := flag.Bool("refusals", false, "accept responses with the statuses 400, 403 and 409, for a story with refused forms")
+	provider := flag.String("provider", "", "host:port of an identity provider that pages may lead to; certificates are then not verified")
 	flag.Parse()
 	if flag.NArg() < 1 {
 		fmt.Fprintln(os.Stderr, "usage: webcheck [flags] URL [PATH...]")
 		os.Exit(2)
 	}
-	n, err := check(*out, *login, *scripts, *refusals, flag.Arg(0), flag.Args()[1:])
+	n, err := check(*out, *login, *provider, *scripts, *refusals, flag.Arg(0), flag.Args()[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -75,17 +77,17 @@ func (c *complaints) take() []string {
 }
 
 // listener notes what no page may do.
-func (c *complaints) listener(host string, acceptsRefusals bool) func(event any) {
+func (c *complaints) listener(hosts []string, acceptsRefusals bool) func(event any) {
 	return func(event any) {
 		switch e := event.(type) {
 		case *network.EventRequestWillBeSent:
-			if u, err := url.Parse(e.Request.URL); err != nil || u.Host != host {
+			if u, err := url.Parse(e.Request.URL); err != nil || u.Host == "" || !slices.Contains(hosts, u.Host) {
 				c.add("asks for %s", e.Request.URL)
 			}
 		case *runtime.EventExceptionThrown:
 			c.add("exception: %s line %d", e.ExceptionDetails.Text, e.ExceptionDetails.LineNumber)
 		case *log.EventEntryAdded:
-			if acceptsRefusals && (strings.Contains(e.Entry.Text, "status of 400") || strings.Contains(e.Entry.Text, "status of 409")) {
+			if acceptsRefusals && (strings.Contains(e.Entry.Text, "status of 400") || strings.Contains(e.Entry.Text, "status of 403") || strings.Contains(e.Entry.Text, "status of 409")) {
 				return
 			}
 			if e.Entry.Level == log.EntryLevelError || e.Entry.Level == log.EntryLevelWarning {
@@ -95,7 +97,7 @@ func (c *complaints) listener(host string, acceptsRefusals bool) func(event any)
 	}
 }
 
-func check(out, login string, scripts, refusals bool, base string, paths []string) (n int, err error) {
+func check(out, login, provider string, scripts, refusals bool, base string, paths []string) (n int, err error) {
 	u, err := url.Parse(base)
 	if err != nil {
 		return 0, err
@@ -104,10 +106,13 @@ func check(out, login string, scripts, refusals bool, base string, paths []strin
 	if os.Geteuid() == 0 { // as in a container, where Chromium cannot build its sandbox
 		options = append(options, chromedp.NoSandbox)
 	}
+	if provider != "" {
+		options = append(options, chromedp.IgnoreCertErrors)
+	}
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
 	defer cancel()
 	var c complaints
-	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.listener(u.Host, refusals)))
+	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.listener([]string{u.Host, provider}, refusals)))
 	defer cancel()
 	ctx, cancel = context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -155,7 +160,8 @@ func check(out, login string, scripts, refusals bool, base string, paths []strin
 	return n, errors.Join(errs...)
 }
 
-// visit opens a page, keeps a picture of it, and returns what is wrong with it.
+// visit opens a page, or stays on the open one if address is empty. It keeps a picture of it, and
+// returns what is wrong with it.
 func visit(ctx context.Context, address string, width int64, theme, picture string) (found []string, err error) {
 	if err := chromedp.Do(ctx,
 		chromedp.EmulateViewport(width, 844),
@@ -165,9 +171,13 @@ func visit(ctx context.Context, address string, width int64, theme, picture stri
 			})
 			return err
 		}),
-		chromedp.Navigate(address),
 	); err != nil {
 		return nil, err
+	}
+	if address != "" {
+		if err := chromedp.Do(ctx, chromedp.Navigate(address)); err != nil {
+			return nil, err
+		}
 	}
 	if found, err = chromedp.Run(ctx, chromedp.Evaluate[[]string](look)); err != nil {
 		return nil, err

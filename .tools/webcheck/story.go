@@ -36,6 +36,7 @@ const patience = 30 * time.Second
 //	width PIXELS     sets the width of the window
 //	save FILE        writes the secret that the page shows to a file
 //	picture NAME     keeps a picture
+//	look NAME        checks the open page on a telephone and a desk, and keeps its pictures
 //	run COMMAND      runs a command of bash
 //	# ...            is for readers
 func tell(ctx context.Context, out, base string, story io.Reader) (n int, err error) {
@@ -85,12 +86,29 @@ func step(ctx context.Context, out, base, word, rest string) error {
 	case "picture":
 		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))
 		return errors.Join(err, os.WriteFile(filepath.Join(out, rest+".png"), png, 0o644))
+	case "look":
+		return lookAtOpenPage(ctx, filepath.Join(out, rest))
 	case "run":
 		c := exec.CommandContext(ctx, "bash", "-euc", rest)
 		c.Stderr = os.Stderr
 		return errors.Join(chromedp.Do(ctx, truth(`window.stays = true`)), c.Run())
 	}
 	return errors.New("no such step")
+}
+
+// lookAtOpenPage checks a page that cannot be opened again, such as the response to a form.
+func lookAtOpenPage(ctx context.Context, picture string) (err error) {
+	for _, view := range []struct {
+		width int64
+		theme string
+	}{{375, "dark"}, {1280, "light"}} {
+		found, failure := visit(ctx, "", view.width, view.theme, fmt.Sprintf("%s-%d-%s.png", picture, view.width, view.theme))
+		err = errors.Join(err, failure)
+		for _, what := range found {
+			err = errors.Join(err, fmt.Errorf("%d pixels, %s: %s", view.width, view.theme, what))
+		}
+	}
+	return err
 }
 
 // truth fails where the expression is not true.
