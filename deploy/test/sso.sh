@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # People log in with Chromium through a real OpenID provider (sso-provider.mjs), behind a balancer that gives every request to
 # the next of three nodes. Docker then pushes with a password from the pages: while the provider runs, after it has stopped and
-# a node has restarted, and not after a revocation. The pictures stay in .cache/sso. As root on Debian: what is missing is
+# a node has restarted, and not after a revocation. A node without a quorum takes it for pulls.
+# The pictures stay in .cache/sso. As root on Debian: what is missing is
 # installed, and everything else happens in a network namespace without a route to the outside.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
@@ -68,6 +69,11 @@ docker_push() { docker tag made "$host/$1" && docker push --quiet "$host/$1"; }
 refused() {
   ! "${@:2}" >"$work/refusal" 2>&1 || die "not refused: ${*:2}"
   grep -qi "$1" "$work/refusal" || die "${*:2} does not say \"$1\": $(<"$work/refusal")"
+}
+
+await_writes() {
+  local node
+  for node in "${nodes[@]}"; do await 60 ask -sf "http://${public[node]}/readyz?write" || die "node $node takes no writes"; done
 }
 
 start_provider
@@ -141,8 +147,7 @@ say "sso: the password works without the provider, also at a node that starts me
 end provider || true
 end node2
 node_start 2
-node_ready 2
-for node in "${nodes[@]}"; do await 60 ask -sf "http://${public[node]}/readyz?write" || die "node $node takes no writes"; done
+await_writes
 docker logout "$host"
 docker_login laptop
 docker_push team-a/app:v2
@@ -165,6 +170,19 @@ END
 refused unauthorized docker_push team-a/app:v3
 docker_login server
 docker_push team-a/app:v3
+
+say "sso: a node that is cut off takes the password for pulls, and refuses logins through the provider"
+end node2
+end node3
+asking=(--user "$ann:$(<"$work/server.secret")")
+walk "${public[1]}" team-a/app v3 >/dev/null
+asking=()
+cookie=$(curl -sf -D - -H 'Accept: text/html' "http://${public[1]}/login/sso" | grep -oE 'flotilla-login-[^;]+')
+state=${cookie%%=*}
+refused 'needs a quorum' curl -sS --fail-with-body -H 'Accept: text/html' -H "Cookie: $cookie" "http://${public[1]}/login/sso/callback?code=x&state=${state##*-}"
+node_start 2
+node_start 3
+await_writes
 
 say "sso: an administrator revokes the other, and removes the account"
 manage user revoke "$ann"
