@@ -230,6 +230,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"user add ann --admin --password-stdin", 0, "ann was added", `"created"`},
 		{"user rotate ann --password-stdin", 0, "the password of ann was replaced", `"everywhere":true`},
 		{"user list", 0, "ann", `"created"`},
+		{"user revoke ann", exitFailed, "not an account of the identity provider", ""},
 		{"robot add ci --secret-stdin", 0, "ci was added", `"created"`},
 		{"robot rotate ci --secret-stdin", 0, "the secret of ci was replaced", `"everywhere":true`},
 		{"robot list", 0, "ci", `"created"`},

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # People log in with Chromium through a real OpenID provider (sso-provider.mjs), behind a balancer that gives every request to
 # the next of three nodes. Docker then pushes with a password from the pages: while the provider runs, after it has stopped and
-# a node has restarted, and not after a revocation. A node without a quorum takes it for pulls.
-# The pictures stay in .cache/sso. As root on Debian: what is missing is
-# installed, and everything else happens in a network namespace without a route to the outside.
+# a node has restarted, and not after a revocation. A node without a quorum takes it for pulls. The pictures stay in
+# .cache/sso. As root on Debian: what is missing is installed, and everything else happens in a network namespace
+# without a route to the outside.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"

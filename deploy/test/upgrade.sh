@@ -394,10 +394,12 @@ policies_refused() {
   local node to
   push_unlisted 3 aging/app "old$1"
   say "trust: [{issuer: 'http://${public[1]}', audience: upgrade, robots: [{robot: ci, claims: {sub: job}}]}]" >"$work/trust.yaml"
+  say "login: {issuer: 'http://${public[1]}', client: upgrade}" >"$work/login.yaml"
   for node in "$1" 3; do
     to=(--server "http://${public[node]}")
     refused apply -f "$work/retention.yaml" "${to[@]}"
     refused apply -f "$work/trust.yaml" "${to[@]}"
+    refused apply -f "$work/login.yaml" "${to[@]}"
     refused quota set 'aging/**' 1KiB "${to[@]}"
     refused webhook add upgrade --url "http://${public[1]}/" "${to[@]}"
     refused rm --yes 'aging/app:old*' "${to[@]}"
