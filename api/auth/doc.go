@@ -5,6 +5,7 @@
 // A request is checked in two steps. Authority.Identify finds the account from a password, a token
 // or a client certificate. Authority.Allow then decides whether the current policy lets that
 // account act on a repository. A token can narrow what the policy allows, but never widen it.
+// Only the tokens of an external token server grant access by themselves.
 //
 //	authority.go            the Authority and its snapshot of the settings
 //	initial_sync.go         syncing the settings before a newly started node authorizes requests
@@ -68,6 +69,6 @@
 // The package fails closed: a setting that this version cannot parse, such as one written by a
 // newer version, grants nothing.
 //
-// While there are no accounts (none in the mesh, no htpasswd file, and no CA for client
-// certificates), anyone may do everything except use the admin API.
+// While there are no accounts (none in the mesh, no htpasswd file, no CA for client certificates, and
+// no trusted issuer, single sign-on or token server), anyone may do everything except use the admin API.
 package auth
