@@ -27,13 +27,14 @@ type ruleSubject struct {
 // whoMatcher is a compiled Rule.Who.
 type whoMatcher struct {
 	matchesAnyAccount bool
+	hasSelectors      bool // spares the common rule, which has only names, the other comparisons
 	names, groups     map[string]bool
 	namePatterns      []string
 	teamPatterns      []string
 }
 
 func compileWho(entries []string) whoMatcher {
-	m := whoMatcher{names: map[string]bool{}, groups: map[string]bool{}}
+	m := whoMatcher{names: map[string]bool{}, groups: map[string]bool{}, hasSelectors: slices.ContainsFunc(entries, isSelector)}
 	for _, entry := range entries {
 		if group, ok := strings.CutPrefix(entry, groupPrefix); ok {
 			m.groups[group] = true
@@ -52,8 +53,14 @@ func compileWho(entries []string) whoMatcher {
 
 // matches reports whether any entry matches an account.
 func (m *whoMatcher) matches(who ruleSubject) bool {
-	return who.name != "" && (m.matchesAnyAccount || m.names[who.name] || matchAnyName(m.namePatterns, who.name) || m.matchesTeam(who) ||
-		len(m.groups) > 0 && slices.ContainsFunc(who.groups, func(group string) bool { return m.groups[group] }))
+	if who.name == "" {
+		return false
+	}
+	if m.matchesAnyAccount || m.names[who.name] {
+		return true
+	}
+	return m.hasSelectors && (matchAnyName(m.namePatterns, who.name) || m.matchesTeam(who) ||
+		slices.ContainsFunc(who.groups, func(group string) bool { return m.groups[group] }))
 }
 
 // matchesTeam reports whether an entry with teamPrefix matches an account.
