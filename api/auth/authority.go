@@ -278,7 +278,7 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 		}
 	}
 	s.linkSSOAccounts()
-	s.policy.link(s.accounts, s.teams)
+	s.policy.link(func(name string) (*account, bool) { return a.lookupAccount(s, name) }, s.teams)
 	return s
 }
 

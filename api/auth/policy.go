@@ -19,7 +19,7 @@ type compiledPolicy struct {
 	immutable []immutableRule
 	isBroken  bool // the stored document cannot be parsed
 
-	accounts      map[string]*account // the mesh's accounts, for their groups and teams
+	lookupAccount func(name string) (*account, bool) // gives the groups and team of the account that logs in with a name
 	teamsByFolder map[string]*team
 }
 
@@ -86,8 +86,8 @@ func compileRules(team string, rules []Rule) (compiled []compiledRule) {
 
 // link adds the accounts and teams of the same snapshot. With a broken policy teams grant nothing,
 // because it may have rules that override them.
-func (p *compiledPolicy) link(accounts map[string]*account, teams map[string]*team) {
-	p.accounts, p.teamsByFolder = accounts, map[string]*team{}
+func (p *compiledPolicy) link(lookupAccount func(name string) (*account, bool), teams map[string]*team) {
+	p.lookupAccount, p.teamsByFolder = lookupAccount, map[string]*team{}
 	for _, t := range teams {
 		if !t.isBroken && !p.isBroken {
 			p.teamsByFolder[t.record.Folder] = t
@@ -97,7 +97,7 @@ func (p *compiledPolicy) link(accounts map[string]*account, teams map[string]*te
 
 // subjectOf returns what rules can know of the account with this name.
 func (p *compiledPolicy) subjectOf(name string) ruleSubject {
-	if acc := p.accounts[name]; acc != nil {
+	if acc, ok := p.lookupAccount(name); ok {
 		return ruleSubject{name: name, groups: acc.groups, team: acc.team}
 	}
 	return ruleSubject{name: name}
