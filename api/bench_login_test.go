@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -33,39 +34,52 @@ func BenchmarkCachedLogin(b *testing.B) {
 	n.pushImage(b, "public/app", "app", "v1")
 	n.pushImage(b, "secret/app", "app", "v1")
 	password, token := loginAsWorkload(b, n)
+	secure := httptest.NewUnstartedServer(n.handler)
+	secure.EnableHTTP2 = true
+	secure.StartTLS()
+	defer secure.Close()
+	for _, login := range []struct{ name, header string }{{"password", password}, {"token", token}} {
+		b.Run("HTTP1/"+login.name, func(b *testing.B) { compareLogin(b, n.client, n.url, login.header) })
+		b.Run("HTTP2+TLS/"+login.name, func(b *testing.B) { compareLogin(b, secure.Client(), secure.URL, login.header) })
+	}
+}
+
+// compareLogin holds requests with a login to the bound. It also sends the same bytes in a header that the
+// node ignores, which separates the cost of checking a login from that of carrying it through net/http.
+func compareLogin(b *testing.B, client *http.Client, url, authorization string) {
 	rows := []struct {
-		name, repo, header, value string
-		isBounded                 bool
-		times                     []time.Duration
+		repo   string
+		header http.Header
+		client *http.Client
+		times  []time.Duration
 	}{
-		{name: "none", repo: "public/app"},
-		{name: "password", repo: "secret/app", header: "Authorization", value: password, isBounded: true},
-		{name: "token", repo: "secret/app", header: "Authorization", value: token, isBounded: true},
-		// The node ignores this header. It shows how much of the cost is that of carrying the bytes.
-		{name: "padding", repo: "public/app", header: "X-Padding", value: password},
+		{repo: "public/app", header: http.Header{}},
+		{repo: "public/app", header: http.Header{"X-Padding": {authorization}}},
+		{repo: "secret/app", header: http.Header{"Authorization": {authorization}}},
+	}
+	for i := range rows { // on one HTTP/2 connection, the long headers would evict each other from the compression table
+		rows[i].client = &http.Client{Transport: client.Transport.(*http.Transport).Clone()}
+		defer rows[i].client.CloseIdleConnections()
 	}
 	for turn := 0; b.Loop(); turn++ {
 		for i := range rows {
 			row := &rows[(i+turn)%len(rows)]
-			req, err := http.NewRequestWithContext(b.Context(), http.MethodGet, n.url+"/v2/"+row.repo+"/manifests/v1", nil)
+			req, err := http.NewRequestWithContext(b.Context(), http.MethodGet, url+"/v2/"+row.repo+"/manifests/v1", nil)
 			if err != nil {
 				b.Fatal(err)
 			}
-			if row.header != "" {
-				req.Header.Set(row.header, row.value)
-			}
-			row.times = append(row.times, timeRequest(b, n.client, req))
+			req.Header = row.header
+			row.times = append(row.times, timeRequest(b, row.client, req))
 		}
 	}
-	median := func(times []time.Duration) float64 { return float64(slices.Sorted(slices.Values(times))[len(times)/2]) }
-	baseline := median(rows[0].times)
-	b.Logf("without a login: %.1f µs", baseline/1000)
-	for _, row := range rows[1:] {
-		ratio := median(row.times) / baseline
-		b.Logf("%s, %d bytes: %.3f times as long", row.name, len(row.value), ratio)
-		if row.isBounded && ratio > maxCachedLoginRatio {
-			b.Errorf("a cached %s exceeds the bound of %.2f", row.name, maxCachedLoginRatio)
-		}
+	median := func(row int) float64 {
+		return slices.Sorted(slices.Values(rows[row].times))[len(rows[row].times)/2].Seconds() * 1e6
+	}
+	anonymous, padded, loggedIn := median(0), median(1), median(2)
+	b.Logf("%.1f µs without a login; with one of %d bytes %.3f times as long: %+.1f %% for carrying the header, %+.1f %% for checking it",
+		anonymous, len(authorization), loggedIn/anonymous, 100*(padded-anonymous)/anonymous, 100*(loggedIn-padded)/anonymous)
+	if loggedIn/anonymous > maxCachedLoginRatio {
+		b.Errorf("the ratio exceeds the bound of %.2f", maxCachedLoginRatio)
 	}
 }
 
@@ -84,7 +98,7 @@ func timeRequest(b *testing.B, client *http.Client, req *http.Request) time.Dura
 
 // loginAsWorkload trusts a CI system, and returns the Authorization headers with a job's token as the
 // password, and with the mesh's token for it. The job's token has about 1.5 KiB, like those of GitHub Actions.
-func loginAsWorkload(b *testing.B, n *node) (password, token string) {
+func loginAsWorkload(b testing.TB, n *node) (password, token string) {
 	ci := idptest.New(b, nil)
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

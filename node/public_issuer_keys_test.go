@@ -31,8 +31,9 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 		return err
 	})
 	manifest := "/v2/app/manifests/" + img.digest.String()
+	token := ci.Sign(nil)
 	pull := func() error {
-		login := "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+ci.Sign(nil)))
+		login := "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+token))
 		a, err := c.try(follower, http.MethodGet, manifest, nil, "Authorization", login)
 		if err == nil && a.status != http.StatusOK {
 			err = fmt.Errorf("%d: %s", a.status, a.body)
@@ -42,6 +43,7 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 	c.await("a pull", pull)
 	c.do(follower, http.StatusUnauthorized, http.MethodGet, manifest, nil)
 	ci.Rotate()
+	token = ci.Sign(nil)
 	c.await("a pull with the new key", pull)
 
 	ci.SetDown(true)

@@ -8,10 +8,8 @@ import (
 	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/rsa"
-	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/hex"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
@@ -159,17 +157,6 @@ func (s KeySet) Keys() []Key { return s.keys }
 
 // String returns the set as a JSON Web Key Set, or "" if it is empty. Equal sets give equal text.
 func (s KeySet) String() string { return s.encoded }
-
-// Fingerprint returns a short text that identifies the set, for diffs and logs.
-func (s KeySet) Fingerprint() string {
-	sum := sha256.Sum256([]byte(s.encoded))
-	return hex.EncodeToString(sum[:8])
-}
-
-// Overlaps reports whether the two sets have a key in common, under whatever IDs.
-func (s KeySet) Overlaps(other KeySet) bool {
-	return slices.ContainsFunc(s.keys, func(k Key) bool { return other.HasThumbprint(k.Thumbprint) })
-}
 
 // HasThumbprint reports whether the set has the key with this Key.Thumbprint.
 func (s KeySet) HasThumbprint(thumbprint string) bool {

@@ -75,13 +75,8 @@ func checkExpiry(expiry, now time.Time) error {
 	return nil
 }
 
-// VerifySignature returns the payload of a token that one of the keys has signed. It implements
-// oidc.KeySet. Keys that the token itself carries or points to are ignored.
-func (s KeySet) VerifySignature(_ context.Context, text string) (payload []byte, err error) {
-	payload, _, err = s.findSigner(text)
-	return payload, err
-}
-
+// findSigner returns the payload of a token that one of the keys has signed. Keys that the token itself
+// carries or points to are ignored.
 func (s KeySet) findSigner(text string) (payload []byte, signer Key, err error) {
 	signed, err := parseSigned(text)
 	if err != nil {
