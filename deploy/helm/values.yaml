@@ -21,6 +21,8 @@ retention: null # [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 1
 webhooks: null # [{name: flux, urlFrom: SECRET, secretFrom: SECRET}]; by default in the keys "url" and "token"
 login: null # {issuer: "https://id.example", client: flotilla, secretFrom: SECRET, groups: groups, admins: [platform]}
 trust: null # [{issuer: "https://gitlab.com", audience: registry.example, robots: [{robot: ci, claims: {project_id: "20"}}]}]
+tokenServer: null # {realm: "https://gitlab.example/jwt/auth", service: container_registry, issuer: gitlab-issuer, rootCertBundleFrom: SECRET}
+teams: null # [{name: shop, admins: [ann, "group:shop-leads"]}]
 settings: null # {copies: 3, survive: zone}
 
 # Makes the mesh a site that follows a centre (docs/edge-site.md).

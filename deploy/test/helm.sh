@@ -240,6 +240,19 @@ refused "a closed mesh whose machines cannot log in" 'machines need a login' --s
 understood "single sign-on" --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "secretFrom": "oidc"}'
 holds "has its secret from the key password" 'secrets/oidc/password'
 refused "single sign-on whose machines cannot log in" 'machines need a login' --set name=registry.internal,login.issuer=https://id.example,login.client=a
+understood "administrators from single sign-on" --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann' \
+  --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "groups": "groups", "admins": ["platform"]}'
+understood "a token server" \
+  --set-json 'tokenServer={"realm": "https://id.example/auth", "service": "a", "issuer": "b", "rootCertBundleFrom": "signer", "jwksFrom": "keys"}'
+holds "has its certificate from the key tls.crt" 'file: secrets/signer/tls.crt'
+holds "and its keys from jwks.json" 'file: secrets/keys/jwks.json'
+refused "a token server whose machines cannot log in" 'machines need a login' --set name=registry.internal,tokenServer.issuer=b
+refused "a token server with an unknown field" rootcertbundle --set tokenServer.rootcertbundle=/etc/signer.crt
+understood "teams, groups and an auditor" --set admin.passwordFrom=admin \
+  --set-json 'teams=[{"name": "shop", "admins": ["group:leads"]}],accounts=[{"name": "ann", "groups": ["leads"], "passwordFrom": "ann"}]' \
+  --set-json 'policy.rules=[{"who": ["ann"], "repositories": ["**"], "allow": ["audit"]}]'
+holds "are in the document" '^    teams:$'
+refused "a team with rules" rules --set-json 'teams=[{"name": "shop", "rules": []}]'
 refused "a robot that cannot log in" 'needs secretFrom, or an entry in trust' --set-json 'robots=[{"name": "ci"}],policy={}'
 refused "a robot for the machines without a policy" 'needs a rule' --set name=registry.internal --set-json 'robots=[]'
 refused "a second secret for the machines" machines.secretFrom -f "$work/manual.yaml" --set 'join={a.example:5002}'

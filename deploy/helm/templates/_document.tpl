@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "login" "trust" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "retention" "webhooks" "login" "trust" "tokenServer" "teams" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
@@ -43,8 +43,9 @@ would need a section that they leave to commands.
 {{- $defaultKeys := dict
   "passwordFrom" "password" "usernameFrom" "username"
   "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt" "urlFrom" "url"
+  "rootCertBundleFrom" "tls.crt" "jwksFrom" "jwks.json"
 -}}
-{{- range $name := list "accounts" "robots" "upstreams" "webhooks" "login" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "webhooks" "login" "tokenServer" -}}
   {{- /* A Flux Receiver reads its secret from the key "token", so both can name the same Kubernetes secret. */ -}}
   {{- $_ := set $defaultKeys "secretFrom" (eq $name "webhooks" | ternary "token" "password") -}}
   {{- $entries := get $sections $name | default list -}}
@@ -93,8 +94,8 @@ would need a section that they leave to commands.
   {{- if or (not $level) (ge (int $level) 7) -}}
     {{- range $sections.upstreams }}{{ if not (hasKey . "expectLogin") }}{{ $_ := set . "expectLogin" true }}{{ end }}{{ end -}}
   {{- end -}}
-{{- else if and (include "flotilla.machinesEnabled" $root) (or $sections.accounts $sections.login) (not $isChosen) (not ($sections.anonymous).pull) -}}
-  {{- fail "with accounts, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
+{{- else if and (include "flotilla.machinesEnabled" $root) (or $sections.accounts $sections.login $sections.tokenServer) (not $isChosen) (not ($sections.anonymous).pull) -}}
+  {{- fail "with accounts, login or tokenServer, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
 {{- end -}}
 {{- end -}}
 
@@ -102,7 +103,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.checkAccounts" -}}
 {{- $sections := last . -}}
 {{- $all := concat ($sections.accounts | default list) ($sections.robots | default list) -}}
-{{- $hasAdmin := false -}}
+{{- $hasAdmin := not (empty ($sections.login).admins) -}}
 {{- $seen := dict -}}
 {{- $trusted := list -}}
 {{- range $sections.trust }}{{ range .robots }}{{ $trusted = append $trusted .robot }}{{ end }}{{ end -}}
