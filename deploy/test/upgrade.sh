@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Upgrades a mesh of three real processes, node by node, from the released build to the build of this tree, while clients push
 # and pull. The mesh holds everything that the release can hold; nothing of it may be lost or change, and logins, uploads and
-# commands of either build go on working. Retention, quotas, webhooks, promotion and the new forms of rm are refused until the last
-# node is upgraded, and then work. Then a backup that the release made is restored into a new mesh. What the release offered
-# (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level held, and goes back
-# to the release with everything that was pushed meanwhile.
+# commands of either build go on working. Retention, quotas, webhooks, promotion, the new forms of rm and the new ways to log in are
+# refused until the last node is upgraded, and then work. Then a backup that the release made is restored into a new mesh. What the
+# release offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level
+# held, and goes back to the release with everything that was pushed meanwhile.
 #
 # The check runs once for each released commit, built from the git history. RELEASES names other commits, and RELEASED names
 # one binary to use instead.
@@ -127,7 +127,7 @@ accounts() {
   manage robot add builder --expires 24h >"$work/builder.secret"
 }
 
-# log_in: ann's tokens as the release gives them.
+# log_in: ann's tokens as the running nodes give them.
 log_in() {
   send 200 --data-urlencode username=ann --data-urlencode 'password=a secret of ann' \
     --data 'grant_type=password&service=flotilla&access_type=offline&scope=repository:team/index:pull,push' "http://${public[1]}/token"
@@ -393,13 +393,9 @@ refused() {
 policies_refused() {
   local node to
   push_unlisted 3 aging/app "old$1"
-  say "trust: [{issuer: 'http://${public[1]}', audience: upgrade, robots: [{robot: ci, claims: {sub: job}}]}]" >"$work/trust.yaml"
-  say "login: {issuer: 'http://${public[1]}', client: upgrade}" >"$work/login.yaml"
   for node in "$1" 3; do
     to=(--server "http://${public[node]}")
     refused apply -f "$work/retention.yaml" "${to[@]}"
-    refused apply -f "$work/trust.yaml" "${to[@]}"
-    refused apply -f "$work/login.yaml" "${to[@]}"
     refused quota set 'aging/**' 1KiB "${to[@]}"
     refused webhook add upgrade --url "http://${public[1]}/" "${to[@]}"
     refused rm --yes 'aging/app:old*' "${to[@]}"
@@ -445,6 +441,59 @@ policies_work() {
 }
 deletes_repository() { manage rm --yes --all "$1" | grep -Fx "$1 was deleted"; }
 has_delivered() { manage webhook status --json | jq -e '.webhooks[0].delivered > 0'; }
+
+# write_identity_sections: a file for each of teams, trust, login and tokenServer. One key signs for the issuer and the token server.
+write_identity_sections() {
+  local key
+  openssl genrsa -out "$work/signer.key" 2048
+  key=$(openssl rsa -in "$work/signer.key" -noout -modulus | cut -d = -f 2 | basenc --base16 -d | base64url |
+    jq -R '{kty: "RSA", kid: "1", e: "AQAB", n: .} | tojson')
+  say 'teams: [{name: crew, admins: [ann]}]' >"$work/teams.yaml"
+  say "trust: [{issuer: signer, audience: upgrade, keys: $key, robots: [{robot: builder, claims: {sub: job}}]}]" >"$work/trust.yaml"
+  say "login: {issuer: 'http://${public[1]}', client: upgrade}" >"$work/login.yaml"
+  say "tokenServer: {realm: 'http://${public[1]}/elsewhere', service: upgrade, issuer: signer, jwks: $key}" >"$work/tokenServer.yaml"
+}
+
+# identity_refused NODE: while node 3 runs the release, neither it nor this upgraded node stores a section that would change who
+# can log in at only some nodes.
+identity_refused() {
+  local node section
+  write_identity_sections
+  for node in "$1" 3; do
+    for section in teams trust login tokenServer; do refused apply -f "$work/$section.yaml" --server "http://${public[node]}"; done
+  done
+  logins
+  say "old and new nodes refuse teams, trust, login and tokenServer, and all logins still work" >"$work/summary"
+}
+
+base64url() { openssl base64 -A | tr '+/' '-_' | tr -d =; }
+
+# sign_token: prints a token that logs in as builder, and that lets the token server's user pull team/index.
+sign_token() {
+  local text claims
+  claims=$(jq -cn '{iss: "signer", aud: "upgrade", sub: "job", exp: (now + 600 | floor),
+    access: [{type: "repository", name: "team/index", actions: ["pull"]}]}')
+  text=$(printf '{"alg":"RS256","kid":"1"}' | base64url).$(printf %s "$claims" | base64url)
+  say "$text.$(printf %s "$text" | openssl dgst -sha256 -sign "$work/signer.key" | base64url)"
+}
+
+# identity_works: the upgraded mesh takes the files of write_identity_sections, and the earlier logins work beside them.
+identity_works() {
+  local node section token
+  log_in # the release's access token may have expired by now
+  for section in teams trust login tokenServer; do manage apply -f "$work/$section.yaml"; done
+  token=$(sign_token)
+  for node in "${nodes[@]}"; do
+    await 30 send 202 -u 'ann:a secret of ann' -X POST "http://${public[node]}/v2/crew/app/blobs/uploads/" || { cat "$sent" && return 1; }
+    await 30 send 200 -H "Authorization: Bearer $token" "http://${public[node]}/v2/team/index/manifests/v1" || { cat "$sent" && return 1; }
+    send 200 -u "builder:$token" "http://${public[node]}/v2/team/index/tags/list"
+    send 200 -H 'Accept: text/html' "http://${public[node]}/login"
+    grep -F /login/sso "$sent"
+  done
+  logins
+  say '{teams: [], trust: [], login: {}, tokenServer: {}}' | manage apply -f -
+  say "a team, a trusted token and a token server work, the login page offers single sign-on, and all earlier logins work" >"$work/summary"
+}
 
 # retention_works: once the hour is over, the tags go that the release has set.
 retention_works() {
@@ -604,7 +653,7 @@ upgrade_each_release() {
   ((failed == 0))
 }
 
-for command in curl jq git; do need "$command"; done
+for command in curl jq git openssl; do need "$command"; done
 [[ -n ${FLOTILLA:-} ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
 hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$work/upstreams}
 [[ -e $hasty ]] || build_hasty "$hasty"
@@ -648,6 +697,7 @@ for node in "${nodes[@]}"; do
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
   touch "$work/paused" # replicas can be compared only at the same log entry
   if ((node < 3)); then try "node$node-policies" policies_refused "$node"; fi
+  if ((node < 3)); then try "node$node-identity" identity_refused "$node"; fi
   rm "$work/paused"
 done
 touch "$work/over"
@@ -659,6 +709,7 @@ figures >"$work/figures.today"
 try fields kept fields
 try figures kept figures
 try policies policies_work
+try identity identity_works
 own[3]=--voter=false
 flotilla=$hasty
 for node in "${nodes[@]}"; do restart "$node"; done
