@@ -20,16 +20,16 @@ const defaultSections = 2
 
 // Document returns the configuration document of a mesh. featureSections is Admin.Sections.
 func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
-	sections := listSections(a, func() uint32 { return MeshLevel(c) }, featureSections, meshSection{c})
+	sections := listSections(a, featureSections, meshSection{c})
 	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
 }
 
 // listSections returns all sections in the order in which they are staged.
-func listSections(a *auth.Authority, meshLevel func() uint32, featureSections []settings.Section, mesh settings.Section) []settings.Section {
+func listSections(a *auth.Authority, featureSections []settings.Section, mesh settings.Section) []settings.Section {
 	return slices.Concat(
-		[]settings.Section{a.PolicySection(meshLevel)},
+		[]settings.Section{a.PolicySection()},
 		featureSections,
-		[]settings.Section{a.TrustSection(meshLevel), a.LoginSection()},
+		[]settings.Section{a.TrustSection(), a.LoginSection()},
 		a.AccountSections(),
 		[]settings.Section{mesh, a.TeamSection(), a.TokenServerSection()},
 	)

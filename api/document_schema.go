@@ -100,8 +100,8 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 // CheckDocumentForNewMesh returns the error with which a mesh without any settings would refuse text. a
 // and featureSections must stand for such a mesh. The section "settings" is left to CheckDocumentWith,
 // because it depends on the members that will join.
-func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
-	sections := listSections(a, func() uint32 { return level }, featureSections, ignoredMeshSection{})
+func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, featureSections []settings.Section) error {
+	sections := listSections(a, featureSections, ignoredMeshSection{})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
 }

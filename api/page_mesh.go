@@ -31,6 +31,11 @@ func (s *server) serveAccessPage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	logins, err := s.Auth.DescribeExternalLogins()
+	if err != nil {
+		return err
+	}
+	view.Logins = web.ExternalLogins(logins)
 	view.Answer = s.answerAccessCheck(r, view.Who, view.What)
 	for i, rule := range d.Rules {
 		view.Rules = append(view.Rules, web.Rule{Number: i + 1, Who: rule.Who, Repositories: rule.Repositories, Allow: rule.Allow, Decides: view.Answer.IsDecidedBy("", i+1)})

@@ -71,7 +71,7 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	rules := retention.New()
 	rules.Connect(retention.Config{FeatureLevel: c.announcedLevel, LinkAge: c.Unused, Log: log})
 	sections := listFeatureSections(m, pins, centre, c.quotasWithoutMesh(), rules, webhook.SectionForDryRun(c.announcedLevel, namePattern.MatchString))
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), sections)
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, sections)
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

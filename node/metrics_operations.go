@@ -9,7 +9,7 @@ import (
 )
 
 // operationsCollector exports the metrics about elections, the survival goal, backups,
-// --apply, the audit log and refused logins at scrape time.
+// --apply, the audit log, teams and logins at scrape time.
 type operationsCollector struct{ n *Node }
 
 // Describe implements prometheus.Collector. It describes nothing, because some metrics appear later

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
@@ -11,8 +12,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// TestWorkloadLoginAcrossTheMesh: a follower learns a rotated key through the leader. It keeps the keys when
-// the issuer and the quorum are gone, also across a restart.
+// TestWorkloadLoginAcrossTheMesh: a follower learns a rotated key through the leader, and shares the
+// robot's last use. It keeps the keys when the issuer and the quorum are gone, also across a restart.
 func TestWorkloadLoginAcrossTheMesh(t *testing.T) {
 	t.Parallel()
 	ci := idptest.New(t, nil)
@@ -45,6 +46,17 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 	ci.Rotate()
 	token = ci.Sign(nil)
 	c.await("a pull with the new key", pull)
+
+	tasks := c.nodes[follower].backgroundTasks()
+	saveLastUse := tasks[slices.IndexFunc(tasks, func(task backgroundTask) bool { return task.name == "note used accounts" })]
+	c.await("the robot's last use at another node", func() error {
+		saveLastUse.run(t.Context())
+		accounts, err := c.nodes[c.others(follower)[0]].auth.Accounts()
+		if err == nil && (len(accounts) != 1 || accounts[0].LastUsed.IsZero()) {
+			err = fmt.Errorf("the accounts are %+v", accounts)
+		}
+		return err
+	})
 
 	ci.SetDown(true)
 	for _, i := range c.others(follower) {

@@ -18,7 +18,7 @@ func TestEmailAddressesAndReservedNames(t *testing.T) {
 	} {
 		_, _, err := n.AddUser(ctxOf(t), "test", name, annPassword, false)
 		wantErr(t, name, err, want)
-		if _, err := n.applyWithTeams(t, 7, `robots: [{name: "`+name+`", secret: `+teamRobotSecret+`}]`); err == nil {
+		if _, err := n.applyWithTeams(t, `robots: [{name: "`+name+`", secret: `+teamRobotSecret+`}]`); err == nil {
 			t.Errorf("a document made the robot %s", name)
 		}
 	}
@@ -54,7 +54,7 @@ func TestGroupsAndNamePatternsInRules(t *testing.T) {
 	n.mustApplyWithTeams(t, `rules: [{who: ["group:a, bob"], repositories: [x], allow: [pull]}]`)
 	wantErr(t, "a group whose name reads like two entries", n.may(basic("bob", bobPassword), "x", auth.Pull), oci.ErrDenied)
 	for _, entry := range []string{"group:", "group:a*", "team:", "team:A", "site:a", "a**", "a b*"} {
-		_, err := n.applyWithTeams(t, 7, `rules: [{who: ["`+entry+`"], repositories: [x], allow: [pull]}]`)
+		_, err := n.applyWithTeams(t, `rules: [{who: ["`+entry+`"], repositories: [x], allow: [pull]}]`)
 		wantErr(t, entry, err, oci.ErrUnsupported)
 	}
 }

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"hash/crc32"
 	"maps"
@@ -43,7 +44,14 @@ func usageShardOf(name string) string {
 // usageTracker holds the uses that this node has seen and not yet stored.
 type usageTracker struct {
 	mu      sync.Mutex
-	unsaved map[string]usageDay // by account name
+	unsaved map[string]unsavedUse // by account name
+}
+
+// unsavedUse counts only while its account still has the generation. That keeps it from a later account
+// of the same name, which another node may have added.
+type unsavedUse struct {
+	day        usageDay
+	generation string
 }
 
 // noteUse records that an account of the mesh was used at now. It takes a lock only at the first use
@@ -57,32 +65,53 @@ func (u *usageTracker) noteUse(name string, acc *account, now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.unsaved == nil {
-		u.unsaved = map[string]usageDay{}
+		u.unsaved = map[string]unsavedUse{}
 	}
-	u.unsaved[name] = usageDay(today)
+	u.unsaved[name] = unsavedUse{usageDay(today), acc.generation}
 }
 
-func (u *usageTracker) copyUnsaved() map[string]usageDay {
+func (u *usageTracker) copyUnsaved() map[string]unsavedUse {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return maps.Clone(u.unsaved)
 }
 
-func (u *usageTracker) forget(saved map[string]usageDay) {
+func (u *usageTracker) forget(saved map[string]unsavedUse) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	maps.DeleteFunc(u.unsaved, func(name string, day usageDay) bool { return saved[name] == day })
+	maps.DeleteFunc(u.unsaved, func(name string, use unsavedUse) bool { return saved[name] == use })
+}
+
+// isUseOf reports whether a use belongs to acc, which is nil if the name has no account any more.
+func (a *Authority) isUseOf(acc *account, use unsavedUse) bool {
+	return acc != nil && a.isValidGeneration(acc, use.generation)
+}
+
+// resetLastUse returns the changes that keep a new account from inheriting the stored use of a removed
+// one. Commit them with the account.
+func resetLastUse(from settings.Reader, name string) ([]settings.Change, error) {
+	rows, err := usageTable().Rows(from)
+	for _, row := range rows {
+		if _, isStored := row.Value[name]; isStored {
+			delete(row.Value, name)
+			value, err := json.Marshal(row.Value)
+			return []settings.Change{{Key: usageTable().Prefix + row.ID, Value: value, If: &row.Revision}}, err
+		}
+	}
+	return nil, err
 }
 
 // loadLastUse returns the last day of use by account name, as far as this node knows it.
-func (a *Authority) loadLastUse() (map[string]usageDay, error) {
+func (a *Authority) loadLastUse(s *snapshot) (map[string]usageDay, error) {
 	rows, err := usageTable().Rows(a.settings)
 	days := map[string]usageDay{}
 	for _, row := range rows {
 		maps.Copy(days, row.Value)
 	}
-	for name, day := range a.usage.copyUnsaved() {
-		days[name] = max(days[name], day)
+	for name, use := range a.usage.copyUnsaved() {
+		if a.isUseOf(s.accounts[name], use) {
+			days[name] = max(days[name], use.day)
+		}
 	}
 	return days, err
 }
@@ -113,7 +142,7 @@ func (a *Authority) SaveLastUse(ctx context.Context) error {
 
 // mergeLastUse returns the new content of each shard that has to change. A stored day that lies in the
 // future came from a wrong clock, and is replaced.
-func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]usageDay) (changed map[string]map[string]usageDay, err error) {
+func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]unsavedUse) (changed map[string]map[string]usageDay, err error) {
 	rows, err := usageTable().Rows(from)
 	if err != nil {
 		return nil, err
@@ -131,15 +160,15 @@ func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]usageD
 		}
 	}
 	tomorrow := usageDay(a.now().Unix()/secondsPerDay + 1)
-	for name, day := range unsaved {
+	for name, use := range unsaved {
 		shard := usageShardOf(name)
-		if stored := shards[shard][name]; s.accounts[name] == nil || stored >= day && stored <= tomorrow {
+		if stored := shards[shard][name]; !a.isUseOf(s.accounts[name], use) || stored >= use.day && stored <= tomorrow {
 			continue
 		}
 		if shards[shard] == nil {
 			shards[shard] = map[string]usageDay{}
 		}
-		shards[shard][name] = day
+		shards[shard][name] = use.day
 		changed[shard] = shards[shard]
 	}
 	return changed, nil

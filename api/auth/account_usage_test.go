@@ -1,9 +1,11 @@
 package auth_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -60,4 +62,36 @@ func TestLastUseCostsOneWriteADay(t *testing.T) {
 	_, _, err = n.AddUser(ctxOf(t), "test", "ann", annPassword, false)
 	wantErr(t, "add", err, nil)
 	wantDay(n, "ann", never)
+}
+
+func TestNewAccountInheritsNoLastUse(t *testing.T) {
+	n := house(t)
+	other := newNode(t, n.agreed, n.clock, nil)
+	add := func() { wantErr(t, "add", addRobotAs(t, n.OperatorManager(), "ci"), nil) }
+	declare := func() { n.mustApplyWithTeams(t, "robots: [{name: ci, secret: "+teamRobotSecret+"}]") }
+	wantUsed := func(what string, want bool) {
+		t.Helper()
+		all, err := other.Accounts()
+		if i := slices.IndexFunc(all, func(acc admin.Account) bool { return acc.Name == "ci" }); err != nil || i < 0 || all[i].LastUsed.IsZero() == want {
+			t.Errorf("%s: %+v, %v", what, all, err)
+		}
+	}
+	add()
+	for _, addAgain := range []func(){add, declare} {
+		for _, isSaved := range []bool{false, true} {
+			wantErr(t, "a use", other.may(basic("ci", teamRobotSecret), "private", auth.Delete), oci.ErrDenied)
+			if isSaved {
+				wantErr(t, "saving", other.SaveLastUse(ctxOf(t)), nil)
+				_, err := n.Rotate(ctxOf(t), "test", "ci", admin.NewSecret{})
+				wantErr(t, "a rotation", err, nil)
+			}
+			wantUsed("the predecessor", true)
+			_, err := n.RemoveAccount(ctxOf(t), "test", "ci", false)
+			wantErr(t, "remove", err, nil)
+			addAgain()
+			wantUsed("the successor", false)
+			wantErr(t, "saving afterwards", other.SaveLastUse(ctxOf(t)), nil)
+			wantUsed("the successor after saving", false)
+		}
+	}
 }

@@ -96,7 +96,7 @@ func (a *Authority) Accounts() ([]admin.Account, error) {
 	if err != nil {
 		return nil, err
 	}
-	lastUse, err := a.loadLastUse()
+	lastUse, err := a.loadLastUse(s)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +173,12 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
 			return nil, err
 		}
-		return accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
+		reset, err := resetLastUse(a.settings, name)
+		if err != nil {
+			return nil, err
+		}
+		changes, err := accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
+		return append(changes, reset...), err
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
@@ -316,7 +321,7 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 		if acc == nil {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		if len(s.accounts) == 1 && s.login == nil && !last {
+		if len(s.accounts) == 1 && !s.hasExternalLogin() && !last {
 			return nil, oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
 		}
 		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, nil)

@@ -311,5 +311,5 @@ func (a *Authority) Open() bool {
 // hasNoAccounts reports whether the mesh has no accounts, trusted issuers, single sign-on or token server,
 // and this node accepts neither an htpasswd file nor client certificates.
 func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && s.login == nil && !s.trust.isConfigured && s.tokenServer == nil && a.htpasswd == nil && !a.acceptsClientCerts
+	return len(s.accounts) == 0 && !s.hasExternalLogin() && a.htpasswd == nil && !a.acceptsClientCerts
 }

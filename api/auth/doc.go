@@ -22,6 +22,7 @@
 //	htpasswd.go             accounts from this node's htpasswd file
 //	client_certs.go         accounts from client certificates
 //	sites.go                credentials and rights of the sites that follow this mesh
+//	external_logins.go      a summary of the servers outside the mesh that can let a client in
 //	password.go             password checks with bounded CPU use and uniform timing
 //
 //	trust.go                the issuers whose tokens are the passwords of robots, and their keys

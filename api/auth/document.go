@@ -190,19 +190,6 @@ func (c *policyValidator) checkRule(path string, r Rule) {
 
 func isMeshAction(name string) bool { return name == Admin.String() || name == Audit.String() }
 
-// checkLevel returns ErrUnsupported if the rules need levelIdentity, and checkIdentityLevel refuses that.
-func (d Document) checkLevel(checkIdentityLevel func(feature string) error) error {
-	for _, r := range d.Rules {
-		if i := slices.IndexFunc(r.Who, isSelector); i >= 0 {
-			return checkIdentityLevel(fmt.Sprintf("groups, teams and name patterns, such as %.80q,", r.Who[i]))
-		}
-		if slices.Contains(r.Allow, Audit.String()) {
-			return checkIdentityLevel("the action audit")
-		}
-	}
-	return nil
-}
-
 func (c *policyValidator) checkRepositoryPattern(text string) error {
 	c.patternCount++
 	_, err := oci.ParsePattern(text)
@@ -282,7 +269,7 @@ func (a *Authority) Document() (Document, uint64, error) {
 // revision. It returns ErrUnsupported for an invalid document, and ErrConflict for another revision.
 // everywhere reports whether every live node has applied d.
 func (a *Authority) Apply(ctx context.Context, actor string, d Document, revision uint64) (everywhere bool, err error) {
-	if err := cmp.Or(d.Check(), d.checkLevel(a.checkIdentityLevel)); err != nil {
+	if err := cmp.Or(d.Check(), a.checkRulesLevel(d.Rules)); err != nil {
 		return false, err
 	}
 	change, err := d.toSettingsChange(revision)

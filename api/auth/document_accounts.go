@@ -280,6 +280,12 @@ func stageAccount(p *settings.Plan, name string, old *account, rosterRevision ui
 	var revision uint64
 	if old != nil {
 		revision = old.revision
+	} else {
+		reset, err := resetLastUse(p, name)
+		if err != nil {
+			return err
+		}
+		p.Stage(reset...)
 	}
 	changes, err := accountAndRosterChanges(rosterRevision, name, revision, rec)
 	p.Stage(changes...)

@@ -28,9 +28,9 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 	switch {
 	case err != nil:
 		return err
-	case len(before.accounts) > 0 && len(after.accounts) == 0:
+	case len(before.accounts) > 0 && len(after.accounts) == 0 && !after.hasExternalLogin():
 		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove --yes")
-	case len(after.accounts) == 0, a.hasAdministrator(after):
+	case len(before.accounts)+len(after.accounts) == 0, a.hasAdministrator(after):
 	case a.hasAdministrator(before):
 		return oci.ErrConflict.Because("the document leaves no administrator who can log in; set admin: true for an account")
 	default:

@@ -16,15 +16,10 @@ const levelHtpasswdNames = 5
 var errUnreadablePolicy = oci.ErrUnavailable.Because("this node cannot read the access policy; a newer version may have written it")
 
 // PolicySection returns the access policy as a section of the configuration document. Its fields
-// are replaced together. meshLevel returns the feature level that all members support.
-func (a *Authority) PolicySection(meshLevel func() uint32) settings.Section {
-	return policySection{a, meshLevel}
-}
+// are replaced together.
+func (a *Authority) PolicySection() settings.Section { return policySection{a} }
 
-type policySection struct {
-	authority *Authority
-	meshLevel func() uint32
-}
+type policySection struct{ authority *Authority }
 
 // Export implements settings.Section.
 func (policySection) Export(p *settings.Plan) (settings.Content, error) {
@@ -71,10 +66,10 @@ func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
 }
 
 func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
-	if err := d.checkLevel(func(feature string) error { return checkLevelForIdentity(s.meshLevel(), feature) }); err != nil {
+	if err := s.authority.checkRulesLevel(d.Rules); err != nil {
 		return err
 	}
-	if names := d.BeyondAccounts(); len(names) > 0 && s.meshLevel() < levelHtpasswdNames {
+	if names := d.BeyondAccounts(); len(names) > 0 && !s.authority.hasLevel(levelHtpasswdNames) {
 		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run this release", names[0])
 	}
 	stored, revision, err := loadPolicy(p)

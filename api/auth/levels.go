@@ -1,23 +1,27 @@
 package auth
 
-import "github.com/flotilla-registry/flotilla/api/oci"
+import (
+	"fmt"
+	"slices"
 
-// levelIdentity is the feature level that added teams, groups, auditors, name patterns, e-mail
-// addresses as names, and several secrets for one account. An older node refuses the logins of an
-// account that it cannot parse, and denies every request if it cannot parse the access policy.
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// levelIdentity is the feature level that added the sections login, trust, tokenServer and teams, groups,
+// auditors, name patterns, e-mail addresses as names, and several secrets for one account. An older node
+// refuses the logins of an account that it cannot parse, and denies every request if it cannot parse the
+// access policy.
 const levelIdentity = 7
+
+// hasLevel reports whether all members support a feature level.
+func (a *Authority) hasLevel(level uint32) bool {
+	return a.featureLevel == nil || a.featureLevel() >= level
+}
 
 // checkIdentityLevel returns ErrUnsupported unless all members have levelIdentity. feature is the
 // subject of the message.
 func (a *Authority) checkIdentityLevel(feature string) error {
-	if a.featureLevel == nil {
-		return nil
-	}
-	return checkLevelForIdentity(a.featureLevel(), feature)
-}
-
-func checkLevelForIdentity(level uint32, feature string) error {
-	if level < levelIdentity {
+	if !a.hasLevel(levelIdentity) {
 		return oci.ErrUnsupported.Because("%s can be used only once all members run this release", feature)
 	}
 	return nil
@@ -34,6 +38,19 @@ func (a *Authority) checkRecordLevel(name string, rec *accountRecord) error {
 		return a.checkIdentityLevel("groups")
 	case len(rec.Secrets) > 0:
 		return a.checkIdentityLevel("several secrets for one account")
+	}
+	return nil
+}
+
+// checkRulesLevel returns ErrUnsupported if some member could not read an access policy with these rules.
+func (a *Authority) checkRulesLevel(rules []Rule) error {
+	for _, r := range rules {
+		if i := slices.IndexFunc(r.Who, isSelector); i >= 0 {
+			return a.checkIdentityLevel(fmt.Sprintf("groups, teams and name patterns, such as %.80q,", r.Who[i]))
+		}
+		if slices.Contains(r.Allow, Audit.String()) {
+			return a.checkIdentityLevel("the action audit")
+		}
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ func TestReleasedNodesCanReadEveryRecordBelowLevel7(t *testing.T) {
 	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
 	furnish(t, n)
 	ctx := ctxOf(t)
-	apply := func(text string) error { _, err := n.applyWithTeams(t, 6, text); return err }
+	apply := func(text string) error { _, err := n.applyWithTeams(t, text); return err }
 	errorOf := func(_ any, err error) error { return err }
 	ann, _ := n.Identify(basic("ann", annPassword))
 	_, _, promoteErr := n.SetAdmin(ctx, "test", "bob", true)

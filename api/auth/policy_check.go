@@ -58,6 +58,8 @@ func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) ad
 	case !exists: // a client certificate can have any name
 	case acc.isBroken:
 		return admin.ActionDecision{Reason: "this node cannot read the account"}
+	case acc.refusal != nil:
+		return admin.ActionDecision{Reason: "the section login does not admit the account any more"}
 	case acc.checkUsable(a.expiryTimeFor(acc)) != nil:
 		return admin.ActionDecision{Reason: "the account has expired"}
 	case acc.isAdmin:

@@ -78,7 +78,7 @@ func (m *ssoMesh) section(more string) string {
 }
 
 func ssoDocument(n *node) settings.Document {
-	sections := []settings.Section{n.PolicySection(func() uint32 { return 7 }), n.LoginSection()}
+	sections := []settings.Section{n.PolicySection(), n.LoginSection()}
 	return settings.Document{Store: n.replica, Sections: append(sections, n.AccountSections()...)}
 }
 
@@ -390,8 +390,26 @@ func TestSSOTakesOverNoHtpasswdAccount(t *testing.T) {
 	withFile := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.Sealer, cfg.Htpasswd = gcmSealer("a"), path })
 	m.refusesAt(withFile, m.authorize(nil), oci.ErrDenied, "belongs to another account")
 	withFile.wantSession(t, m.logIn(nil), false)
-	_, err := withFile.Identify(basic(ssoAnn, annPassword))
-	wantErr(t, "the file's password", err, nil)
+	wantErr(t, "the file's account in the other one's group", withFile.may(basic(ssoAnn, annPassword), "team-a/app", auth.Push), oci.ErrDenied)
+	m.logIn(idptest.Claims{"groups": []string{"platform"}})
+	wantErr(t, "the file's account as the other one's administrator", withFile.may(basic(ssoAnn, annPassword), "", auth.Admin), oci.ErrDenied)
+}
+
+func TestSSOMeshNeedsNoLocalAccount(t *testing.T) {
+	m := newSSOMesh(t)
+	m.mustApply("robots: [{name: ci, secret: " + teamRobotSecret + "}]")
+	m.mustApply("robots: []")
+	wantErr(t, "without the last account", m.second.Allow(auth.Principal{}, "team-a/app", auth.Pull), oci.ErrUnauthorized)
+}
+
+func TestAccessCheckNamesSSORefusal(t *testing.T) {
+	m := newSSOMesh(t)
+	m.logIn(nil)
+	m.mustApply(m.section("who: [bob]"))
+	check, err := m.first.OperatorManager().CheckAccess(ssoAnn, "team-a/app")
+	if err != nil || check.Actions[0].Allowed || !strings.Contains(check.Actions[0].Reason, "the section login") {
+		t.Errorf("%+v, %v", check, err)
+	}
 }
 
 func TestSSONewNameReplacesAccount(t *testing.T) {

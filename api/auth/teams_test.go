@@ -17,15 +17,15 @@ import (
 const teamRobotSecret = "0123456789abcdefgh"
 
 // applyWithTeams applies a document with the sections of the access policy, the accounts and the teams.
-func (n *node) applyWithTeams(t testing.TB, level uint32, text string) (changes string, err error) {
-	sections := slices.Concat([]settings.Section{n.PolicySection(func() uint32 { return level })}, n.AccountSections(), []settings.Section{n.TeamSection()})
+func (n *node) applyWithTeams(t testing.TB, text string) (changes string, err error) {
+	sections := slices.Concat([]settings.Section{n.PolicySection()}, n.AccountSections(), []settings.Section{n.TeamSection()})
 	changes, result, err := settings.Document{Store: n.replica, Sections: sections}.Apply(ctxOf(t), []byte(text), settings.ApplyOptions{})
 	return changes + strings.Join(result.Warnings, "\n"), err
 }
 
 func (n *node) mustApplyWithTeams(t testing.TB, text string) string {
 	t.Helper()
-	out, err := n.applyWithTeams(t, 7, text)
+	out, err := n.applyWithTeams(t, text)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func TestDocumentKeepsWhatTeamAdministratorsMade(t *testing.T) {
 		`teams: [{name: shop, admins: [shop+ci]}]`:                            "cannot administer",
 		`teams: [{name: shop, admins: ["team:shop"]}]`:                        "cannot administer",
 	} {
-		if _, err := n.applyWithTeams(t, 7, text); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := n.applyWithTeams(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", text, err, want)
 		}
 	}
@@ -218,6 +218,29 @@ func TestRobotsAndRulesOfTeamAreBounded(t *testing.T) {
 	wantErr(t, "a huge rule", setTeamRules(t, ann, "shop", teamRule(strings.Repeat("somebody ", 999), "shop", "pull")), oci.ErrUnsupported)
 	_, err := ann.SetTeamRules(ctxOf(t), "shop", admin.TeamRules{}, false)
 	wantErr(t, "a request without rules", err, oci.ErrUnsupported)
+}
+
+func TestTeamsAndRobotsOfMeshAreBounded(t *testing.T) {
+	n, ann := houseWithShop(t)
+	for i := range 498 {
+		n.put(fmt.Sprint("auth/team/t", i), fmt.Sprintf(`{"folder":"t%d"}`, i))
+	}
+	robot := string(n.list("auth/account/shop+ci")[0].Value)
+	for i := range 3998 {
+		n.put(fmt.Sprintf("auth/account/t%d+r%d", i%498, i), robot)
+	}
+	putTeam := func(name string) error {
+		_, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: name, Admins: []string{"bob"}})
+		return err
+	}
+	wantErr(t, "the last team", putTeam("last"), nil)
+	wantErr(t, "one team too many", putTeam("more"), oci.ErrDenied)
+	wantErr(t, "a change of a team", putTeam("t1"), nil)
+	wantErr(t, "the last robot", addRobotAs(t, ann, "shop+last"), nil)
+	wantErr(t, "one robot too many", addRobotAs(t, ann, "shop+more"), oci.ErrDenied)
+	if teams, robots := n.CountTeams(); teams != 500 || robots != 4000 {
+		t.Errorf("%d teams and %d robots", teams, robots)
+	}
 }
 
 func TestStatusWarnsOfTeamsThatHaveNoEffect(t *testing.T) {

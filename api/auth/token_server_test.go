@@ -133,9 +133,8 @@ func tokenServerDocument(fields map[string]any) string {
 }
 
 func (n *node) tokenServerSections() settings.Document {
-	meshLevel := func() uint32 { return 7 }
 	return settings.Document{Store: n.replica, Sections: slices.Concat(
-		[]settings.Section{n.PolicySection(meshLevel)}, n.AccountSections(), []settings.Section{n.TokenServerSection()})}
+		[]settings.Section{n.PolicySection()}, n.AccountSections(), []settings.Section{n.TokenServerSection()})}
 }
 
 func (n *node) applyTokenServer(t testing.TB, document string) (changes, warnings string) {

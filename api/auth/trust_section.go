@@ -13,10 +13,9 @@ import (
 )
 
 // TrustSection returns the section "trust" of the configuration document. It must come before the
-// accounts, because a robot that it names needs no secret. meshLevel returns the feature level that all
-// members support.
-func (a *Authority) TrustSection(meshLevel func() uint32) settings.Section {
-	return trustSection{settings.ListSection("trust", trustList{meshLevel}), a}
+// accounts, because a robot that it names needs no secret.
+func (a *Authority) TrustSection() settings.Section {
+	return trustSection{settings.ListSection("trust", trustList{a}), a}
 }
 
 // trustSection adds the checks of the whole list, and of the whole plan, to a trustList.
@@ -106,7 +105,7 @@ func isTrustedRobot(p *settings.Plan, name string) bool {
 }
 
 // trustList implements settings.Kind for trust entries.
-type trustList struct{ meshLevel func() uint32 }
+type trustList struct{ authority *Authority }
 
 func trustTable() settings.Table[admin.TrustEntry] {
 	return settings.Table[admin.TrustEntry]{Prefix: trustEntryPrefix, Noun: "trust entries", Max: maxTrustEntries}
@@ -129,7 +128,7 @@ func (trustList) Describe(e admin.TrustEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (l trustList) Put(_ context.Context, p *settings.Plan, e admin.TrustEntry) error {
-	if err := checkLevelForIdentity(l.meshLevel(), "trust entries"); err != nil {
+	if err := l.authority.checkIdentityLevel("trust entries"); err != nil {
 		return err
 	}
 	return trustTable().Put(p, trustEntryID(e), e)

@@ -74,14 +74,13 @@ func (m *workloadMesh) trust(ref string) string {
 	return fmt.Sprintf("trust:\n- {issuer: %q, ca: %q, audience: %s, robots: [{robot: ci, claims: {repository_id: 74, ref: %q}}]}\n", m.ci.URL, m.ci.CA, workloadAudience, ref)
 }
 
-func trustDocument(n *node, level uint32) settings.Document {
-	meshLevel := func() uint32 { return level }
-	return settings.Document{Store: n.replica, Sections: slices.Concat([]settings.Section{n.PolicySection(meshLevel), n.TrustSection(meshLevel)}, n.AccountSections())}
+func trustDocument(n *node) settings.Document {
+	return settings.Document{Store: n.replica, Sections: slices.Concat([]settings.Section{n.PolicySection(), n.TrustSection()}, n.AccountSections())}
 }
 
 func (m *workloadMesh) apply(text string) (warnings []string) {
 	m.t.Helper()
-	_, result, err := trustDocument(m.follower, 7).Apply(m.t.Context(), []byte(text), settings.ApplyOptions{Actor: "test"})
+	_, result, err := trustDocument(m.follower).Apply(m.t.Context(), []byte(text), settings.ApplyOptions{Actor: "test"})
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -473,12 +472,13 @@ func TestTrustSectionRefusesMistakes(t *testing.T) {
 		{entry(github, audience, "sub: 'repo:acme/*'"), ""},
 		{entry(ci, audience, "sub: a") + "robots: [{name: ci}, {name: other}]", "needs secretFrom"},
 	} {
-		_, _, err := trustDocument(m.leader, 7).Apply(t.Context(), []byte("trust:\n"+row[0]), settings.ApplyOptions{DryRun: true})
+		_, _, err := trustDocument(m.leader).Apply(t.Context(), []byte("trust:\n"+row[0]), settings.ApplyOptions{DryRun: true})
 		if (err == nil) != (row[1] == "") || err != nil && !strings.Contains(err.Error(), row[1]) {
 			t.Errorf("%s: got %v, want %q", row[0], err, row[1])
 		}
 	}
-	if _, _, err := trustDocument(m.leader, 6).Apply(t.Context(), []byte(m.trust("other")), settings.ApplyOptions{}); err == nil || !strings.Contains(err.Error(), "run this release") {
+	upgrading := newNode(t, m.leader.agreed, m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
+	if _, _, err := trustDocument(upgrading).Apply(t.Context(), []byte(m.trust("other")), settings.ApplyOptions{}); err == nil || !strings.Contains(err.Error(), "run this release") {
 		t.Errorf("during an upgrade: %v", err)
 	}
 }
@@ -486,7 +486,7 @@ func TestTrustSectionRefusesMistakes(t *testing.T) {
 func TestTrustExportChangesNothing(t *testing.T) {
 	m := newWorkloadMesh(t)
 	m.apply(m.trust("refs/heads/*") + fmt.Sprintf("- {issuer: %q, keys: %q, audience: r, robots: [{robot: ci, claims: {a: 'true', b: '007', c: 'null'}}]}", clusterIssuer, m.ci.Keys()))
-	document, version := trustDocument(m.leader, 7), m.leader.Version()
+	document, version := trustDocument(m.leader), m.leader.Version()
 	text, _, err := document.Export()
 	wantErr(t, "the export", err, nil)
 	if changes, _, err := document.Apply(t.Context(), text, settings.ApplyOptions{}); err != nil || changes != "" || m.leader.Version() != version {
@@ -496,13 +496,13 @@ func TestTrustExportChangesNothing(t *testing.T) {
 
 func TestMeshWithTrustIsNeverOpen(t *testing.T) {
 	m := newWorkloadMesh(t)
-	_, _, err := trustDocument(newNode(t, newAgreed(), m.clock, nil), 7).Apply(t.Context(), []byte(m.trust("main")), settings.ApplyOptions{})
+	_, _, err := trustDocument(newNode(t, newAgreed(), m.clock, nil)).Apply(t.Context(), []byte(m.trust("main")), settings.ApplyOptions{})
 	wantErr(t, "trust without any account", err, oci.ErrConflict)
 	for _, name := range []string{"ci", "root"} {
 		_, err := m.leader.RemoveAccount(t.Context(), "test", name, true)
 		wantErr(t, "a removal", err, nil)
 	}
-	_, _, err = trustDocument(m.leader, 7).Apply(t.Context(), []byte("trust: []"), settings.ApplyOptions{})
+	_, _, err = trustDocument(m.leader).Apply(t.Context(), []byte("trust: []"), settings.ApplyOptions{})
 	wantErr(t, "a document that opens the mesh", err, oci.ErrConflict)
 	newer := newNode(t, newAgreed(), m.clock, nil)
 	newer.put("auth/trust/entry/x", `{"issuer":"https://ci.example","future":1}`)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -104,6 +105,29 @@ func TestTeamPages(t *testing.T) {
 	}
 }
 
+func TestAccessPageAndMetricsShowExternalLogins(t *testing.T) {
+	f := teamFixture{registry: newRegistry(t, nil)}
+	f.addUser("root")
+	root := f.loggedIn("root")
+	root.get("/access").want(200).lacks("token server", "identity provider", "Workloads")
+
+	issuer := idptest.New(t, nil)
+	keys := `{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}` // RFC 8037, appendix A.2
+	robots := []any{map[string]any{"robot": "shop+ci", "claims": map[string]string{"sub": "job"}}}
+	f.operate(http.MethodPut, "policy", map[string]any{
+		"teams":       []any{map[string]any{"name": "shop"}, map[string]any{"name": "bank"}},
+		"login":       map[string]any{"issuer": issuer.URL, "client": idptest.ClientID, "ca": issuer.CA},
+		"trust":       []any{map[string]any{"issuer": "<cluster>", "audience": "registry", "keys": keys, "robots": robots}},
+		"tokenServer": map[string]any{"realm": issuer.URL, "service": "registry", "issuer": "acme", "jwks": keys},
+	})
+	f.operate(http.MethodPost, "accounts", map[string]any{"name": "shop+ci", "kind": "robot"})
+	root.get("/access").want(200, "token server <code>acme<", "identity provider <code>"+issuer.URL, "tokens of <code>&lt;cluster&gt;<")
+
+	f.send(http.DefaultClient, http.MethodGet, "/v2/", map[string]string{"Authorization": "Bearer nonsense"}, "").want(401)
+	f.send(http.DefaultClient, http.MethodGet, "/metrics", nil, "").want(200, "\nflotilla_teams 2\n", "\nflotilla_team_robots 1\n", "\nflotilla_trust_issuers_failing 0\n",
+		`flotilla_token_server_verifications_total{result="malformed"} 1`, `flotilla_token_server_verifications_total{result="accepted"} 0`)
+}
+
 func checkRobotForms(f teamFixture) {
 	const page = "/robots/shop+ci"
 	ann := f.loggedIn("ann")
@@ -128,10 +152,14 @@ func checkRobotForms(f teamFixture) {
 	ann.submit(page, "remove", "version", version, "confirm", "shop+ci").want(200, "was removed", `href="/teams/shop"`)
 	ann.get(page).want(404)
 
-	// The later requests on the same connection have waited for the audit line of the rotation.
-	log, err := os.ReadFile(f.auditLog)
-	if err != nil || strings.Contains(string(log), "flr_") || !regexp.MustCompile(`"account":"ann".*"subject":"shop\+ci".*"form":"rotate".*"status":200`).Match(log) {
-		f.t.Errorf("error %v, audit log:\n%s", err, log)
+	var log []byte
+	rotation := regexp.MustCompile(`"account":"ann".*"subject":"shop\+ci".*"form":"rotate".*"status":200`)
+	ann.awaitThat("/account", func(string) bool { // the node writes a line after its response
+		log, _ = os.ReadFile(f.auditLog)
+		return rotation.Match(log)
+	})
+	if strings.Contains(string(log), "flr_") {
+		f.t.Errorf("the audit log has a secret:\n%s", log)
 	}
 }
 

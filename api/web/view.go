@@ -387,6 +387,14 @@ type Access struct {
 	Immutable []Immutable
 	Who, What string // the account and repository entered in the permission check form
 	Answer    *Answer
+	Logins    ExternalLogins
+}
+
+// ExternalLogins has the issuers of single sign-on, of workloads' tokens and of the token server. Each may be empty.
+type ExternalLogins struct {
+	Provider    string
+	Trusted     []string
+	TokenServer string
 }
 
 // Account is a user or robot account.
