@@ -455,15 +455,14 @@ write_identity_sections() {
 }
 
 # identity_refused NODE: while node 3 runs the release, neither it nor this upgraded node stores a section that would change who
-# can log in at only some nodes.
+# can log in at only some nodes. The next call of mixed checks that nobody is locked out.
 identity_refused() {
   local node section
   write_identity_sections
   for node in "$1" 3; do
     for section in teams trust login tokenServer; do refused apply -f "$work/$section.yaml" --server "http://${public[node]}"; done
   done
-  logins
-  say "old and new nodes refuse teams, trust, login and tokenServer, and all logins still work" >"$work/summary"
+  say "old and new nodes refuse teams, trust, login and tokenServer" >"$work/summary"
 }
 
 base64url() { openssl base64 -A | tr '+/' '-_' | tr -d =; }
