@@ -56,6 +56,33 @@ func isEmailName(name string) bool {
 		!strings.ContainsFunc(local, func(r rune) bool { return !isNameRune(r) && r != '+' })
 }
 
+// toLowerASCII converts only ASCII to lower case. Unicode would map the Kelvin sign to k, and so one
+// person's address to another's.
+func toLowerASCII(name string) string {
+	return strings.Map(func(r rune) rune {
+		if r >= 'A' && r <= 'Z' {
+			return r - 'A' + 'a'
+		}
+		return r
+	}, name)
+}
+
+// resolveLoginName returns the name of the account that a person means, who may type an e-mail address
+// with capital letters. Names in the htpasswd file stay case-sensitive, and take precedence.
+func (a *Authority) resolveLoginName(s *snapshot, name string) string {
+	if !strings.Contains(name, "@") {
+		return name
+	}
+	if _, exists := a.lookupAccount(s, name); exists {
+		return name
+	}
+	lower := toLowerASCII(name)
+	if acc, exists := a.lookupAccount(s, lower); exists && acc == s.accounts[lower] {
+		return lower
+	}
+	return name
+}
+
 // teamSeparator joins the names of a team and its robot. No other account of the mesh can have such a
 // name, so the name alone tells who manages the robot.
 const teamSeparator = "+"

@@ -233,6 +233,9 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 	var rec accountRecord
 	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
+		if acc != nil && acc.kind == admin.SSOAccount {
+			return nil, oci.ErrUnsupported.Because("%s is an account of the identity provider, and creates its passwords on the web pages; flotilla user revoke ends them", name)
+		}
 		if acc == nil || acc.isBroken || acc.kind != kind {
 			return nil, oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
 		}

@@ -241,6 +241,8 @@ func checkReplaceable(old *account, spec accountSpec) error {
 	case old == nil:
 	case old.isBroken:
 		return oci.ErrConflict.Because("this node cannot read the account %s; a newer version may have written it", spec.name)
+	case old.kind == admin.SSOAccount:
+		return oci.ErrConflict.Because("%s is an account of the identity provider; choose another name, or remove that account first", spec.name)
 	case old.kind != spec.kind:
 		return oci.ErrConflict.Because("%s is the name of a %s; choose another name, or remove that account first", spec.name, old.kind)
 	}

@@ -46,7 +46,7 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 		if slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return slices.Contains(r.Who, name) }) {
 			p.Warnf("a rule still names the removed account %s, and will apply to a new account of that name", name)
 		}
-		for _, line := range after.describeTeamsNaming(name) {
+		for _, line := range slices.Concat(after.describeTeamsNaming(name), after.describeTrustNaming(name)) {
 			p.Warnf("%s, and will apply to a new account of that name", line)
 		}
 	}

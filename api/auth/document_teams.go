@@ -74,6 +74,9 @@ func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.A
 		for _, robot := range robots {
 			p.Stage(settings.Change{Key: accountPrefix + robot, If: &s.accounts[robot].revision})
 			removed = append(removed, "robot: "+robot)
+			for _, line := range s.describeTrustNaming(robot) {
+				p.Warnf("%s, and will apply to a new robot of that name", line)
+			}
 		}
 		return stageTeam(p, s, name, nil)
 	})
@@ -172,6 +175,11 @@ func (l teamList) Put(_ context.Context, p *settings.Plan, e admin.TeamEntry) er
 	for _, name := range slices.Sorted(maps.Keys(s.teams)) {
 		if other := s.teams[name]; name != e.Name && !other.isBroken && (isInFolder(other.record.Folder, e.Folder) || isInFolder(e.Folder, other.record.Folder)) {
 			return oci.ErrConflict.Because("the folder %s overlaps %s, the folder of the team %s", e.Folder, other.record.Folder, name)
+		}
+	}
+	for _, entry := range e.Admins {
+		if isCapitalizedAddress(entry) {
+			p.Warnf("team %s: %s", e.Name, describeCapitalizedAddress(entry))
 		}
 	}
 	if host, _, _ := strings.Cut(e.Folder, "/"); strings.Contains(host, ".") {

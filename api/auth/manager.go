@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -62,7 +63,11 @@ func (m Manager) allow(act Action, isWanted func(*team) bool) error {
 		}
 	}
 	if len(own) > 0 {
-		return oci.ErrDenied.Because("%s administers only the team %s, whose robots have names such as %s+ci", who.name, strings.Join(slices.Sorted(slices.Values(own)), " and "), slices.Min(own))
+		noun := "team"
+		if len(own) > 1 {
+			noun = "teams"
+		}
+		return oci.ErrDenied.Because("%s administers only the %s %s, whose robots have names such as %s+ci", who.name, noun, strings.Join(slices.Sorted(slices.Values(own)), " and "), slices.Min(own))
 	}
 	return denied
 }
@@ -149,6 +154,10 @@ func (m Manager) Teams() (admin.TeamList, error) {
 // Add is Authority.Add. The result has the rules that already name the account.
 func (m Manager) Add(ctx context.Context, in admin.NewAccount) (admin.MadeAccount, error) {
 	if err := m.AllowTeam(Admin, TeamOfRobot(in.Name)); err != nil {
+		// A misspelt name such as shop+CI belongs to no team, but its fault is not a lack of rights.
+		if team, _, ok := strings.Cut(in.Name, teamSeparator); ok && m.AllowTeam(Admin, team) == nil {
+			err = cmp.Or(CheckRobotName(in.Name), err)
+		}
 		return admin.MadeAccount{}, err
 	}
 	made, err := m.authority.Add(ctx, m.actor(), in)

@@ -259,6 +259,7 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 	if !isValidLoginName(name) || password == "" || len(password) > maxPasswordLength || strings.Contains(password, "\x00") {
 		return Principal{}, errWrongPassword
 	}
+	name = a.resolveLoginName(s, name)
 	acc, _ := a.lookupAccount(s, name)
 	generation, ok := acc.matchRandomSecret(password)
 	if !ok {

@@ -30,6 +30,7 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 	if err != nil {
 		return admin.AccessCheck{}, err
 	}
+	name = m.authority.resolveLoginName(s, name)
 	seesPolicy := m.AllowTeam(Audit, "") == nil
 	check := admin.AccessCheck{Account: name, Repository: repo}
 	for _, act := range []Action{Pull, Push, Delete, List} {

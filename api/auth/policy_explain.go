@@ -25,7 +25,16 @@ func (a *Authority) RulesAbout(name string) (rules []string) {
 			rules = append(rules, r.String())
 		}
 	}
-	return append(rules, s.describeTeamsNaming(name)...)
+	return slices.Concat(rules, s.describeTeamsNaming(name), s.describeTrustNaming(name))
+}
+
+// describeTrustNaming returns a line if a trust entry names the robot. The line omits the issuer and the
+// claims, because the administrators of a team may not read them.
+func (s *snapshot) describeTrustNaming(robot string) []string {
+	if !slices.Contains(s.trust.robotNames(), robot) {
+		return nil
+	}
+	return []string{"a trust entry lets workloads log in as " + robot}
 }
 
 // describeTeamsNaming returns a line for each team whose administrators or rules name an account that
@@ -60,7 +69,10 @@ func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 	for i, r := range d.Rules {
 		for _, name := range r.Who {
 			switch acc, ok := a.lookupAccount(s, name); {
-			case reported[name], isSelector(name):
+			case reported[name]:
+			case !ok && isCapitalizedAddress(name):
+				warnings = append(warnings, fmt.Sprintf("rules[%d]: %s", i, describeCapitalizedAddress(name)))
+			case isSelector(name):
 			case s.teams[TeamOfRobot(name)] != nil && len(r.Allow) > 0:
 				warnings = append(warnings, describeForeignRobot(i, name))
 			case !ok:
@@ -80,6 +92,8 @@ func adviseOnTeamRules(s *snapshot, team string, rules []Rule) (warnings []strin
 	for i, r := range rules {
 		for _, name := range r.Who {
 			switch owner := TeamOfRobot(name); {
+			case isCapitalizedAddress(name):
+				warnings = append(warnings, fmt.Sprintf("rules[%d]: %s", i, describeCapitalizedAddress(name)))
 			case owner == team && s.accounts[name] == nil:
 				warnings = append(warnings, fmt.Sprintf("rules[%d]: there is no robot %s", i, name))
 			case owner != team && owner != "" && len(r.Allow) > 0:

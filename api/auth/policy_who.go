@@ -98,6 +98,16 @@ func checkWhoEntry(entry string) error {
 	return nil
 }
 
+// isCapitalizedAddress reports whether an entry of Rule.Who is an e-mail address, or a pattern of them,
+// with capital letters. Identity providers show addresses so, but the mesh stores them in lower case.
+func isCapitalizedAddress(entry string) bool {
+	return !strings.HasPrefix(entry, groupPrefix) && strings.Contains(entry, "@") && entry != toLowerASCII(entry)
+}
+
+func describeCapitalizedAddress(entry string) string {
+	return fmt.Sprintf("%s has capital letters, so it matches only accounts of htpasswd files; for the mesh's accounts, write %s", entry, toLowerASCII(entry))
+}
+
 // formatList formats a list for one line of a diff. It quotes entries that could be read as several,
 // because a document leaves a setting alone if its line is unchanged.
 func formatList(entries []string) string {

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -72,15 +71,8 @@ func (s *snapshot) measureSSOAccounts() (used ssoUsage) {
 	return used
 }
 
-// toAccountName converts only ASCII to lower case. Unicode would map the Kelvin sign to k, and so one
-// person's address to another's.
 func toAccountName(claim string) (string, error) {
-	name := strings.Map(func(r rune) rune {
-		if r >= 'A' && r <= 'Z' {
-			return r - 'A' + 'a'
-		}
-		return r
-	}, claim)
+	name := toLowerASCII(claim)
 	if err := cmp.Or(CheckAccountName(name), checkNotReserved(name)); err != nil {
 		return "", oci.ErrDenied.Because("your name at the identity provider cannot be used here: %v", err)
 	}

@@ -95,7 +95,7 @@ func CheckLogin(src *settings.Source, l admin.Login) error {
 		c.addProblem("login.scopes", "%d entries, but at most %d are allowed", len(l.Scopes), maxLoginScopes)
 	}
 	c.checkEach("login.scopes", l.Scopes, checkOAuthScope)
-	c.checkEach("login.who", l.Who, checkWhoEntry)
+	c.checkEach("login.who", l.Who, func(entry string) error { return checkAdmissionEntry(entry, l.Name) })
 	if l.Who != nil && len(l.Who) == 0 {
 		c.addProblem("login.who", "is empty; omit it to admit everyone whom the provider accepts")
 	}
@@ -110,6 +110,23 @@ func CheckLogin(src *settings.Source, l admin.Login) error {
 		c.addProblem("login.groups", "is missing, but admins or who names a group; it is the claim that lists groups, usually groups")
 	}
 	return src.Reject(c.problems...)
+}
+
+// checkAdmissionEntry validates an entry of login.who, where nameClaim is login.name. It refuses entries
+// that no person can match, because they would lock out the people whom they are meant to admit.
+func checkAdmissionEntry(entry, nameClaim string) error {
+	if err := checkWhoEntry(entry); err != nil || strings.HasPrefix(entry, groupPrefix) {
+		return err
+	}
+	switch {
+	case strings.HasPrefix(entry, teamPrefix):
+		return errors.New("the robots of teams do not log in through the provider")
+	case cmp.Or(nameClaim, "email") == "email" && !strings.ContainsAny(entry, "@*"):
+		return fmt.Errorf("names are e-mail addresses; write %s%s for a group, or *@%[2]s for a domain", groupPrefix, entry)
+	case entry != toLowerASCII(entry):
+		return fmt.Errorf("names are in lower case; write %s", toLowerASCII(entry))
+	}
+	return nil
 }
 
 func checkOAuthScope(scope string) error {

@@ -457,6 +457,39 @@ func TestSSOAdmitsOnlyWho(t *testing.T) {
 	m.wantAccounts()
 }
 
+func TestLoginAcceptsAddressWithCapitals(t *testing.T) {
+	m := newSSOMesh(t)
+	password := m.issue(m.logIn(nil), "laptop")
+	p, err := m.second.Identify(bearer(m.second.token(t, "Ann@Example.com", password)))
+	if err != nil || p.Name() != ssoAnn {
+		t.Errorf("logged in as %q: %v", p.Name(), err)
+	}
+	if check, err := m.second.OperatorManager().CheckAccess("Ann@Example.com", "team-a/app"); err != nil || !check.Actions[0].Allowed {
+		t.Errorf("access check: %+v, %v", check, err)
+	}
+	_, err = m.second.Identify(basic("Ann@Example.com", "a wrong password"))
+	wantErr(t, "a wrong password", err, oci.ErrUnauthorized)
+}
+
+func TestSSORefusesChangesThatCannotWork(t *testing.T) {
+	m := newSSOMesh(t)
+	m.logIn(nil)
+	for text, cause := range map[string]string{
+		m.section(`who: ["*@Example.com"]`):                              "write *@example.com",
+		m.section(`who: [staff]`):                                        "write group:staff",
+		m.section(`who: ["team:shop"]`):                                  "robots of teams",
+		`accounts: [{name: ann@example.com, password: a long password}]`: "an account of the identity provider",
+	} {
+		_, _, err := ssoDocument(m.first).Apply(t.Context(), []byte(text), settings.ApplyOptions{Actor: "test"})
+		if err == nil || !strings.Contains(err.Error(), cause) {
+			t.Errorf("got %v, want %q", err, cause)
+		}
+	}
+	_, err := m.first.SetPassword(t.Context(), "test", ssoAnn, "a long password")
+	wantErr(t, "an administrator sets a password", err, oci.ErrUnsupported)
+	m.mustApply(m.section(`name: preferred_username, who: [ann, "group:Staff"]`))
+}
+
 func TestSSOPasswords(t *testing.T) {
 	m := newSSOMesh(t)
 	session := m.logIn(nil)

@@ -259,6 +259,23 @@ func TestStatusWarnsOfTeamsThatHaveNoEffect(t *testing.T) {
 	}
 }
 
+func TestNamesWithCapitalsAreExplained(t *testing.T) {
+	n, ann := houseWithShop(t)
+	wantErr(t, "a robot of her own team", addRobotAs(t, ann, "shop+CI"), oci.ErrUnsupported)
+	wantErr(t, "a robot of another team", addRobotAs(t, ann, "bank+CI"), oci.ErrDenied)
+	applied, err := ann.SetTeamRules(ctxOf(t), "shop", admin.TeamRules{Rules: []admin.TeamRule{teamRule("Bob@example.com", "shop/**", "pull")}}, true)
+	wantErr(t, "a team's rules", err, nil)
+	for _, out := range []string{
+		strings.Join(applied.Warnings, "\n"),
+		n.mustApplyWithTeams(t, "teams: [{name: shop, admins: [Bob@example.com]}]"),
+		n.mustApplyWithTeams(t, `rules: [{who: ["*@Example.com"], repositories: ["**"], allow: []}]`),
+	} {
+		if !strings.Contains(out, "has capital letters") {
+			t.Errorf("no warning in %q", out)
+		}
+	}
+}
+
 func TestTeamsInZoneThatIsCutOff(t *testing.T) {
 	n, ann := houseWithShop(t)
 	n.fail(oci.ErrUnavailable)

@@ -95,7 +95,8 @@ func (a *Authority) principalOfWorkload(s *snapshot, robot string, login *worklo
 
 // loginWorkload authenticates a robot by a workload's token, and counts a refusal for the metrics.
 func (a *Authority) loginWorkload(r *http.Request, robot, token string) (Principal, error) {
-	p, err := a.identifyWorkload(r, robot, token)
+	// In cmd.exe, "echo %TOKEN% | docker login" sends the blank before the pipe.
+	p, err := a.identifyWorkload(r, robot, strings.TrimSpace(token))
 	if errors.Is(err, oci.ErrUnauthorized) {
 		a.refusals.token.Add(1)
 	} else {

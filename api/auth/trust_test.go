@@ -167,6 +167,22 @@ func TestWorkloadTokenIsAPassword(t *testing.T) {
 	}
 }
 
+func TestWorkloadTokenMayEndInBlanks(t *testing.T) {
+	m := newWorkloadMesh(t)
+	m.accepts("ci", m.job(nil)+" \r\n")
+}
+
+func TestRemovingTrustedRobotWarns(t *testing.T) {
+	m := newWorkloadMesh(t)
+	const want = "a trust entry lets workloads log in as ci"
+	if warnings := strings.Join(m.apply("robots: []"), "\n"); !strings.Contains(warnings, want) {
+		t.Errorf("warnings of the document: %s", warnings)
+	}
+	if rules := m.leader.RulesAbout("ci"); !slices.Contains(rules, want) {
+		t.Errorf("rules about the robot: %q", rules)
+	}
+}
+
 func TestWorkloadAlgorithms(t *testing.T) {
 	m := newWorkloadMesh(t)
 	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
