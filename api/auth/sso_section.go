@@ -101,7 +101,7 @@ func CheckLogin(src *settings.Source, l admin.Login) error {
 	}
 	c.checkEach("login.admins", l.Admins, func(group string) error {
 		if strings.HasPrefix(group, groupPrefix) {
-			return errors.New("write the group's name without " + groupPrefix)
+			return fmt.Errorf("omit %q before the name of the group", groupPrefix)
 		}
 		return checkGroupName(group)
 	})
