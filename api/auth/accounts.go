@@ -251,8 +251,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		if err := a.checkRecordLevel(name, &rec); err != nil {
 			return nil, err
 		}
-		b, err := json.Marshal(rec)
-		return []settings.Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
+		return replaceRecord(name, acc, rec)
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
@@ -316,8 +315,8 @@ func (s *snapshot) hasOtherAdmin(name string, now time.Time) bool {
 }
 
 // RemoveAccount removes an account of the mesh, which invalidates its password and tokens. It
-// returns ErrNotFound if there is no such account. Removing the last account may open the mesh to
-// every client, so it returns ErrConflict unless last is set.
+// returns ErrNotFound if there is no such account. Removing the last account opens a mesh without
+// external logins to every client, so it then returns ErrConflict unless last is set.
 func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last bool) (everywhere bool, err error) {
 	return a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
@@ -329,6 +328,13 @@ func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last 
 		}
 		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, nil)
 	})
+}
+
+// replaceRecord returns the change that stores rec in place of old. It leaves the roster alone, so rec
+// must have the role of old.
+func replaceRecord(name string, old *account, rec accountRecord) ([]settings.Change, error) {
+	value, err := json.Marshal(rec)
+	return []settings.Change{{Key: accountPrefix + name, Value: value, If: &old.revision}}, err
 }
 
 // accountAndRosterChanges returns the changes that store rec, or delete the account if rec is nil.

@@ -58,7 +58,7 @@ func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry
 func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.Applied, error) {
 	var removed []string
 	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
-		s, err := a.loadPlanned(p)
+		s, err := a.loadPlannedSnapshot(p)
 		if err != nil {
 			return err
 		}
@@ -67,7 +67,7 @@ func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.A
 			return oci.ErrNotFound.Because("there is no team %.80q", name)
 		}
 		robots := s.listRobotsOf(name)
-		if len(robots) > 0 && len(robots) == len(s.accounts) {
+		if len(robots) > 0 && len(robots) == len(s.accounts) && !s.hasExternalLogin() {
 			return oci.ErrConflict.Because("the robots of %s are the last accounts, and without accounts anyone may do everything; add another account first", name)
 		}
 		removed = append([]string{"team: " + name}, Document{Rules: t.record.Rules}.diffLines()...)
@@ -86,13 +86,13 @@ func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.A
 	return admin.Applied{Changes: settings.Diff(removed, nil), Everywhere: result.Everywhere, Warnings: result.Warnings}, nil
 }
 
-// loadPlanned returns this package's settings with the changes that a plan has staged.
-func (a *Authority) loadPlanned(p *settings.Plan) (*snapshot, error) {
+// loadPlannedSnapshot returns this package's settings with the changes that a plan has staged.
+func (a *Authority) loadPlannedSnapshot(p *settings.Plan) (*snapshot, error) {
 	records, err := p.List(settingsPrefix)
 	return a.parseSettings(records), err
 }
 
-// loadPlannedTeams is loadPlanned with only the teams and the roster, which is much cheaper.
+// loadPlannedTeams is loadPlannedSnapshot with only the teams and the roster, which is much cheaper.
 func (a *Authority) loadPlannedTeams(p *settings.Plan) (*snapshot, error) {
 	records, err := p.List(settingsPrefix)
 	isOther := func(r settings.Record) bool { return r.Key != rosterKey && !strings.HasPrefix(r.Key, teamKeyPrefix) }
@@ -191,7 +191,7 @@ func (l teamList) Put(_ context.Context, p *settings.Plan, e admin.TeamEntry) er
 // Delete implements settings.Kind. It refuses a team whose administrators have made something that
 // the document could not bring back.
 func (l teamList) Delete(_ context.Context, p *settings.Plan, e admin.TeamEntry) error {
-	s, err := l.authority.loadPlanned(p)
+	s, err := l.authority.loadPlannedSnapshot(p)
 	if err != nil {
 		return err
 	}

@@ -212,7 +212,7 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 	}
 	var changes string
 	result, err := settings.Update(ctx, m.authority.settings, m.actor(), func(p *settings.Plan) error {
-		s, err := m.authority.loadPlanned(p)
+		s, err := m.authority.loadPlannedSnapshot(p)
 		if err != nil {
 			return err
 		}

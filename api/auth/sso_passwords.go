@@ -3,7 +3,6 @@ package auth
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"slices"
 	"strings"
 	"time"
@@ -138,9 +137,4 @@ func (a *Authority) RevokeAllPasswords(ctx context.Context, actor, name string) 
 		rec.Secrets, rec.Generation = nil, rand.Text()
 		return replaceRecord(name, acc, rec)
 	})
-}
-
-func replaceRecord(name string, old *account, rec accountRecord) ([]settings.Change, error) {
-	value, err := json.Marshal(rec)
-	return []settings.Change{{Key: accountPrefix + name, Value: value, If: &old.revision}}, err
 }

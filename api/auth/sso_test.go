@@ -405,7 +405,7 @@ func TestSSOMeshNeedsNoLocalAccount(t *testing.T) {
 func TestAccessCheckNamesSSORefusal(t *testing.T) {
 	m := newSSOMesh(t)
 	m.logIn(nil)
-	m.mustApply(m.section("who: [bob]"))
+	m.mustApply(m.section("who: [bob@example.com]"))
 	check, err := m.first.OperatorManager().CheckAccess(ssoAnn, "team-a/app")
 	if err != nil || check.Actions[0].Allowed || !strings.Contains(check.Actions[0].Reason, "the section login") {
 		t.Errorf("%+v, %v", check, err)
@@ -638,8 +638,12 @@ func TestLoginSection(t *testing.T) {
 	m.mustApply(strings.Replace(m.section(""), idptest.ClientSecret, "wrong", 1))
 	m.wantPush("with it again", password, nil)
 	m.refusesAt(m.second, m.authorize(nil), oci.ErrUnavailable, "client ID and secret")
-	if _, warnings := m.mustApply(fmt.Sprintf("login: {issuer: %s/, client: a, ca: %q}", m.provider.URL, m.provider.CA)); !strings.Contains(warnings, "calls itself") || !strings.Contains(warnings, "secret is dropped") {
+	if _, warnings := m.mustApply(fmt.Sprintf("login: {issuer: %s/, client: a, ca: %q}", m.provider.URL, m.provider.CA)); !strings.Contains(warnings, "nobody can log in") || !strings.Contains(warnings, "secret is dropped") {
 		t.Errorf("an issuer with a trailing slash warns %q", warnings)
+	}
+	// The warning has the same cause, unless a slow machine has used up its short timeout.
+	if _, err := m.first.BeginSSO(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, auth.SSOPath, nil), "/"); err == nil || !strings.Contains(err.Error(), "calls itself") {
+		t.Errorf("a login with that issuer: %v", err)
 	}
 	if accounts, _ := m.first.Accounts(); accounts[0].Kind != admin.SSOAccount {
 		t.Errorf("accounts %v", accounts)

@@ -243,6 +243,21 @@ func TestTeamsAndRobotsOfMeshAreBounded(t *testing.T) {
 	}
 }
 
+func TestLastAccountCanGoBesideExternalLogin(t *testing.T) {
+	for _, key := range []string{"auth/login", "auth/trust/entry/a", "auth/token-server"} {
+		n := newNode(t, newAgreed(), morning(), nil)
+		n.put(key, `{"fromTheFuture":1}`)
+		n.mustApplyWithTeams(t, "teams: [{name: shop}]")
+		wantErr(t, key+": add", addRobotAs(t, n.OperatorManager(), "ci"), nil)
+		_, err := n.RemoveAccount(ctxOf(t), "test", "ci", false)
+		wantErr(t, key+": the last account", err, nil)
+		wantErr(t, key+": add to the team", addRobotAs(t, n.OperatorManager(), "shop+ci"), nil)
+		_, err = n.RemoveTeam(ctxOf(t), "test", "shop")
+		wantErr(t, key+": the team with the last account", err, nil)
+		wantErr(t, key+": afterwards", n.Allow(auth.Principal{}, "shop/app", auth.Pull), oci.ErrUnauthorized)
+	}
+}
+
 func TestStatusWarnsOfTeamsThatHaveNoEffect(t *testing.T) {
 	n := newNode(t, newAgreed(), morning(), nil)
 	n.mustApplyWithTeams(t, "teams: [{name: shop, admins: [ann]}]")
