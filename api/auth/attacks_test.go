@@ -373,9 +373,9 @@ func TestAttackLongPasswordByItsPrefix(t *testing.T) {
 }
 
 // TestAttackUnknownUserByTime compares how long a wrong password takes with how
-// long an unknown name does, by turns, as medians of 1,000 tries. A busy machine
-// can spoil a round, so that one of five has to do; a name that is told apart
-// without a hash would fail them all by far.
+// long an unknown name does, by turns. It compares the fastest tenth of the tries, because
+// on a busy machine most of the others include a wait for the CPU. One round of five has to
+// pass; a name that is told apart without a hash would fail them all by far.
 func TestAttackUnknownUserByTime(t *testing.T) {
 	const tries, rounds = 500, 5 // of each
 	n := house(t)
@@ -397,7 +397,7 @@ func TestAttackUnknownUserByTime(t *testing.T) {
 		}
 		slices.Sort(known)
 		slices.Sort(unknown)
-		difference = float64(unknown[tries/2])/float64(known[tries/2]) - 1
+		difference = float64(unknown[tries/10])/float64(known[tries/10]) - 1
 		if difference > -0.1 && difference < 0.1 {
 			return
 		}
