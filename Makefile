@@ -6,10 +6,10 @@ SHELL       := /bin/bash
 GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
-SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross quotas mirror migration bundles web monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
+SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/flotilla-credential-provider deploy/package/scripts/*.sh
+RELEASE_CHECKS ?= vuln fuzz cross quotas token-server mirror migration bundles web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins quotas mirror migration bundles proxies web screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench far-node delta-bounds scale retention-scale edge edge-scale edge-floor lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web sso screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge edge-scale edge-floor lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -67,6 +67,9 @@ clients: ## push and pull with docker, podman, helm and others (as root on Debia
 logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
 	@deploy/test/logins.sh
 
+token-server: ## grant the scopes of an external token server to docker, containerd and skopeo, and compare with CNCF distribution (as root on Debian)
+	@deploy/test/token-server.sh
+
 quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
 	@deploy/test/quotas.sh
 
@@ -84,6 +87,10 @@ proxies: ## upload and log in through nginx and haproxy, which end TLS (as root 
 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
+	@deploy/test/web-teams.sh
+
+sso: ## log in through a real OpenID provider in Chromium, and push with the issued password (as root on Debian)
+	@deploy/test/sso.sh
 
 screenshots: ## take the screenshots in docs/images again (as root on Debian)
 	@deploy/test/screenshots.sh
@@ -136,6 +143,9 @@ mirror-bench: ## measure pulls through a mirror beside the reference registry's 
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults.sh
+
+login-bench: ## check that a cached login with a workload's token adds at most 5 % to a manifest GET
+	@go test -run '^$$' -bench BenchmarkCachedLogin -benchtime 20000x -v ./api
 
 far-node: ## check that nodes 150 and 600 ms from the leader keep up with the log
 	@go test -run '^$$' -bench BenchmarkFarNode -benchtime 1x ./metadata

@@ -37,6 +37,7 @@
 //	admin_backup.go     backup, and restore of a mesh or of one repository
 //	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
+//	admin_teams.go      teams, and the access check
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh
 //	document_schema.go   its JSON Schema, and its checks without a mesh
@@ -67,6 +68,12 @@
 //
 //	page_routes.go      page routes, the home page, the pins page and error pages
 //	page_login.go       login and logout
+//	page_sso.go         login through the identity provider, and passwords for docker
+//	page_forms.go       what pages with forms share: the session, refusals, and secrets shown once
+//	page_account.go     the page of one's own account
+//	page_teams.go       the pages of teams, and the forms for their rules
+//	page_robots.go      the page of a robot, and the forms that add, rotate and remove one
+//	page_access_check.go  the access check on the pages
 //	page_lists.go       the lists of repositories and of tags, and their orders
 //	page_search.go      what the search field accepts
 //	page_images.go      the page of an image

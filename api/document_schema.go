@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -26,9 +25,14 @@ type documentFields struct {
 	Quotas    []admin.QuotaEntry    `yaml:"quotas"`
 	Retention []admin.RetentionRule `yaml:"retention"`
 	Webhooks  []admin.Webhook       `yaml:"webhooks"`
+	Trust     []admin.TrustEntry    `yaml:"trust"`
+	Login     admin.Login           `yaml:"login"`
 	Accounts  []admin.UserEntry     `yaml:"accounts"`
 	Robots    []admin.RobotEntry    `yaml:"robots"`
+	Teams     []admin.TeamEntry     `yaml:"teams"`
 	Settings  admin.MeshSettings    `yaml:"settings"`
+
+	TokenServer admin.TokenServer `yaml:"tokenServer"`
 }
 
 // CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
@@ -79,12 +83,16 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	}
 	return cmp.Or(
 		checkMeshSettings(d.Settings, src, checks),
+		auth.CheckTokenServer(src, d.TokenServer),
 		checkEntries(src, "upstreams", d.Upstreams, checks.Upstream),
 		checkEntries(src, "syncs", d.Syncs, checks.Sync),
 		checkEntries(src, "pins", d.Pins, checks.Pin),
 		checkEntries(src, "sitePins", d.SitePins, checks.SitePin),
 		checkEntries(src, "quotas", d.Quotas, checks.Quota),
 		checkEntries(src, "webhooks", d.Webhooks, checks.Webhook),
+		checkEntries(src, "teams", d.Teams, auth.CheckTeamEntry),
+		auth.CheckTrustEntries(src, d.Trust),
+		auth.CheckLogin(src, d.Login),
 		auth.CheckAccountEntries(src, d.Accounts, d.Robots),
 	)
 }
@@ -92,9 +100,8 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 // CheckDocumentForNewMesh returns the error with which a mesh without any settings would refuse text. a
 // and featureSections must stand for such a mesh. The section "settings" is left to CheckDocumentWith,
 // because it depends on the members that will join.
-func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, level uint32, featureSections []settings.Section) error {
-	policy := a.PolicySection(func() uint32 { return level })
-	sections := slices.Concat([]settings.Section{policy}, featureSections, a.AccountSections(), []settings.Section{ignoredMeshSection{}})
+func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, featureSections []settings.Section) error {
+	sections := listSections(a, featureSections, ignoredMeshSection{})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
 }
@@ -123,20 +130,38 @@ func DocumentSchema() ([]byte, error) {
 // documentFieldDocs holds the texts that editors show.
 var documentFieldDocs = map[string]settings.FieldDoc{
 	"accounts":          {Text: "All users of the mesh. Users that are not listed are removed."},
-	"accounts.name":     {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"accounts.name":     {Text: "Lower-case letters, digits, dots, underscores and hyphens, or an e-mail address in lower case.", IsRequired: true},
+	"accounts.groups":   {Text: "Groups of the user, which rules and teams name as group:NAME."},
 	"accounts.admin":    {Text: "An administrator may do everything, whatever the rules say."},
 	"accounts.password": {Text: "8 to 72 bytes. If omitted, the stored password is kept."},
 
-	"robots":         {Text: "All accounts for programs. Robots that are not listed are removed."},
+	"robots":         {Text: "All accounts for programs. Robots that are not listed are removed, except those of teams."},
 	"robots.name":    {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
 	"robots.admin":   {Text: "An administrator may do everything, whatever the rules say."},
+	"robots.groups":  {Text: "Groups of the robot, which rules and teams name as group:NAME."},
 	"robots.expires": {Text: "A date such as 2030-01-31, or a time in RFC 3339. If omitted, the robot does not expire."},
-	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept."},
+	"robots.secret":  {Text: "16 to 72 random ASCII characters. If omitted, the stored secret is kept. A robot that trust names needs none."},
+
+	"teams":        {Text: "All teams. Their rules and robots are not part of the document, and stay as they are."},
+	"teams.name":   {Text: "Up to 32 lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+	"teams.folder": {Text: "A repository name; the team has it and all below it. The default is the team's name."},
+	"teams.admins": {Text: "Accounts, and groups as group:NAME, that manage the team's rules and robots."},
 
 	"rules":              {Text: "Part of the access policy. The first rule that matches account and repository decides."},
-	"rules.who":          {Text: `Account names; "*" is every account.`, IsRequired: true},
+	"rules.who":          {Text: `Account names, patterns such as ci-*, group:NAME, or team:NAME for a team's robots; "*" is every other account.`, IsRequired: true},
 	"rules.repositories": {Text: "Patterns: * matches within a path component, and ** any number of components.", IsRequired: true},
-	"rules.allow":        {Text: `Allowed actions; admin requires the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin"}},
+	"rules.allow":        {Text: `Allowed actions; admin and audit require the repository "**".`, IsRequired: true, Values: []string{"pull", "push", "delete", "list", "admin", "audit"}},
+
+	"login":        {Text: "The OpenID Connect provider through which people log in. {} turns single sign-on off."},
+	"login.issuer": {Text: "The provider's issuer URL, exactly as in its tokens. Required."},
+	"login.client": {Text: "The client ID. Required."},
+	"login.secret": {Text: "The client secret. If omitted, the stored one is kept, unless issuer or client changes."},
+	"login.ca":     {Text: "Certificates in PEM to trust in addition to the system's."},
+	"login.name":   {Text: "The claim that becomes the account's name. The default is email, which must be verified."},
+	"login.groups": {Text: "The claim that lists groups, such as groups or realm_access/roles."},
+	"login.scopes": {Text: "Scopes to request beside openid. The default is email, profile, and groups if needed and offered."},
+	"login.who":    {Text: "Who may log in, as in a rule: group:staff or *@example.com. The default is everyone whom the provider accepts."},
+	"login.admins": {Text: "Groups whose members are administrators."},
 
 	"anonymous":      {Text: "Part of the access policy: what clients may do without an account."},
 	"anonymous.pull": {Text: "Patterns of the repositories that anyone may pull and list."},
@@ -151,6 +176,17 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"limits.addressRequests": {Text: "Anonymous requests per second and address."},
 	"limits.wrongPasswords":  {Text: "Failed logins per second and address."},
 	"limits.uploads":         {Text: "Concurrent uploads per account."},
+
+	"tokenServer":                   {Text: "An external server whose tokens decide for the registry API, as auth.token in CNCF distribution. {} removes it."},
+	"tokenServer.realm":             {Text: "The URL at which clients get tokens. Required unless autoRedirect is set."},
+	"tokenServer.service":           {Text: "The audience that tokens must have. Required."},
+	"tokenServer.issuer":            {Text: "The issuer that tokens must have. Required."},
+	"tokenServer.rootCertBundle":    {Text: "Certificates in PEM whose keys sign tokens, or at which the chains in tokens end."},
+	"tokenServer.jwks":              {Text: "Keys that sign tokens: a JSON Web Key Set, or public keys in PEM."},
+	"tokenServer.signingAlgorithms": {Text: "Such as RS256. The default is all algorithms with RSA, ECDSA or Ed25519."},
+	"tokenServer.autoRedirect":      {Text: "Send clients to autoRedirectPath at the host that they used, instead of realm."},
+	"tokenServer.autoRedirectPath":  {Text: "The default is /auth/token."},
+	"tokenServer.repositoryPrefix":  {Text: "The folder of the repositories that tokens name, such as the host of a registry that was taken over."},
 
 	"upstreams":             {Text: "All registries that the mesh mirrors."},
 	"upstreams.host":        {Text: `The registry's name in image references, such as docker.io; "*" serves all other names.`, IsRequired: true},
@@ -223,6 +259,15 @@ var documentFieldDocs = map[string]settings.FieldDoc{
 	"webhooks.batch":        {Text: "The most events in one request, up to 256. The default is 1."},
 	"webhooks.registry":     {Text: "The host by which the receiver knows this registry. The default is --registry-name."},
 	"webhooks.zone":         {Text: "The zone that sends the requests. The default is the leader's."},
+
+	"trust":               {Text: "All issuers, such as CI systems and Kubernetes clusters, whose tokens are the passwords of robots."},
+	"trust.issuer":        {Text: "The claim iss of the tokens, exactly.", IsRequired: true},
+	"trust.audience":      {Text: "The name of this registry in the claim aud of the tokens.", IsRequired: true},
+	"trust.keys":          {Text: "The issuer's public keys, as JWKS or PEM. If omitted, the leader fetches them from the issuer."},
+	"trust.ca":            {Text: "Certificates in PEM to trust in addition to the system's, when the keys are fetched."},
+	"trust.robots":        {Text: "Which tokens may log in as which robot.", IsRequired: true},
+	"trust.robots.robot":  {Text: "The robot's name, which clients send as the user name.", IsRequired: true},
+	"trust.robots.claims": {Text: "The values that a token's claims must all have. A value that ends in * is a prefix.", IsRequired: true},
 
 	"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 	"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},

@@ -57,8 +57,24 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
 		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.serveWebhooksPage))},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
+		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm, "issue-password": s.handleIssuePasswordForm, "revoke-password": s.handleRevokePasswordForm}),
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
 		"/logout":    {"POST": s.handleLogoutForm},
+
+		auth.SSOPath:         {"GET": s.beginSSO},
+		auth.SSOCallbackPath: {"GET": s.finishSSO},
+	} {
+		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
+	}
+	for path, on := range map[string]methodHandlers{
+		teamsPagePath: s.pageWithForms(s.buildTeamsView, formHandlers{"add-robot": s.handleAddRobotForm}),
+		teamsPagePath + "/{team}": s.pageWithForms(s.buildTeamView, formHandlers{
+			"add-robot": s.handleAddRobotForm, "save-rule": s.handleRuleForm(saveRule),
+			"remove-rule": s.handleRuleForm(removeRule), "move-rule-up": s.handleRuleForm(moveRuleUp),
+		}),
+		"/robots/{account}": s.pageWithForms(s.buildRobotView, formHandlers{
+			"rotate": s.handleRotateRobotForm, "revoke-old": s.handleRevokeOldSecretsForm, "remove": s.handleRemoveRobotForm,
+		}),
 	} {
 		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
 	}
@@ -91,7 +107,9 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	if !principal.Anonymous() {
 		f.Account = principal.Name()
 	}
-	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Admin) == nil
+	f.Refusal = requestStateFrom(r).formRefusal
+	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
+	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
 	f.HasSites = f.Admin && s.Fleet != nil && s.Fleet.CountSites() > 0
 	return f
 }
@@ -187,18 +205,22 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 	}
 	var view web.View = failure
 	switch {
-	case r.URL.Path == loginPath:
+	case r.URL.Path == loginPath, strings.HasPrefix(r.URL.Path, auth.SSOPath):
 		view = s.newLoginView(r, e.Message)
 	case status == http.StatusUnauthorized:
 		if requestStateFrom(r).principal.Anonymous() { // clear an expired session, which would otherwise block public pages too
 			http.SetCookie(w, auth.EndSession(s.clientUsesHTTPS(r)))
 		}
 		to := r.URL.RequestURI()
-		if r.Method == http.MethodPost { // a form's target cannot be fetched with GET after the login
+		if r.Method == http.MethodPost && !requestStateFrom(r).returnsToPage { // a form's target cannot be fetched with GET after the login
 			to = "/images/" + mux.Vars(r)["name"]
 		}
 		_ = redirectSeeOther(w, loginPath+"?"+url.Values{"to": {to}}.Encode())
 		return
+	default:
+		if page := rebuildPageOfRefusedForm(r, e.Message); page != nil {
+			view = page
+		}
 	}
 	if s.pages.Write(w, status, view) != nil {
 		writeError(w, err)

@@ -29,6 +29,8 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
 		{"note expired accounts", n.minTaskInterval(), nil, n.saveExpiryMark},
+		{"refresh the keys of trusted issuers", n.minTaskInterval(), nil, n.refreshIssuerKeys},
+		{"note used accounts", 10 * time.Minute, nil, n.saveLastUse},
 		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},

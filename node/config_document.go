@@ -56,7 +56,7 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 func (c Config) checkDocumentForNewMesh(document []byte) error {
 	const cheapestHashCost = 4 // no hash is stored
 	log := slog.New(slog.DiscardHandler)
-	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, Cost: cheapestHashCost, Log: log})
+	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, FeatureLevel: c.announcedLevel, Cost: cheapestHashCost, Log: log})
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (c Config) checkDocumentForNewMesh(document []byte) error {
 	rules := retention.New()
 	rules.Connect(retention.Config{FeatureLevel: c.announcedLevel, LinkAge: c.Unused, Log: log})
 	sections := listFeatureSections(m, pins, centre, c.quotasWithoutMesh(), rules, webhook.SectionForDryRun(c.announcedLevel, namePattern.MatchString))
-	return api.CheckDocumentForNewMesh(context.Background(), document, authority, c.announcedLevel(), sections)
+	return api.CheckDocumentForNewMesh(context.Background(), document, authority, sections)
 }
 
 // emptyCatalog has the methods that the staging of a pin calls.

@@ -9,7 +9,7 @@ import (
 )
 
 // operationsCollector exports the metrics about elections, the survival goal, backups,
-// --apply, the audit log and refused logins at scrape time.
+// --apply, the audit log, teams and logins at scrape time.
 type operationsCollector struct{ n *Node }
 
 // Describe implements prometheus.Collector. It describes nothing, because some metrics appear later
@@ -40,13 +40,28 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	if status, isPoller := w.n.site.LocalStatus(); isPoller {
 		collectSiteMetrics(ch, status)
 	}
+	if teams, robots := w.n.auth.CountTeams(); teams > 0 {
+		emit(prometheus.GaugeValue, "teams", "Teams of the mesh, of which there can be 500. Absent without teams.", float64(teams))
+		emit(prometheus.GaugeValue, "team_robots", "Robots of all teams together, of which there can be 4,000. Absent without teams.", float64(robots))
+	}
 	collectRetentionMetrics(ch, w.n.retention)
 	if w.n.audit != nil {
 		emit(prometheus.GaugeValue, "audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(w.n.audit.isFailing()))
 	}
+	verifications := prometheus.NewDesc("flotilla_token_server_verifications_total", "Tokens of the external token server that this node verified: accepted, malformed, with a wrong signature or an unknown key, with wrong claims of issuer or audience, or outside their time.", []string{"result"}, nil)
+	for result, count := range w.n.auth.TokenServerVerifications() {
+		ch <- prometheus.MustNewConstMetric(verifications, prometheus.CounterValue, float64(count), result)
+	}
+	emit(prometheus.GaugeValue, "trust_issuers_failing", "Trusted issuers whose keys the leader cannot fetch or refresh.", float64(len(w.n.auth.IssuerWarnings())))
 	refused := w.n.auth.Refusals()
-	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, or too many attempts.", []string{"reason"}, nil)
-	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit} {
+	desc := prometheus.NewDesc("flotilla_auth_refused_total", "Logins with a name and password that this node refused: wrong name or password, an account that has expired, a workload's token that is not accepted, or too many attempts.", []string{"reason"}, nil)
+	for reason, count := range map[string]uint64{"password": refused.Password, "account": refused.Account, "limit": refused.Limit, "token": refused.Token} {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), reason)
+	}
+	sso := w.n.auth.SSOStats()
+	emit(prometheus.GaugeValue, "auth_sso_accounts", "Accounts that logins through the identity provider have created in the mesh, including expired ones.", float64(sso.Accounts))
+	desc = prometheus.NewDesc("flotilla_auth_sso_logins_total", "Logins through the identity provider at this node: accepted, refused, or failed because the provider or the mesh did not work.", []string{"result"}, nil)
+	for result, count := range map[string]uint64{"accepted": sso.Accepted, "refused": sso.Refused, "failed": sso.Failed} {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(count), result)
 	}
 }

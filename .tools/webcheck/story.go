@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -31,7 +32,11 @@ const patience = 30 * time.Second
 //	paste NAME       pastes into it
 //	enter            presses Enter where the focus is
 //	stay             fails if the page was loaded again since run
+//	reload           loads the page again, as the browser's button does
+//	width PIXELS     sets the width of the window
+//	save FILE        writes the secret that the page shows to a file
 //	picture NAME     keeps a picture
+//	look NAME        checks the open page on a telephone and a desk, and keeps its pictures
 //	run COMMAND      runs a command of bash
 //	# ...            is for readers
 func tell(ctx context.Context, out, base string, story io.Reader) (n int, err error) {
@@ -70,15 +75,40 @@ func step(ctx context.Context, out, base, word, rest string) error {
 		return errors.Join(focus(ctx, name), edit(ctx, "selectAll"), chromedp.Do(ctx, chromedp.KeyEvent(text)))
 	case "paste":
 		return errors.Join(focus(ctx, rest), edit(ctx, "selectAll"), edit(ctx, "paste"))
+	case "reload":
+		return chromedp.Do(ctx, chromedp.Reload())
+	case "width":
+		width, err := strconv.ParseInt(rest, 10, 64)
+		return errors.Join(err, chromedp.Do(ctx, chromedp.EmulateViewport(width, 844)))
+	case "save":
+		secret, err := chromedp.Run(ctx, chromedp.Evaluate[string](`document.getElementById('secret').textContent`))
+		return errors.Join(err, os.WriteFile(rest, []byte(secret), 0o600))
 	case "picture":
 		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))
 		return errors.Join(err, os.WriteFile(filepath.Join(out, rest+".png"), png, 0o644))
+	case "look":
+		return lookAtOpenPage(ctx, filepath.Join(out, rest))
 	case "run":
 		c := exec.CommandContext(ctx, "bash", "-euc", rest)
 		c.Stderr = os.Stderr
 		return errors.Join(chromedp.Do(ctx, truth(`window.stays = true`)), c.Run())
 	}
 	return errors.New("no such step")
+}
+
+// lookAtOpenPage checks a page that cannot be opened again, such as the response to a form.
+func lookAtOpenPage(ctx context.Context, picture string) (err error) {
+	for _, view := range []struct {
+		width int64
+		theme string
+	}{{375, "dark"}, {1280, "light"}} {
+		found, failure := visit(ctx, "", view.width, view.theme, fmt.Sprintf("%s-%d-%s.png", picture, view.width, view.theme))
+		err = errors.Join(err, failure)
+		for _, what := range found {
+			err = errors.Join(err, fmt.Errorf("%d pixels, %s: %s", view.width, view.theme, what))
+		}
+	}
+	return err
 }
 
 // truth fails where the expression is not true.

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -20,48 +20,6 @@ import (
 // robotSecretPrefix starts every generated secret, so that people and secret scanners can recognise one.
 const robotSecretPrefix = "flr_"
 
-// OperatorName stands for holders of the mesh's secret in the history and the audit log. No
-// new account may have this name. One that already has it keeps working.
-const OperatorName = "operator"
-
-var errReservedName = oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for the mesh's secret", OperatorName)
-
-// maxAccountNameLength is in bytes.
-const maxAccountNameLength = 64
-
-// CheckAccountName returns ErrUnsupported unless name is valid for an account of the mesh. A valid
-// name has 1 to 64 lower-case letters, digits, ".", "_" and "-", starts with a letter or digit, and
-// is not "anonymous".
-func CheckAccountName(name string) error {
-	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
-	for i, r := range name {
-		isValid = isValid && isNameRune(r) && (i > 0 || r != '.' && r != '_' && r != '-')
-	}
-	if !isValid {
-		return oci.ErrUnsupported.Because("invalid account name %.80q: use 1 to %d lower-case letters, digits, . _ and -, starting with a letter or digit", name, maxAccountNameLength)
-	}
-	return nil
-}
-
-// loginNameHint describes the names that isValidLoginName accepts, for error messages.
-const loginNameHint = "use 1 to 64 of the characters A-Z a-z 0-9 . _ - @ + $, starting with a letter or digit"
-
-// isValidLoginName reports whether name is valid in an htpasswd file. It accepts more than
-// CheckAccountName, because such files often come from other systems, with names like Jenkins or
-// joe@example.org. Names are case-sensitive.
-func isValidLoginName(name string) bool {
-	isValid := name != "" && len(name) <= maxAccountNameLength && name != anonymousName
-	for i, r := range name {
-		isUpper := r >= 'A' && r <= 'Z'
-		isValid = isValid && (isNameRune(r) || isUpper || strings.ContainsRune("@+$", r)) && (i > 0 || !strings.ContainsRune("._-@+$", r))
-	}
-	return isValid
-}
-
-func isNameRune(r rune) bool {
-	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
-}
-
 // accountRecord is the stored JSON form of an account.
 type accountRecord struct {
 	Kind    admin.AccountKind `json:"kind"`
@@ -69,6 +27,13 @@ type accountRecord struct {
 	Hash    string            `json:"hash"`
 	Made    time.Time         `json:"made"`
 	Expires time.Time         `json:"expires,omitzero"`
+
+	// The remaining fields need levelIdentity; see checkRecordLevel.
+	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
+	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
+	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.
+	Generation string      `json:"generation,omitempty"`
+	SSO        ssoIdentity `json:"sso,omitzero"` // set for an admin.SSOAccount, which has no Hash
 }
 
 // account is a parsed account, ready for password checks.
@@ -79,8 +44,15 @@ type account struct {
 	bcryptCost           int
 	createdAt, expiresAt time.Time
 	revision             uint64 // revision of the stored record; 0 for an htpasswd account
-	generation           string // changes whenever the account does, which invalidates its tokens; contains no secret
+	generation           string // a change invalidates the tokens made from the password; contains no secret
 	isBroken             bool   // the record cannot be parsed, so every login fails
+
+	record   accountRecord // zero for an htpasswd account and for a broken one
+	groups   []string
+	size     int          // of the stored record, in bytes
+	refusal  error        // why the section "login" shuts this account out; nil if it does not
+	team     string       // the team whose robot this is, if any
+	notedDay atomic.Int64 // the last day on which usageTracker saw this account
 }
 
 // parseAccount parses a stored account. If that fails, it returns a broken account along with the
@@ -89,22 +61,33 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 	var rec accountRecord
 	err := decodeStrictJSON(record.Value, &rec)
 	if err == nil {
-		err = CheckAccountName(name)
+		err = checkNameForKind(name, rec.Kind)
 	}
-	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount {
+	if err == nil && rec.Kind != admin.UserAccount && rec.Kind != admin.RobotAccount && rec.Kind != admin.SSOAccount {
 		err = fmt.Errorf("unknown kind of account %.20q", rec.Kind)
 	}
-	var cost int
-	if err == nil {
+	var cost, secretsCost int
+	if err == nil && rec.Kind != admin.SSOAccount {
 		cost, err = parseBcryptCost(rec.Hash)
+	}
+	if err == nil {
+		secretsCost, err = parseSecretCosts(rec.Secrets)
 	}
 	if err != nil {
 		return &account{revision: record.Revision, isBroken: true}, err
 	}
 	return &account{
-		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: cost, createdAt: rec.Made, expiresAt: rec.Expires,
-		revision: record.Revision, generation: strconv.FormatUint(record.Revision, 10),
+		kind: rec.Kind, isAdmin: rec.Admin, hash: []byte(rec.Hash), bcryptCost: max(cost, secretsCost), createdAt: rec.Made, expiresAt: rec.Expires,
+		revision: record.Revision, generation: cmp.Or(rec.Generation, strconv.FormatUint(record.Revision, 10)),
+		record: rec, groups: rec.Groups, team: TeamOfRobot(name), size: len(record.Value),
 	}, nil
+}
+
+func checkNameForKind(name string, kind admin.AccountKind) error {
+	if kind == admin.RobotAccount {
+		return CheckRobotName(name)
+	}
+	return CheckAccountName(name)
 }
 
 // Accounts returns the accounts of the mesh and of this node's htpasswd file, sorted by name.
@@ -113,9 +96,16 @@ func (a *Authority) Accounts() ([]admin.Account, error) {
 	if err != nil {
 		return nil, err
 	}
+	lastUse, err := a.loadLastUse(s)
+	if err != nil {
+		return nil, err
+	}
 	var all []admin.Account
 	add := func(name string, acc *account) {
-		all = append(all, admin.Account{Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken})
+		all = append(all, admin.Account{
+			Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken,
+			Team: acc.team, LastUsed: lastUse[name].toTime(), OldSecretExpires: acc.record.oldSecretExpiry(a.now()),
+		})
 	}
 	for name, acc := range s.accounts {
 		add(name, acc)
@@ -159,11 +149,8 @@ func generateRobotSecret() string {
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
-	if err := CheckAccountName(name); err != nil {
+	if err := cmp.Or(checkNameForKind(name, rec.Kind), checkNotReserved(name), a.checkRecordLevel(name, &rec)); err != nil {
 		return admin.Account{}, false, err
-	}
-	if name == OperatorName {
-		return admin.Account{}, false, errReservedName
 	}
 	if !rec.Expires.IsZero() {
 		if err := validateExpiry(rec.Expires, a.now()); err != nil {
@@ -181,15 +168,24 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		if s.accounts[name] != nil {
 			return nil, oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
-		rec.Admin = wantAdmin || len(s.accounts) == 0
-		return accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
+		if TeamOfRobot(name) == "" {
+			rec.Admin = wantAdmin || len(s.accounts) == 0
+		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
+			return nil, err
+		}
+		reset, err := resetLastUse(a.settings, name)
+		if err != nil {
+			return nil, err
+		}
+		changes, err := accountAndRosterChanges(s.rosterRevision, name, 0, &rec)
+		return append(changes, reset...), err
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
 
 // toPublicAccount returns the account's description without its password hash.
 func (rec accountRecord) toPublicAccount(name string) admin.Account {
-	return admin.Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires}
+	return admin.Account{Name: name, Kind: rec.Kind, Admin: rec.Admin, Made: rec.Made, Expires: rec.Expires, Team: TeamOfRobot(name), OldSecretExpires: rec.oldSecretExpiry(rec.Made)}
 }
 
 func validateExpiry(expires, now time.Time) error {
@@ -228,7 +224,7 @@ func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in admi
 }
 
 // replacePassword stores a new password hash for an account of the given kind, with the expiry that
-// in requests.
+// in requests. It ends the account's other secrets, unless in.KeepOld is set.
 func (a *Authority) replacePassword(ctx context.Context, actor, name string, kind admin.AccountKind, password string, in admin.NewSecret) (admin.Account, bool, error) {
 	hash, err := a.passwords.hashPassword(password)
 	if err != nil {
@@ -237,6 +233,9 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 	var rec accountRecord
 	everywhere, err := a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
+		if acc != nil && acc.kind == admin.SSOAccount {
+			return nil, oci.ErrUnsupported.Because("%s is an account of the identity provider, and creates its passwords on the web pages; flotilla user revoke ends them", name)
+		}
 		if acc == nil || acc.isBroken || acc.kind != kind {
 			return nil, oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
 		}
@@ -245,9 +244,14 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		if err != nil {
 			return nil, err
 		}
-		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC()}
-		b, err := json.Marshal(rec)
-		return []settings.Change{{Key: accountPrefix + name, Value: b, If: &acc.revision}}, err
+		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC(), Groups: acc.groups}
+		if rec.Secrets, err = secretsAfterRotation(name, acc, in.KeepOld, now); err != nil {
+			return nil, err
+		}
+		if err := a.checkRecordLevel(name, &rec); err != nil {
+			return nil, err
+		}
+		return replaceRecord(name, acc, rec)
 	})
 	return rec.toPublicAccount(name), everywhere, err
 }
@@ -277,7 +281,14 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 		if acc == nil || acc.isBroken {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		rec = accountRecord{Kind: acc.kind, Admin: isAdmin, Hash: string(acc.hash), Made: acc.createdAt, Expires: acc.expiresAt}
+		if acc.kind == admin.SSOAccount {
+			return nil, oci.ErrUnsupported.Because("%s is an account of the identity provider; admins in the section login, or a rule, makes it an administrator", name)
+		}
+		if isAdmin && acc.team != "" {
+			return nil, errTeamRobotAsAdmin
+		}
+		rec = acc.recordEndingTokens()
+		rec.Admin = isAdmin
 		if acc.isAdmin == isAdmin {
 			return nil, nil
 		}
@@ -304,19 +315,26 @@ func (s *snapshot) hasOtherAdmin(name string, now time.Time) bool {
 }
 
 // RemoveAccount removes an account of the mesh, which invalidates its password and tokens. It
-// returns ErrNotFound if there is no such account. Removing the last account may open the mesh to
-// every client, so it returns ErrConflict unless last is set.
+// returns ErrNotFound if there is no such account. Removing the last account opens a mesh without
+// external logins to every client, so it then returns ErrConflict unless last is set.
 func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last bool) (everywhere bool, err error) {
 	return a.updateSettings(ctx, actor, func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[name]
 		if acc == nil {
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		if len(s.accounts) == 1 && !last {
+		if len(s.accounts) == 1 && !s.hasExternalLogin() && !last {
 			return nil, oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
 		}
 		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, nil)
 	})
+}
+
+// replaceRecord returns the change that stores rec in place of old. It leaves the roster alone, so rec
+// must have the role of old.
+func replaceRecord(name string, old *account, rec accountRecord) ([]settings.Change, error) {
+	value, err := json.Marshal(rec)
+	return []settings.Change{{Key: accountPrefix + name, Value: value, If: &old.revision}}, err
 }
 
 // accountAndRosterChanges returns the changes that store rec, or delete the account if rec is nil.
@@ -339,6 +357,9 @@ func (a *Authority) updateSettings(ctx context.Context, actor string, planChange
 	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
 		s, err := a.currentSnapshot()
 		if err != nil {
+			return err
+		}
+		if err := s.checkAccountPrecondition(ctx); err != nil {
 			return err
 		}
 		changes, err := planChanges(s)

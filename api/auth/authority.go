@@ -1,13 +1,16 @@
 package auth
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"net/netip"
 	"net/url"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,7 +27,7 @@ import (
 const (
 	settingsPrefix = "auth/"
 	accountPrefix  = settingsPrefix + "account/" // followed by the account name; holds an accountRecord
-	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role
+	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role, or a team changes
 	signingKeysKey = settingsPrefix + "token-keys"
 	policyKey      = settingsPrefix + "policy" // holds a Document
 )
@@ -53,6 +56,15 @@ type Config struct {
 	TakenOverName func(host, name string) (repo string, ok bool)
 	// LookupSite returns an enrolled site from this node's replica. It is optional, and must be cheap.
 	LookupSite func(name string) (site Site, ok bool, err error)
+	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
+	FeatureLevel func() uint32
+	// RequestKeys has the leader call RefreshIssuerKeys, and returns when that has. If it is nil, this
+	// node fetches the keys.
+	RequestKeys func(ctx context.Context, issuer string) error
+	// CheckHost, if set, can refuse the hosts and addresses of identity providers.
+	CheckHost func(host string) error
+	// Sealer protects the client secret and the cookies of single sign-on, which is unavailable without one.
+	Sealer Sealer
 	// Cost is the bcrypt cost for new passwords. Zero means 10.
 	Cost int
 	Now  func() time.Time // defaults to time.Now
@@ -74,6 +86,7 @@ type Authority struct {
 	hasDirectLogin     bool
 	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
 	lookupSite         func(name string) (Site, bool, error)          // may be nil
+	featureLevel       func() uint32                                  // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -88,7 +101,17 @@ type Authority struct {
 	verifiedTokens  *lru.Cache[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
 	unknownKeySyncs *rate.Limiter                             // limits the syncs that tokens with unknown keys can trigger
 
+	externalTokens externalTokens
+
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
+
+	cacheSeed      maphash.Seed // of the keys of verifiedTokens and workloadLogins
+	workloadLogins *lru.Cache[uint64, *atomic.Pointer[cachedWorkload]]
+	mismatchLog    rate.Sometimes // limits the log lines about claims that do not match
+	requestKeys    func(ctx context.Context, issuer string) error
+	checkHost      func(host string) error // may be nil
+	keyRequests    issuerPacers            // this node's requests to the leader
+	keyFetches     issuerPacers            // the leader's requests to issuers
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
 	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
@@ -100,7 +123,10 @@ type Authority struct {
 	logoutRates        *clientRateLimiter // logouts, by account
 	refusals           refusalCounters
 
+	sso ssoState
+
 	initialSync *initialSync
+	usage       usageTracker
 
 	proxyWarning sync.Once
 }
@@ -120,7 +146,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
+		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin, featureLevel: cfg.FeatureLevel,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		verifiedTokens:  lru.New[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
@@ -130,8 +156,17 @@ func New(cfg Config) (*Authority, error) {
 		initialSync: newInitialSync(),
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
+
+		cacheSeed: maphash.MakeSeed(), workloadLogins: lru.New[uint64, *atomic.Pointer[cachedWorkload]](maxCachedWorkloads),
+		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
+		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
 	}
+	if a.requestKeys == nil {
+		a.requestKeys = a.RefreshIssuerKeys
+	}
+	a.sso.sealer, a.sso.issueRates = cfg.Sealer, newClientRateLimiter()
 	a.expiryMark.Store(&cfg.ExpiryMark)
+	a.externalTokens = newExternalTokens()
 	if cfg.Htpasswd != "" {
 		if a.htpasswd, err = openHtpasswd(cfg.Htpasswd, cfg.Now(), cfg.Log); err != nil {
 			return nil, err
@@ -171,15 +206,22 @@ func normalizePublicURL(text string) (string, error) {
 
 // snapshot is the parsed form of this package's settings at one version. It is immutable.
 type snapshot struct {
+	tokenServer *tokenServer // nil without an external token server
+
 	accounts map[string]*account
+	teams    map[string]*team
+	rotated  []*account // the accounts that have further secrets with bcrypt hashes
 	// highestCost is the highest bcrypt cost among the accounts.
 	highestCost    int
 	rosterRevision uint64 // 0 if the roster key does not exist
 	keys           keyring
 	revocations    revocationList
+	trust          trustSet
 	policy         *compiledPolicy
 	document       Document
 	policyRevision uint64 // 0 if no access policy is stored
+
+	login *loginSettings // nil without single sign-on
 }
 
 // currentSnapshot returns the settings from this node's replica, and parses them again only after a
@@ -201,7 +243,7 @@ func (a *Authority) currentSnapshot() (*snapshot, error) {
 // parseSettings builds a snapshot from stored records. It logs records that it cannot parse, which
 // then grant nothing.
 func (a *Authority) parseSettings(records []settings.Record) *snapshot {
-	s := &snapshot{accounts: map[string]*account{}, policy: &compiledPolicy{}}
+	s := &snapshot{accounts: map[string]*account{}, teams: map[string]*team{}, policy: &compiledPolicy{}}
 	for _, record := range records {
 		var err error
 		name, isAccount := strings.CutPrefix(record.Key, accountPrefix)
@@ -209,10 +251,22 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 		case isAccount:
 			s.accounts[name], err = parseAccount(name, record)
 			s.highestCost = max(s.highestCost, s.accounts[name].bcryptCost)
+			if slices.ContainsFunc(s.accounts[name].record.Secrets, secretRecord.isOld) {
+				s.rotated = append(s.rotated, s.accounts[name])
+			}
+		case strings.HasPrefix(record.Key, teamKeyPrefix):
+			name = record.Key[len(teamKeyPrefix):]
+			s.teams[name], err = parseTeam(name, record)
+		case strings.HasPrefix(record.Key, trustPrefix):
+			err = s.trust.addRecord(record)
 		case record.Key == rosterKey:
 			s.rosterRevision = record.Revision
+		case record.Key == tokenServerKey:
+			s.tokenServer, err = parseTokenServer(record.Value)
 		case record.Key == signingKeysKey:
 			s.keys, err = parseKeyring(record)
+		case record.Key == loginKey:
+			s.login, err = parseLoginSettings(record)
 		case record.Key == policyKey:
 			s.policyRevision = record.Revision
 			s.document, s.policy, err = parsePolicy(record.Value)
@@ -223,6 +277,8 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", record.Key, "error", err)
 		}
 	}
+	s.linkSSOAccounts()
+	s.policy.link(func(name string) (*account, bool) { return a.lookupAccount(s, name) }, s.teams)
 	return s
 }
 
@@ -231,6 +287,7 @@ func (a *Authority) Notes() (lines []string) {
 	if a.htpasswd != nil {
 		lines = append(lines, a.htpasswd.statusWarnings(a.now())...)
 	}
+	lines = append(lines, a.listTeamWarnings()...)
 	all, _ := a.Accounts() // the health check reports this error
 	ending := 0
 	for _, acc := range all {
@@ -251,8 +308,8 @@ func (a *Authority) Open() bool {
 	return err == nil && a.hasNoAccounts(s)
 }
 
-// hasNoAccounts reports whether the mesh has no accounts, and this node accepts neither an htpasswd
-// file nor client certificates.
+// hasNoAccounts reports whether the mesh has no accounts, trusted issuers, single sign-on or token server,
+// and this node accepts neither an htpasswd file nor client certificates.
 func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && a.htpasswd == nil && !a.acceptsClientCerts
+	return len(s.accounts) == 0 && !s.hasExternalLogin() && a.htpasswd == nil && !a.acceptsClientCerts
 }

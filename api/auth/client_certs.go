@@ -13,14 +13,14 @@ import (
 const certificateToken = "client-certificate"
 
 // identifyCertificate returns the principal of a client certificate that the TLS handshake verified.
-// If there is none, or its common name is not a valid account name, the client is anonymous.
+// If there is none, or its common name is not a plain account name, the client is anonymous.
 func (a *Authority) identifyCertificate(s *snapshot, r *http.Request) (Principal, error) {
 	if !a.acceptsClientCerts || r.TLS == nil || len(r.TLS.VerifiedChains) == 0 || len(r.TLS.VerifiedChains[0]) == 0 {
 		return Principal{}, nil
 	}
 	leaf := r.TLS.VerifiedChains[0][0]
 	p := Principal{name: leaf.Subject.CommonName, byCertificate: true}
-	if CheckAccountName(p.name) != nil {
+	if !isPlainName(p.name) {
 		return Principal{}, nil
 	}
 	if a.now().After(leaf.NotAfter) { // a connection can outlive its certificate
@@ -41,10 +41,14 @@ func (a *Authority) identifyCertificate(s *snapshot, r *http.Request) (Principal
 // Docker reads a challenge only in a 401 response, so it gets ErrUnauthorized. Without a login, it
 // then receives certificateToken, provided that its certificate reaches the token endpoint.
 //
-// In both cases Identify falls back to the certificate.
+// In both cases Identify falls back to the certificate. With an external token server every client gets
+// ErrUnauthorized, because its login is meant for that server.
 func (a *Authority) InviteLogin(w http.ResponseWriter, r *http.Request) error {
 	if r.Header.Get("Authorization") != "" {
 		return nil
+	}
+	if s, err := a.currentSnapshot(); err == nil && s.usesTokenServer(r) {
+		return oci.ErrUnauthorized.Because("get a token from the token server")
 	}
 	origin, _ := a.Origin(r)
 	host, secure := strings.CutPrefix(origin, "https://")

@@ -5,18 +5,37 @@
 // A request is checked in two steps. Authority.Identify finds the account from a password, a token
 // or a client certificate. Authority.Allow then decides whether the current policy lets that
 // account act on a repository. A token can narrow what the policy allows, but never widen it.
+// Only the tokens of an external token server grant access by themselves.
 //
 //	authority.go            the Authority and its snapshot of the settings
 //	initial_sync.go         syncing the settings before a newly started node authorizes requests
 //	principal.go            Identify and Allow
 //
 //	accounts.go             users and robots of the mesh
+//	account_names.go        valid and reserved names
+//	account_groups.go       the groups of an account
+//	account_secrets.go      several valid secrets for one account
+//	account_usage.go        the day on which each account was last used
 //	account_requests.go     account operations in the form that the admin API uses
+//	account_version.go      changes that apply only to the version of an account that a page showed
 //	expiry.go               expiry of accounts when the clock is wrong
 //	htpasswd.go             accounts from this node's htpasswd file
 //	client_certs.go         accounts from client certificates
 //	sites.go                credentials and rights of the sites that follow this mesh
+//	external_logins.go      a summary of the servers outside the mesh that can let a client in
 //	password.go             password checks with bounded CPU use and uniform timing
+//
+//	trust.go                the issuers whose tokens are the passwords of robots, and their keys
+//	trust_login.go          logins with such tokens, and their cache
+//	trust_keys.go           fetching the keys of these issuers
+//	trust_section.go        the section "trust" of the configuration document
+//	trust_validate.go       checks of its entries
+//
+//	sso_section.go          the section "login": the identity provider of people
+//	sso_login.go            a login through that provider, and the protection of its state
+//	sso_accounts.go         the accounts that such logins create, renew and remove
+//	sso_passwords.go        their passwords for docker
+//	sso_status.go           counters and warnings of single sign-on
 //
 //	tokens.go               signing and verifying tokens
 //	token_keys.go           signing keys and their rotation
@@ -24,6 +43,8 @@
 //	challenge.go            the WWW-Authenticate header
 //	scope.go                token scopes
 //	scope_takeover.go       scopes under the host name of a registry that was taken over
+//	token_server.go         tokens of an external token server, and the challenge that names it
+//	token_server_section.go  the external token server as a section of the configuration document
 //	origin.go               the URL with which a client reaches the registry
 //	session.go              sessions for the web pages
 //	session_revocation.go   the list of logged-out sessions
@@ -31,9 +52,15 @@
 //	document.go             the access policy as operators write it, and its validation
 //	document_section.go     the access policy as a section of the configuration document
 //	document_accounts.go    users and robots as sections of the configuration document
+//	document_teams.go       teams as a section of the configuration document; adding and removing them
 //	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators
 //	policy.go               the compiled access policy
+//	policy_who.go           names, patterns, groups and teams in rules
 //	policy_explain.go       warnings about rules, and explanations of decisions
+//	policy_check.go         the access check, which names the deciding rule
+//	teams.go                teams: their folders, rules and limits
+//	manager.go              what administrators of teams and auditors may read and change
+//	levels.go               the stored forms that wait for a feature level
 //
 //	rate_limits.go          per-account and per-address limits
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log
@@ -43,6 +70,6 @@
 // The package fails closed: a setting that this version cannot parse, such as one written by a
 // newer version, grants nothing.
 //
-// While there are no accounts (none in the mesh, no htpasswd file, and no CA for client
-// certificates), anyone may do everything except use the admin API.
+// While there are no accounts (none in the mesh, no htpasswd file, no CA for client certificates, and
+// no trusted issuer, single sign-on or token server), anyone may do everything except use the admin API.
 package auth

@@ -28,9 +28,9 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 	switch {
 	case err != nil:
 		return err
-	case len(before.accounts) > 0 && len(after.accounts) == 0:
+	case len(before.accounts) > 0 && len(after.accounts) == 0 && !after.hasExternalLogin():
 		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove --yes")
-	case len(after.accounts) == 0, a.hasAdministrator(after):
+	case len(before.accounts)+len(after.accounts) == 0, a.hasAdministrator(after):
 	case a.hasAdministrator(before):
 		return oci.ErrConflict.Because("the document leaves no administrator who can log in; set admin: true for an account")
 	default:
@@ -46,13 +46,19 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 		if slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return slices.Contains(r.Who, name) }) {
 			p.Warnf("a rule still names the removed account %s, and will apply to a new account of that name", name)
 		}
+		for _, line := range slices.Concat(after.describeTeamsNaming(name), after.describeTrustNaming(name)) {
+			p.Warnf("%s, and will apply to a new account of that name", line)
+		}
 	}
 	return nil
 }
 
 // hasAdministrator reports whether an account that can log in at this node may use the admin API, by
-// its own flag or by a rule.
+// its own flag or by a rule. The groups in login.admins count, even before a member has an account.
 func (a *Authority) hasAdministrator(s *snapshot) bool {
+	if s.login != nil && len(s.login.Admins) > 0 {
+		return true
+	}
 	names := slices.Collect(maps.Keys(s.accounts))
 	if a.htpasswd != nil {
 		names = slices.AppendSeq(names, maps.Keys(a.htpasswd.accounts(a.now())))

@@ -7,23 +7,25 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Action is a bit set of permissions.
 type Action uint8
 
-// These are the actions. Admin applies to the whole mesh, and the others to one repository.
+// These are the actions. Admin and Audit apply to the whole mesh, and the others to one repository.
 const (
 	Pull   Action = 1 << iota // read manifests, referrers and blobs
 	Push                      // upload manifests and blobs, and move tags
 	Delete                    // delete tags, manifests and blobs
 	List                      // see the repository in the repository list, and list its tags
 	Admin                     // use the admin API
+	Audit                     // read through the admin API, except backups; Admin includes it
 )
 
 // actionNames are the names used in the access policy, in bit order.
-var actionNames = [...]string{"pull", "push", "delete", "list", "admin"}
+var actionNames = [...]string{"pull", "push", "delete", "list", "admin", "audit"}
 
 const repositoryActions = Pull | Push | Delete | List
 
@@ -47,6 +49,9 @@ type Principal struct {
 	generation    string // the account's generation when the credentials were checked
 	byCertificate bool   // authenticated by a client certificate
 	grant         *grant // the token's scope; nil if no token was used
+
+	external *externalToken // set for a token of the external token server; name is then no account's
+	workload *workloadLogin // nil unless the login began with a workload's token
 }
 
 // anonymousName stands for clients without an account. No account may have this name.
@@ -66,9 +71,9 @@ func (p Principal) Anonymous() bool { return p.name == "" }
 // ByCertificate reports whether p was authenticated by a client certificate rather than a login.
 func (p Principal) ByCertificate() bool { return p.byCertificate }
 
-// maxBasicCredentialsLength limits the base64 text of Basic credentials. A name has at most 64
-// bytes, and a password 72.
-const maxBasicCredentialsLength = 512
+// maxBasicCredentialsLength limits the base64 text of Basic credentials. It leaves room for a name
+// and a token of maxWorkloadTokenLength.
+const maxBasicCredentialsLength = 12 << 10
 
 // Identify authenticates a request by its Authorization header (RFC 7617, RFC 6750), or else by its
 // client certificate. A request with neither is anonymous. Invalid credentials give ErrUnauthorized,
@@ -86,7 +91,12 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	if len(values) > 1 {
 		return Principal{}, oci.ErrUnauthorized.Because("the request has more than one Authorization header")
 	}
-	if len(values) == 1 && strings.ContainsAny(values[0], "\r\n") { // base64 decoding would silently skip line breaks
+	if len(values) == 1 {
+		if p, ok := a.findCachedWorkload(s, values[0]); ok {
+			return p, nil
+		}
+	}
+	if len(values) == 1 && (strings.Contains(values[0], "\r") || strings.Contains(values[0], "\n")) { // base64 decoding would silently skip line breaks
 		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
 	}
 	if len(values) == 0 || values[0] == "" || values[0] == "Bearer "+certificateToken {
@@ -96,7 +106,7 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	credentials = strings.Trim(credentials, " ")
 	switch {
 	case strings.EqualFold(scheme, "Bearer"):
-		return a.identifyToken(r.Context(), credentials)
+		return a.identifyBearer(s, r, credentials)
 	case strings.EqualFold(scheme, "Basic"):
 		name, password, err := parseBasicCredentials(credentials)
 		if err != nil {
@@ -133,7 +143,7 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 	if err != nil {
 		return Principal{}, err
 	}
-	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant}
+	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant, workload: v.workload}
 	s, err := a.currentSnapshot()
 	if err == nil {
 		_, err = a.revalidatePrincipal(s, p)
@@ -145,16 +155,16 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 }
 
 // lookupAccount finds an account in the mesh or in the htpasswd file. An account of the mesh takes
-// precedence, even if its record is broken.
+// precedence, even if its record is broken, unless it is one of the identity provider: a login at a node
+// without that file must not displace a local account.
 func (a *Authority) lookupAccount(s *snapshot, name string) (*account, bool) {
-	if acc, ok := s.accounts[name]; ok {
-		return acc, true
+	acc, ok := s.accounts[name]
+	if a.htpasswd != nil && (!ok || acc.kind == admin.SSOAccount) {
+		if fromFile, isInFile := a.htpasswd.accounts(a.now())[name]; isInFile {
+			return fromFile, true
+		}
 	}
-	if a.htpasswd != nil {
-		acc, ok := a.htpasswd.accounts(a.now())[name]
-		return acc, ok
-	}
-	return nil, false
+	return acc, ok
 }
 
 // revalidatePrincipal checks that p's credentials are still valid for the account's current state,
@@ -168,24 +178,33 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 		_, err := a.revalidateSite(p)
 		return false, err
 	}
+	if p.workload != nil && !s.trust.stillAllows(p.workload) {
+		return false, errTrustWithdrawn
+	}
 	acc, ok := a.lookupAccount(s, p.name)
 	switch {
 	case !ok && p.byCertificate:
 		return false, nil
-	case !ok, !p.byCertificate && acc.generation != p.generation:
+	case !ok, !p.byCertificate && !a.isValidGeneration(acc, p.generation):
 		return false, oci.ErrUnauthorized.Because("the account has changed since the login: log in again")
 	}
-	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+	now := a.expiryTimeFor(acc)
+	if err := acc.checkUsable(now); err != nil {
 		return false, err
 	}
+	a.usage.noteUse(p.name, acc, now)
 	return acc.isAdmin, nil
 }
 
-// checkUsable returns ErrUnauthorized if the account has expired or is broken.
+// checkUsable returns ErrUnauthorized if the account has expired, is broken or is shut out.
 func (acc *account) checkUsable(now time.Time) error {
 	switch {
 	case acc.isBroken:
 		return oci.ErrUnauthorized.Because("this node cannot read the data of this account")
+	case acc.refusal != nil:
+		return acc.refusal
+	case acc.kind == admin.SSOAccount && !now.Before(acc.expiresAt):
+		return errSSOAccountExpired
 	case !acc.expiresAt.IsZero() && !now.Before(acc.expiresAt):
 		return oci.ErrUnauthorized.Because("the account has expired")
 	}
@@ -196,12 +215,15 @@ func (acc *account) checkUsable(now time.Time) error {
 // ErrUnauthorized if other credentials might help: the client is anonymous, has only a certificate,
 // or has a token narrower than its account's rights. Otherwise it returns ErrDenied.
 //
-// Actions allowed to anonymous clients need no token, and a token never restricts them. Admin
-// applies to the mesh, so repo is ignored, and a token never covers it.
+// Actions allowed to anonymous clients need no token, and a token never restricts them. Admin and
+// Audit apply to the mesh, so repo is ignored, and a token never covers them.
 func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return err
+	}
+	if p.external != nil {
+		return p.external.allow(s, repo, act)
 	}
 	if a.hasNoAccounts(s) && repositoryActions.includes(act) {
 		return nil
@@ -214,7 +236,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 		if p.Anonymous() {
 			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
-		if act == Admin {
+		if act == Admin || act == Audit {
 			return oci.ErrDenied.Because("%s is not an administrator", p.name)
 		}
 		if p.byCertificate { // the certificate identifies a machine; its user may have an account, but clients send that password only after a 401
@@ -235,6 +257,9 @@ func (a *Authority) Enter(p Principal) error {
 	if err != nil || a.hasNoAccounts(s) {
 		return err
 	}
+	if p.external != nil {
+		return p.external.checkStillTrusted(s)
+	}
 	if p.Anonymous() && p.grant == nil {
 		return oci.ErrUnauthorized
 	}
@@ -249,6 +274,9 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil, err
+	}
+	if p.external != nil {
+		return p.external.catalog(s)
 	}
 	if a.hasNoAccounts(s) {
 		return func(string) bool { return true }, nil

@@ -32,12 +32,18 @@ func (a *Authority) BeginSession(w http.ResponseWriter, r *http.Request, secure 
 	if err != nil {
 		return Principal{}, nil, err
 	}
+	cookie, err := a.newSession(r.Context(), p, secure)
+	return p, cookie, err
+}
+
+// newSession returns the cookie of a session for p.
+func (a *Authority) newSession(ctx context.Context, p Principal, secure bool) (*http.Cookie, error) {
 	now := a.now().Truncate(time.Second)
-	text, err := a.signToken(r.Context(), sessionTokenType, p, grant{}, now, now.Add(sessionTTL))
+	text, err := a.signToken(ctx, sessionTokenType, p, grant{}, now, now.Add(sessionTTL))
 	if err != nil {
-		return p, nil, err
+		return nil, err
 	}
-	return p, newSessionCookie(text, secure), nil
+	return newSessionCookie(text, secure), nil
 }
 
 // EndSession returns a cookie that deletes the session cookie from the browser. RevokeSession ends
@@ -50,6 +56,12 @@ func EndSession(secure bool) *http.Cookie {
 
 func newSessionCookie(token string, secure bool) *http.Cookie {
 	return &http.Cookie{Name: sessionCookieName, Value: token, Path: "/", HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode}
+}
+
+// HasSessionCookie reports whether SessionOf decides by a session, rather than by other credentials.
+func HasSessionCookie(r *http.Request) bool {
+	_, err := r.Cookie(sessionCookieName)
+	return err == nil
 }
 
 // SessionOf is like Identify, but prefers a session cookie to other credentials. Use it only for web
@@ -70,7 +82,7 @@ func (a *Authority) verifySession(ctx context.Context, token string) (Principal,
 	if err != nil {
 		return Principal{}, revocation{}, err
 	}
-	p := Principal{name: v.subject, generation: v.generation}
+	p := Principal{name: v.subject, generation: v.generation, workload: v.workload}
 	if p.Anonymous() {
 		return p, revocation{}, oci.ErrUnauthorized.Because("the session names no account")
 	}

@@ -23,9 +23,12 @@ type Frame struct {
 	Query string // content of the search field
 	Every int    // refresh interval in seconds; 0 disables refreshing
 
+	Refusal string // why the form that the client has just sent was refused
+
 	Accounts bool   // the registry has accounts
 	Account  string // the client's account; empty if anonymous
 	Admin    bool   // the client may see the mesh's settings
+	HasTeams bool   // the client may see teams and robots
 	HasSites bool   // the mesh has edge sites, and the client may see them
 }
 
@@ -384,6 +387,14 @@ type Access struct {
 	Immutable []Immutable
 	Who, What string // the account and repository entered in the permission check form
 	Answer    *Answer
+	Logins    ExternalLogins
+}
+
+// ExternalLogins has the issuers of single sign-on, of workloads' tokens and of the token server. Each may be empty.
+type ExternalLogins struct {
+	Provider    string
+	Trusted     []string
+	TokenServer string
 }
 
 // Account is a user or robot account.
@@ -391,6 +402,8 @@ type Account struct {
 	Name, Kind    string
 	Admin, Broken bool
 	Expires       time.Time // zero means never
+	LastUsed      time.Time // the day; zero if no use is recorded
+	Groups        string    // separated by commas
 }
 
 // Rule is one rule of the access policy.
@@ -405,8 +418,15 @@ type Immutable struct{ Repositories, Tags, Except []string }
 
 // Answer is the result of a permission check: the allowed actions and the reason.
 type Answer struct {
-	Allow []string
-	Why   string
+	Allow   []string
+	Why     string // why the check failed; empty if there are Actions
+	Actions []admin.ActionDecision
+}
+
+// IsDecidedBy reports whether a rule decides any action. team is empty for a rule of the access policy.
+// a may be nil.
+func (a *Answer) IsDecidedBy(team string, number int) bool {
+	return a != nil && slices.ContainsFunc(a.Actions, func(d admin.ActionDecision) bool { return d.Team == team && d.Rule == number })
 }
 
 // Login is the login page.
@@ -416,6 +436,9 @@ type Login struct {
 	To    string // path to redirect to after the login
 	Wrong string // error from the previous attempt, if any
 	Name  string // account name from the previous attempt
+
+	Provider     string // host of the identity provider; empty without single sign-on
+	ProviderLink string // starts a login there
 }
 
 // Failure is the error page.

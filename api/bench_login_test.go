@@ -1,0 +1,125 @@
+package api_test
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/idp/idptest"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxCachedLoginRatio bounds the time of a manifest GET with a cached login, relative to one without a login.
+const maxCachedLoginRatio = 1.05
+
+// BenchmarkCachedLogin compares manifest GETs over a kept-alive connection on loopback, where a login has
+// its greatest share. The kinds of request take turns, so that all see the same noise, and the medians are compared.
+func BenchmarkCachedLogin(b *testing.B) {
+	n := newNode(b, func(cfg *api.Config, _ *metadata.Cluster) {
+		cfg.Log = slog.New(slog.NewTextHandler(io.Discard, nil))
+		cfg.Observe = func(api.Served) {}
+	})
+	n.pushImage(b, "public/app", "app", "v1")
+	n.pushImage(b, "secret/app", "app", "v1")
+	password, token := loginAsWorkload(b, n)
+	secure := httptest.NewUnstartedServer(n.handler)
+	secure.EnableHTTP2 = true
+	secure.StartTLS()
+	defer secure.Close()
+	for _, login := range []struct{ name, header string }{{"password", password}, {"token", token}} {
+		b.Run("HTTP1/"+login.name, func(b *testing.B) { compareLogin(b, n.client, n.url, login.header) })
+		b.Run("HTTP2+TLS/"+login.name, func(b *testing.B) { compareLogin(b, secure.Client(), secure.URL, login.header) })
+	}
+}
+
+// compareLogin holds requests with a login to the bound. It also sends the same bytes in a header that the
+// node ignores, which separates the cost of checking a login from that of carrying it through net/http.
+func compareLogin(b *testing.B, client *http.Client, url, authorization string) {
+	rows := []struct {
+		repo   string
+		header http.Header
+		client *http.Client
+		times  []time.Duration
+	}{
+		{repo: "public/app", header: http.Header{}},
+		{repo: "public/app", header: http.Header{"X-Padding": {authorization}}},
+		{repo: "secret/app", header: http.Header{"Authorization": {authorization}}},
+	}
+	for i := range rows { // on one HTTP/2 connection, the long headers would evict each other from the compression table
+		rows[i].client = &http.Client{Transport: client.Transport.(*http.Transport).Clone()}
+		defer rows[i].client.CloseIdleConnections()
+	}
+	for turn := 0; b.Loop(); turn++ {
+		for i := range rows {
+			row := &rows[(i+turn)%len(rows)]
+			req, err := http.NewRequestWithContext(b.Context(), http.MethodGet, url+"/v2/"+row.repo+"/manifests/v1", nil)
+			if err != nil {
+				b.Fatal(err)
+			}
+			req.Header = row.header
+			row.times = append(row.times, timeRequest(b, row.client, req))
+		}
+	}
+	median := func(row int) float64 {
+		return slices.Sorted(slices.Values(rows[row].times))[len(rows[row].times)/2].Seconds() * 1e6
+	}
+	anonymous, padded, loggedIn := median(0), median(1), median(2)
+	b.Logf("%.1f µs without a login; with one of %d bytes %.3f times as long: %+.1f %% for carrying the header, %+.1f %% for checking it",
+		anonymous, len(authorization), loggedIn/anonymous, 100*(padded-anonymous)/anonymous, 100*(loggedIn-padded)/anonymous)
+	if loggedIn/anonymous > maxCachedLoginRatio {
+		b.Errorf("the ratio exceeds the bound of %.2f", maxCachedLoginRatio)
+	}
+}
+
+func timeRequest(b *testing.B, client *http.Client, req *http.Request) time.Duration {
+	start := time.Now()
+	resp, err := client.Do(req)
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != http.StatusOK {
+		b.Fatal(resp.Status, err)
+	}
+	return time.Since(start)
+}
+
+// loginAsWorkload trusts a CI system, and returns the Authorization headers with a job's token as the
+// password, and with the mesh's token for it. The job's token has about 1.5 KiB, like those of GitHub Actions.
+func loginAsWorkload(b testing.TB, n *node) (password, token string) {
+	ci := idptest.New(b, nil)
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		b.Fatal(err)
+	}
+	ci.RotateTo(key, "RS256")
+	document := fmt.Appendf(nil, `
+rules: [{who: [ci], repositories: ["secret/**"], allow: [pull]}]
+anonymous: {pull: ["public/**"]}
+limits: {accountRequests: 1000000, addressRequests: 1000000}
+robots: [{name: ci}]
+trust: [{issuer: %q, ca: %q, audience: r, robots: [{robot: ci, claims: {repository_id: "74"}}]}]`, ci.URL, ci.CA)
+	if _, _, err := api.Document(n.catalog, n.auth, nil).Apply(b.Context(), document, settings.ApplyOptions{}); err != nil {
+		b.Fatal(err)
+	}
+	job := ci.Sign(idptest.Claims{"aud": "r", "sub": "repo:acme/app:ref:refs/heads/main", "repository_id": "74", "others": strings.Repeat("x", 680)})
+	password = "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+job))
+	var issued struct{ Token string }
+	body := n.do(b, "GET", "/token?scope=repository:secret/app:pull", head{"Authorization": password}, nil).want(b, 200, nil).body
+	if err := json.Unmarshal([]byte(body), &issued); err != nil {
+		b.Fatal(err)
+	}
+	return password, "Bearer " + issued.Token
+}
