@@ -122,7 +122,7 @@ func TestUnknownCommands(t *testing.T) {
 	bin := build(t)
 	for _, row := range []struct{ args, want string }{
 		{"statu", `unknown command "statu"; did you mean "flotilla status"?`},
-		{"user passwd", `unknown command "passwd"; did you mean "flotilla user rotate"?`},
+		{"user rotat", `unknown command "rotat"; did you mean "flotilla user rotate"?`},
 		{"pin ad", `unknown command "ad"; did you mean "flotilla pin add"?`},
 		{"config check", `unknown command "check"; flotilla config --help lists the commands`},
 		{"completion bahs", `unknown command "bahs"; did you mean "flotilla completion bash"?`},
