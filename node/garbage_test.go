@@ -193,20 +193,32 @@ func TestLost(t *testing.T) {
 	d := img.layer()
 	path := "/v2/app0/blobs/" + d.String()
 	c.await("all copies", c.placed(all, images, false))
+	// A node commits its cached copy after the client has the last byte, so a download that still runs would undo the loss.
 	loseAt := func(nodes []int) {
 		t.Helper()
-		for _, i := range nodes {
-			if err := os.Remove(c.blobFile(i, d)); err != nil && !errors.Is(err, os.ErrNotExist) {
-				t.Fatal(err)
+		c.await("every copy to be gone", func() error {
+			for _, i := range nodes {
+				if err := os.Remove(c.blobFile(i, d)); err != nil && !errors.Is(err, os.ErrNotExist) {
+					t.Fatal(err)
+				}
 			}
-		}
+			for _, i := range nodes {
+				if c.nodes[i].disk.Stats().FillsActive > 0 {
+					return fmt.Errorf("node %d is downloading", i)
+				}
+				if _, err := os.Stat(c.blobFile(i, d)); err == nil {
+					return fmt.Errorf("node %d has a new copy", i)
+				}
+			}
+			return nil
+		})
 	}
 	answers := func(want int, nodes []int, methods ...string) func() error {
 		return func() error {
 			for _, i := range nodes {
 				for _, method := range methods {
 					if a, err := c.try(i, method, path, nil); err != nil || a.status != want {
-						return fmt.Errorf("%s at node %d: %d, want %d; %w", method, i, a.status, want, err)
+						return errors.Join(fmt.Errorf("%s at node %d: %d, want %d", method, i, a.status, want), err)
 					}
 				}
 			}
