@@ -52,7 +52,7 @@ web sessions end, and other clients must log in again.`,
 		if _, err := url.Parse(withScheme(r.server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
-		r.secretFile = ""
+		r.secretFile, r.warnings = "", &warningPrinter{out: c.ErrOrStderr()}
 		return r.applySavedLogin(func(flag string) bool { return flag != "secret-file" && c.Flags().Changed(flag) })
 	}
 	return c

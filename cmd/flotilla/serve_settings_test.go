@@ -128,7 +128,10 @@ func TestUnknownCommands(t *testing.T) {
 		{"completion bahs", `unknown command "bahs"; did you mean "flotilla completion bash"?`},
 		{"ls", `unknown command "ls"; did you mean "flotilla images"?`},
 		{"delete app:v1", `unknown command "delete"; did you mean "flotilla rm"?`},
-		{"passwd", `unknown command "passwd"; did you mean "flotilla user rotate"?`},
+		{"passwd", `unknown command "passwd"; did you mean "flotilla user passwd"?`},
+		{"user password", `unknown command "password"; did you mean "flotilla user passwd"?`},
+		{"robot passwd ci", `unknown command "passwd"; did you mean "flotilla robot rotate"?`},
+		{"robot revoke ci", `unknown command "revoke"; did you mean "flotilla robot revoke-old"?`},
 		{"push app:v1", `unknown command "push"; images are pushed`},
 		{"sail", `unknown command "sail"; flotilla --help lists the commands`},
 	} {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,15 +9,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// subcommandSynonyms maps verbs of other programs to flotilla's subcommands, for suggestions.
+// subcommandSynonyms maps verbs of other programs to flotilla's subcommands, for suggestions. A key
+// that starts with the parent command applies only there, and takes precedence.
 var subcommandSynonyms = map[string]string{"passwd": "rotate", "password": "rotate", "rm": "remove", "delete": "remove", "ls": "list", "create": "add", "new": "add", "start": "serve", "run": "serve",
-	"show": "get", "set": "apply", "revoke": "revoke-all"}
+	"show": "get", "set": "apply", "revoke": "revoke-all", "user password": "passwd", "robot revoke": "revoke-old"}
 
 // rootSynonyms does the same for top-level commands, where remove applies to nodes and not to
 // images.
 var rootSynonyms = map[string]string{"ls": "images", "list": "images", "repo": "images", "repos": "images", "image": "images", "catalog": "images",
 	"delete": "rm", "rmi": "rm", "untag": "rm", "members": "status", "nodes": "status", "node": "status", "ps": "status", "info": "status", "health": "status",
-	"start": "serve", "run": "serve", "join": "serve", "init": "serve", "up": "dev", "passwd": "user rotate", "log": "history", "find": "where", "search": "images"}
+	"start": "serve", "run": "serve", "join": "serve", "init": "serve", "up": "dev", "passwd": "user passwd", "log": "history", "find": "where", "search": "images"}
 
 // unknownCommandError returns a usage error that suggests the closest subcommand of c.
 func unknownCommandError(c *cobra.Command, name string) error {
@@ -37,7 +39,8 @@ func suggestSubcommandError(c *cobra.Command, name string, synonyms map[string]s
 		}
 	}
 	meant := closestName(name, known)
-	other := synonyms[normalizeKeyword(name)]
+	verb := normalizeKeyword(name)
+	other := cmp.Or(synonyms[c.Name()+" "+verb], synonyms[verb])
 	if first, _, _ := strings.Cut(other, " "); slices.Contains(known, first) {
 		meant = other
 	}
