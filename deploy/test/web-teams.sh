@@ -115,7 +115,7 @@ miss Add the
 miss Remove
 picture team
 press shop+ci
-see Last used
+see Secret set
 miss Make a new secret
 press eve
 type Current password=a long password

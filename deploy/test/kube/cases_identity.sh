@@ -39,7 +39,7 @@ pull_as() {
   crane manifest "$workload_registry/team/till" 2>&1
 }
 
-is_refused() { { pull_as "$2" "$3" || true; } | tee /dev/stderr | grep -F "$1" >/dev/null; }
+is_refused() { { pull_as "$2" "$3" || true; } | tee -a /dev/stderr | grep -F "$1" >/dev/null; }
 has_pull_failed() { kubectl get events --field-selector "reason=Failed,involvedObject.name=$1" -o 'jsonpath={.items[*].message}' | grep -E '401|nauthorized'; }
 
 case_workload_identity() {
