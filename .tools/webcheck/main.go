@@ -76,8 +76,8 @@ func (c *complaints) take() []string {
 	return list
 }
 
-// listener notes what no page may do.
-func (c *complaints) listener(hosts []string, acceptsRefusals bool) func(event any) {
+// newEventListener returns a handler that records the browser events that fail the check.
+func (c *complaints) newEventListener(hosts []string, acceptsRefusals bool) func(event any) {
 	return func(event any) {
 		switch e := event.(type) {
 		case *network.EventRequestWillBeSent:
@@ -112,7 +112,7 @@ func check(out, login, provider string, scripts, refusals bool, base string, pat
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
 	defer cancel()
 	var c complaints
-	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.listener([]string{u.Host, provider}, refusals)))
+	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithListener(c.newEventListener([]string{u.Host, provider}, refusals)))
 	defer cancel()
 	ctx, cancel = context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()

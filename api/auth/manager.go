@@ -28,7 +28,8 @@ func (a *Authority) ManagerFor(p Principal) Manager { return Manager{authority: 
 // OperatorManager returns the Manager for a sender who has proved the mesh's secret.
 func (a *Authority) OperatorManager() Manager { return Manager{authority: a, isOperator: true} }
 
-func (m Manager) actor() string {
+// actorName returns the name under which the sender's changes are recorded.
+func (m Manager) actorName() string {
 	if m.isOperator {
 		return OperatorName
 	}
@@ -160,7 +161,7 @@ func (m Manager) Add(ctx context.Context, in admin.NewAccount) (admin.MadeAccoun
 		}
 		return admin.MadeAccount{}, err
 	}
-	made, err := m.authority.Add(ctx, m.actor(), in)
+	made, err := m.authority.Add(ctx, m.actorName(), in)
 	if err == nil {
 		made.Rules = m.authority.RulesAbout(in.Name)
 	}
@@ -172,7 +173,7 @@ func (m Manager) Rotate(ctx context.Context, name string, in admin.NewSecret) (a
 	if err := m.AllowTeam(Admin, TeamOfRobot(name)); err != nil {
 		return admin.MadeAccount{}, err
 	}
-	return m.authority.Rotate(ctx, m.actor(), name, in)
+	return m.authority.Rotate(ctx, m.actorName(), name, in)
 }
 
 // EndOldSecrets is Authority.EndOldSecrets.
@@ -180,7 +181,7 @@ func (m Manager) EndOldSecrets(ctx context.Context, name string) (admin.Done, er
 	if err := m.AllowTeam(Admin, TeamOfRobot(name)); err != nil {
 		return admin.Done{}, err
 	}
-	everywhere, err := m.authority.EndOldSecrets(ctx, m.actor(), name)
+	everywhere, err := m.authority.EndOldSecrets(ctx, m.actorName(), name)
 	return admin.Done{Everywhere: everywhere}, err
 }
 
@@ -190,7 +191,7 @@ func (m Manager) Remove(ctx context.Context, name string, last bool) (admin.Done
 	if err := m.AllowTeam(Admin, TeamOfRobot(name)); err != nil {
 		return admin.Done{}, err
 	}
-	everywhere, err := m.authority.RemoveAccount(ctx, m.actor(), name, last && m.AllowTeam(Admin, "") == nil)
+	everywhere, err := m.authority.RemoveAccount(ctx, m.actorName(), name, last && m.AllowTeam(Admin, "") == nil)
 	if err != nil {
 		return admin.Done{}, err
 	}
@@ -211,7 +212,7 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 		rules = append(rules, Rule(r))
 	}
 	var changes string
-	result, err := settings.Update(ctx, m.authority.settings, m.actor(), func(p *settings.Plan) error {
+	result, err := settings.Update(ctx, m.authority.settings, m.actorName(), func(p *settings.Plan) error {
 		s, err := m.authority.loadPlannedSnapshot(p)
 		if err != nil {
 			return err

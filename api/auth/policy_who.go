@@ -17,7 +17,8 @@ const (
 	teamPrefix  = "team:"  // followed by a team or a pattern of teams: their robots
 )
 
-// ruleSubject is what a rule can know of an account. The zero value is an anonymous client.
+// ruleSubject holds the attributes of an account that Rule.Who is matched against. The zero value is an
+// anonymous client.
 type ruleSubject struct {
 	name   string
 	groups []string

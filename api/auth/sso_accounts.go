@@ -29,7 +29,7 @@ const (
 	maxSSOSubjectLength = 255 // OpenID Connect Core, section 2
 )
 
-// ssoIdentity is the person to whom an account belongs. Names can change hands, and these fields cannot.
+// ssoIdentity identifies the owner of an account at the provider. Unlike a name, it is never reassigned.
 type ssoIdentity struct {
 	Issuer  string `json:"issuer"`
 	Subject string `json:"subject"`
@@ -49,7 +49,7 @@ func (s *snapshot) linkSSOAccounts() {
 		case acc.kind != admin.SSOAccount:
 		case s.login == nil || s.login.Issuer != acc.record.SSO.Issuer:
 			acc.refusal = errOtherIssuer
-		case !s.login.admits(name, acc.groups):
+		case !s.login.allowsLogin(name, acc.groups):
 			acc.refusal = errNotAdmitted
 		default:
 			acc.isAdmin = slices.ContainsFunc(acc.groups, func(group string) bool { return slices.Contains(s.login.Admins, group) })
@@ -57,7 +57,7 @@ func (s *snapshot) linkSSOAccounts() {
 	}
 }
 
-// ssoUsage is the room that accounts of the provider take.
+// ssoUsage is the number and the stored size of the single sign-on accounts.
 type ssoUsage struct{ count, bytes int }
 
 func (u ssoUsage) isOverLimit() bool { return u.count > maxSSOAccounts || u.bytes > maxSSOAccountBytes }
@@ -104,7 +104,7 @@ func (a *Authority) storeSSOAccount(ctx context.Context, issuer string, person i
 		if s.login == nil || s.login.Issuer != issuer {
 			return oci.ErrDenied.Because("the identity provider has changed meanwhile: log in again")
 		}
-		if isAdmitted = s.login.admits(name, groups); !isAdmitted { // an earlier account must not keep the groups that admitted it
+		if isAdmitted = s.login.allowsLogin(name, groups); !isAdmitted { // an earlier account must not keep the groups that admitted it
 			stageRemovals(p, s, func(_ string, acc *account) bool { return acc.record.SSO == rec.SSO })
 			return nil
 		}

@@ -48,7 +48,8 @@ type Sealer interface {
 	Unseal(purpose string, sealed []byte) (text string, isCurrentKey bool, err error)
 }
 
-// ssoState is what one node knows of single sign-on beside the settings.
+// ssoState is a node's in-memory state for single sign-on: the provider's client, rate limits and counters.
+// It is not replicated, and a restart resets it.
 type ssoState struct {
 	sealer      Sealer // may be nil
 	flow        atomic.Pointer[cachedFlow]

@@ -36,14 +36,14 @@ type IssuedPassword struct {
 	Made  time.Time
 }
 
-// SSOAccountDetails is what the provider's users see of their own account.
+// SSOAccountDetails holds the groups and issued passwords of a single sign-on account, for its account page.
 type SSOAccountDetails struct {
 	Groups    []string
 	Passwords []IssuedPassword
 	CanIssue  bool // the session began at the provider
 }
 
-// DescribeSSOAccount returns nil unless p's account is one of the provider.
+// DescribeSSOAccount returns the details of p's account, or nil if that is not a single sign-on account.
 func (a *Authority) DescribeSSOAccount(p Principal) *SSOAccountDetails {
 	s, err := a.currentSnapshot()
 	if err != nil {

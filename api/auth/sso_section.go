@@ -62,8 +62,8 @@ func parseLoginSettings(record settings.Record) (*loginSettings, error) {
 	return l, nil
 }
 
-// admits reports whether the field "who" lets a person use the mesh.
-func (l *loginSettings) admits(name string, groups []string) bool {
+// allowsLogin reports whether the field "who" lets a person use the mesh.
+func (l *loginSettings) allowsLogin(name string, groups []string) bool {
 	return len(l.Who) == 0 || l.who.matches(ruleSubject{name: name, groups: groups})
 }
 
@@ -268,7 +268,7 @@ func (a *Authority) warnIfProviderFails(ctx context.Context, result *settings.Re
 	return nil
 }
 
-// verifyLoginChanges refuses a plan that would open the mesh, and warns of those whom it shuts out.
+// verifyLoginChanges refuses a plan that would open the mesh, and warns if it locks accounts out.
 func (a *Authority) verifyLoginChanges(p *settings.Plan) error {
 	before, after, err := a.loadSnapshots(p)
 	if err != nil {

@@ -248,14 +248,14 @@ func (s tokenServerSection) NewDraft() settings.Draft {
 					return nil, src.Reject(problems...)
 				}
 			}
-			return wanted.diffLines(), src.Locate(tokenServerField, s.stage(p, wanted))
+			return wanted.diffLines(), src.Locate(tokenServerField, s.stageTokenServer(p, wanted))
 		},
 		Verify: func(p *settings.Plan, src *settings.Source) error { return src.Locate(tokenServerField, s.verify(p)) },
 	}
 }
 
-// stage replaces the stored section with wanted, or removes it if that is nil.
-func (s tokenServerSection) stage(p *settings.Plan, wanted *tokenServer) error {
+// stageTokenServer replaces the stored section with wanted, or removes it if that is nil.
+func (s tokenServerSection) stageTokenServer(p *settings.Plan, wanted *tokenServer) error {
 	stored, revision, err := loadTokenServer(p)
 	if err != nil || slices.Equal(stored.diffLines(), wanted.diffLines()) {
 		return err

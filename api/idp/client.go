@@ -100,7 +100,7 @@ func (t boundedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 // CheckURL returns an error unless text can be the address of a provider or of one of its endpoints.
-// Whoever can change a response can forge logins, so plain HTTP is for this machine only.
+// Plain HTTP is allowed only on loopback, because an attacker who alters a response can forge logins.
 func CheckURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || len(text) > maxURLLength {

@@ -148,7 +148,7 @@ func (p *Provider) Sign(claims Claims) string {
 	return token
 }
 
-// SetPerson sets the claims of whoever logs in next. With nil, the provider denies logins.
+// SetPerson sets the claims for subsequent logins. With nil, the provider denies logins.
 func (p *Provider) SetPerson(claims Claims) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

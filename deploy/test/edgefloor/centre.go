@@ -42,7 +42,7 @@ func (c *centre) start(ctx context.Context) error {
 		}
 	}
 	for i := range c.sites {
-		c.running.Go(func() { c.follow(ctx, c.urls[i%nodesPerCentre]) })
+		c.running.Go(func() { c.simulateSite(ctx, c.urls[i%nodesPerCentre]) })
 		if err := <-c.reports; err != nil {
 			return err
 		}
@@ -74,8 +74,8 @@ func (c *centre) stop() {
 	c.running.Wait()
 }
 
-// follow reports and polls in turns, over a connection of its own, until a request fails.
-func (c *centre) follow(ctx context.Context, url string) {
+// simulateSite reports and polls in turns, over a connection of its own, until a request fails.
+func (c *centre) simulateSite(ctx context.Context, url string) {
 	transport, report := newTransport(), make([]byte, messageSize)
 	var err error
 	for version := 0; err == nil; version++ {
