@@ -4,6 +4,12 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"maps"
 	"net/http"
@@ -18,6 +24,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -326,6 +333,45 @@ func TestSSORefusesWrongAudience(t *testing.T) {
 func TestSSORefusesExpiredToken(t *testing.T) {
 	m := newSSOMesh(t)
 	m.refuses(idptest.Claims{"exp": m.clock.now().Add(-time.Hour).Unix()}, "expired")
+}
+
+func TestSSORefusesAlgNone(t *testing.T) {
+	m := newSSOMesh(t)
+	m.provider.ForgeIDTokens(func(genuine string) string { return withHeader(genuine, `{"alg":"none"}`) + "." })
+	m.refuses(nil, "not signed with RSA")
+	m.wantAccounts()
+}
+
+func TestSSORefusesHMACMadeWithPublicKey(t *testing.T) {
+	m := newSSOMesh(t)
+	keys, err := idp.ParseKeys([]byte(m.provider.Keys()))
+	wantErr(t, "the keys", err, nil)
+	der, err := x509.MarshalPKIXPublicKey(keys.Keys()[0].Public)
+	wantErr(t, "the key", err, nil)
+	for _, secret := range [][]byte{der, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})} {
+		m.provider.ForgeIDTokens(func(genuine string) string {
+			unsigned, mac := withHeader(genuine, `{"alg":"HS256","kid":"`+keys.Keys()[0].ID+`"}`), hmac.New(sha256.New, secret)
+			mac.Write([]byte(unsigned))
+			return unsigned + "." + base64.RawURLEncoding.EncodeToString(mac.Sum(nil))
+		})
+		m.refuses(nil, "not signed with RSA")
+	}
+	m.wantAccounts()
+}
+
+func TestSSORefusesUnknownKey(t *testing.T) {
+	m := newSSOMesh(t)
+	other := idptest.New(t, m.clock.now)
+	m.provider.ForgeIDTokens(func(genuine string) string {
+		var claims idptest.Claims
+		payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(genuine, ".")[1])
+		if err := json.Unmarshal(payload, &claims); err != nil {
+			t.Error(err)
+		}
+		return other.Sign(claims)
+	})
+	m.refuses(nil, "unknown key")
+	m.wantAccounts()
 }
 
 func TestSSORefusesWrongNonce(t *testing.T) {

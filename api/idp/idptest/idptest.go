@@ -48,6 +48,7 @@ type Provider struct {
 	keys   []jose.JSONWebKey // private keys; the last one signs
 	person Claims
 	info   Claims
+	forge  func(genuine string) string // may be nil
 	codes  map[string]authorization
 }
 
@@ -155,6 +156,13 @@ func (p *Provider) SetPerson(claims Claims) {
 	p.person = claims
 }
 
+// ForgeIDTokens makes the token endpoint send the result of forge in place of each genuine ID token.
+func (p *Provider) ForgeIDTokens(forge func(genuine string) string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.forge = forge
+}
+
 // SetUserInfo sets the response of the userinfo endpoint. By default, that has only the person's subject.
 func (p *Provider) SetUserInfo(claims Claims) {
 	p.mu.Lock()
@@ -227,6 +235,7 @@ func (p *Provider) serveToken(w http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	login, ok := p.codes[code]
 	delete(p.codes, code)
+	forge := p.forge
 	p.mu.Unlock()
 	if !ok || r.PostFormValue("redirect_uri") != login.query.Get("redirect_uri") ||
 		oauth2.S256ChallengeFromVerifier(r.PostFormValue("code_verifier")) != login.query.Get("code_challenge") {
@@ -235,7 +244,11 @@ func (p *Provider) serveToken(w http.ResponseWriter, r *http.Request) {
 	}
 	claims := Claims{"nonce": login.query.Get("nonce")}
 	maps.Copy(claims, login.claims)
-	writeJSON(w, http.StatusOK, Claims{"access_token": rand.Text(), "token_type": "Bearer", "expires_in": 3600, "id_token": p.Sign(claims)})
+	idToken := p.Sign(claims)
+	if forge != nil {
+		idToken = forge(idToken)
+	}
+	writeJSON(w, http.StatusOK, Claims{"access_token": rand.Text(), "token_type": "Bearer", "expires_in": 3600, "id_token": idToken})
 }
 
 func writeJSON(w http.ResponseWriter, status int, value any) {
