@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -34,7 +35,7 @@ func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
 		host = "" // a wildcard bind that also works without IPv6
 	}
 	logger := newMemberlistLogger(m)
-	tcp, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
+	tcp, err := listenTCPAndUDP(&memberlist.NetTransportConfig{
 		BindAddrs: []string{host}, BindPort: int(bind[0].Port()), Logger: logger.Logger,
 	})
 	if err != nil {
@@ -46,6 +47,19 @@ func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
 		_ = m.transport.Shutdown()
 	}
 	return err
+}
+
+// listenTCPAndUDP opens both sockets on one port. For port 0 the kernel chooses a port that is free for
+// TCP only, so another one is tried if it is taken for UDP.
+func listenTCPAndUDP(cfg *memberlist.NetTransportConfig) (*memberlist.NetTransport, error) {
+	const maxAttempts = 10
+	for attempt := 1; ; attempt++ {
+		t, err := memberlist.NewNetTransport(cfg)
+		// memberlist does not wrap the cause, so only its text is left.
+		if err == nil || cfg.BindPort != 0 || attempt == maxAttempts || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
+			return t, err
+		}
+	}
 }
 
 func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.Addr, logger *memberlistLogger) error {
