@@ -87,7 +87,8 @@ func TestParallelRanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			open := make(chan struct{})
-			opt := option{silence: time.Minute}
+			// A follower whose request to its neighbour times out fetches that range over the link itself.
+			opt := option{silence: time.Minute, patience: noTimeouts}
 			c := newCluster(t, opt, "b", "-a", "-a")
 			holder, readers := c.nodes[0], c.nodes[1:]
 			holder.hold(t, content)

@@ -135,7 +135,14 @@ func TestPlaceReplacesOwners(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Stall: time.Second, Durable: 3 * time.Second}}, "-a", "a", "a", "a") // a busy disk takes its time, too
+			// The short timeouts apply only to the pusher's requests to the bad node. On a busy machine
+			// they would also expire for a healthy node, and no other is left to replace that one.
+			c := newCluster(t, option{replicas: 2, patience: noTimeouts, config: func(cfg *mesh.BlobsConfig) {
+				if cfg.ID == uuid(0) {
+					cfg.Patience = mesh.Patience{Stall: time.Second, Durable: 3 * time.Second}
+					cfg.Client.Transport = cancelOnlyFor{cfg.Client.Transport.(tagging), uuid(1)}
+				}
+			}}, "-a", "a", "a", "a")
 			bad := c.nodes[1]
 			size := 1000
 			if row.name == "takes no bytes" {
@@ -149,6 +156,20 @@ func TestPlaceReplacesOwners(t *testing.T) {
 			until(t, "the two others hold it", func() bool { return c.nodes[2].holds(d) && c.nodes[3].holds(d) })
 		})
 	}
+}
+
+// cancelOnlyFor is a transport that lets requests finish even if they are cancelled, except those to
+// one node.
+type cancelOnlyFor struct {
+	tagging
+	node string
+}
+
+func (c cancelOnlyFor) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Hostname() != c.node {
+		r = r.WithContext(context.WithoutCancel(r.Context()))
+	}
+	return c.tagging.RoundTrip(r)
 }
 
 func TestPlaceOnFullDisk(t *testing.T) {
