@@ -59,7 +59,7 @@ func TestArchivesAvoidTerminals(t *testing.T) {
 	_, tty := terminal(t)
 	for _, command := range []string{"backup", "restore"} {
 		var messages strings.Builder
-		cmd := exec.CommandContext(t.Context(), build(t), command, "-", "--server", freePort(t))
+		cmd := exec.CommandContext(t.Context(), build(t), command, "-", "--server", reservePort(t))
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, &messages
 		if code := exitCode(cmd.Run()); code != exitUsage || !strings.Contains(messages.String(), "is a terminal") {
 			t.Errorf("%s: exit code %d: %s", command, code, &messages)

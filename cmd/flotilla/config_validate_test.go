@@ -55,8 +55,8 @@ func TestValidateFindsMistakes(t *testing.T) {
 
 // TestAdvertiseWithPort: the node starts, and others can join it.
 func TestAdvertiseWithPort(t *testing.T) {
-	gossip := freePort(t)
-	r := newRegistry(t, "--name", "first", "--gossip-listen", gossip, "--advertise", freePort(t))
+	gossip := reservePort(t)
+	r := newRegistry(t, "--name", "first", "--gossip-listen", gossip, "--advertise", reservePort(t))
 	newRegistry(t, "--name", "second", "--join", gossip, "--secret-file", r.secret).ok("status", "first", "second")
 }
 

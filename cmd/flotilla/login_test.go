@@ -11,7 +11,7 @@ import (
 
 // TestPasswordIsNotShown: no error has a part of a password that was not percent-encoded.
 func TestPasswordIsNotShown(t *testing.T) {
-	l, addr := newLaptop(t, build(t)), freePort(t)
+	l, addr := newLaptop(t, build(t)), reservePort(t)
 	_, port, _ := strings.Cut(addr, ":")
 	for _, password := range []string{"Secret#", "Secret/x", "Secret?", "Secret%zz", "Secret x", port + "/Secret"} {
 		for _, command := range []string{"status", "images", "login"} {

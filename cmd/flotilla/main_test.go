@@ -67,35 +67,47 @@ func build(t *testing.T) string {
 	return program
 }
 
-// freePort finds a port that is free now.
-func freePort(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
-}
-
 // process is a running `flotilla serve`.
 type process struct {
-	cmd  *exec.Cmd
-	addr string
-	log  *bytes.Buffer
+	cmd     *exec.Cmd
+	addr    string
+	log     *bytes.Buffer // may be read once the process has exited
+	exited  chan struct{} // closed when the process has exited
+	exitErr error         // set before exited is closed
 }
 
-// serve starts a node in a process of its own and waits until it is ready.
+// wait blocks until the process has exited, and returns the result of exec.Cmd.Wait.
+func (p *process) wait() error {
+	<-p.exited
+	return p.exitErr
+}
+
+// serve starts a node in a process of its own and waits until it is ready. A test that fails shows
+// the node's log.
 func serve(t *testing.T, bin string, args ...string) *process {
 	t.Helper()
-	p := &process{addr: freePort(t), log: new(bytes.Buffer)}
+	p := &process{addr: reservePort(t), log: new(bytes.Buffer), exited: make(chan struct{})}
 	p.cmd = exec.Command(bin, append([]string{"serve", "--listen", p.addr, "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args...)...)
 	p.cmd.Stderr = p.log
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = p.cmd.Process.Kill(); _ = p.cmd.Wait() })
+	go func() {
+		p.exitErr = p.cmd.Wait()
+		close(p.exited)
+	}()
+	t.Cleanup(func() {
+		_ = p.cmd.Process.Kill()
+		if _ = p.wait(); t.Failed() {
+			t.Logf("log of the node at %s:\n%s", p.addr, p.log)
+		}
+	})
 	await(t, "the node to be ready", func() error {
+		select {
+		case <-p.exited:
+			t.Fatalf("the node exited before it was ready: %v", p.cmd.ProcessState)
+		default:
+		}
 		resp, err := http.Get("http://" + p.addr + "/readyz")
 		if err != nil {
 			return err
@@ -138,8 +150,8 @@ func TestServeStatusStop(t *testing.T) {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.cmd.Wait(); err != nil {
-		t.Errorf("SIGTERM: %v, want exit code 0\n%s", err, p.log)
+	if err := p.wait(); err != nil {
+		t.Errorf("SIGTERM: %v, want exit code 0", err)
 	}
 	out, err = exec.Command(bin, "status", "--server", p.addr).CombinedOutput()
 	if code := exitCode(err); code != exitFailed || lines(out) != 1 {
@@ -162,11 +174,9 @@ func TestSecondSignal(t *testing.T) {
 	if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.Contains(line, "100 Continue") {
 		t.Fatalf("the node answers %q, %v, want that it reads the body", line, err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- p.cmd.Wait() }()
 	await(t, "the process to end", func() error {
 		select {
-		case <-ended:
+		case <-p.exited:
 			return nil
 		default:
 			_ = p.cmd.Process.Signal(syscall.SIGTERM)
@@ -174,7 +184,7 @@ func TestSecondSignal(t *testing.T) {
 		}
 	})
 	if status, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || status.Signal() != syscall.SIGTERM {
-		t.Errorf("%s, want an end by the signal\n%s", p.cmd.ProcessState, p.log)
+		t.Errorf("%s, want an end by the signal", p.cmd.ProcessState)
 	}
 }
 
@@ -203,7 +213,7 @@ func TestCrashStatus(t *testing.T) {
 	if err := p.cmd.Process.Signal(syscall.SIGQUIT); err != nil { // Go ends by it as by a panic
 		t.Fatal(err)
 	}
-	_ = p.cmd.Wait()
+	_ = p.wait()
 	if status, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || status.Signal() != syscall.SIGABRT {
 		t.Errorf("ended with %v, want SIGABRT", p.cmd.ProcessState)
 	}

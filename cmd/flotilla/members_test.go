@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"fmt"
-	"net"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -12,41 +11,20 @@ import (
 	"testing"
 )
 
-// devPorts finds a port that is free now, and so are those of the other nodes
-// of a mesh that begins there.
-func devPorts(t *testing.T, nodes int) (addrs []string) {
-	t.Helper()
-	for range 100 {
-		host, port, _ := net.SplitHostPort(freePort(t))
-		first, _ := strconv.Atoi(port)
-		addrs = nil
-		for i := range nodes {
-			addr := net.JoinHostPort(host, strconv.Itoa(first+10*i))
-			if ln, err := net.Listen("tcp", addr); err == nil {
-				ln.Close()
-				addrs = append(addrs, addr)
-			}
-		}
-		if len(addrs) == nodes {
-			return addrs
-		}
-	}
-	t.Fatal("no free ports")
-	return nil
-}
-
 // dev is a running `flotilla dev`.
 type dev struct {
 	bin, data string
 	addrs     []string
 	cmd       *exec.Cmd
 	says      *bufio.Scanner
+	log       strings.Builder // may be read once cmd.Wait has returned
 }
 
 func startDev(t *testing.T, bin string, nodes int) *dev {
 	t.Helper()
-	d := &dev{bin: bin, data: t.TempDir(), addrs: devPorts(t, nodes)}
+	d := &dev{bin: bin, data: t.TempDir(), addrs: reserveDevPorts(t, nodes)}
 	d.cmd = exec.Command(d.bin, "dev", "--nodes", strconv.Itoa(nodes), "--data", d.data, "--listen", d.addrs[0])
+	d.cmd.Stderr = &d.log
 	out, err := d.cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +46,8 @@ func (d *dev) until(t *testing.T, text string) {
 			return
 		}
 	}
-	t.Fatalf("flotilla dev never said %q", text)
+	err := d.cmd.Wait()
+	t.Fatalf("flotilla dev exited (%v) and never said %q:\n%s", err, text, &d.log)
 }
 
 // run executes a command that asks node i.

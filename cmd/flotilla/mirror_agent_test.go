@@ -55,7 +55,7 @@ func TestMirrorAgent(t *testing.T) {
 	if code, answer := request("PUT", p.addr+"/v2/team/app/manifests/v1", "", index); code != http.StatusCreated {
 		t.Fatalf("push: %d %s", code, answer)
 	}
-	upstream := freePort(t) // nothing listens there
+	upstream := reservePort(t) // nothing listens there
 	command("upstream add a.example --url http://"+upstream, "")
 	command("upstream add b.example --expect-login --url http://"+upstream, "")
 	command("tags registry.internal/team/app", digest.FromString(index).Encoded()[:12])
@@ -68,7 +68,7 @@ func TestMirrorAgent(t *testing.T) {
 		t.Errorf("an anonymous client sees %s", answer)
 	}
 
-	passwordFile, ready := filepath.Join(t.TempDir(), "password"), freePort(t)
+	passwordFile, ready := filepath.Join(t.TempDir(), "password"), reservePort(t)
 	setPassword := func(password string) {
 		if err := errors.Join(os.WriteFile(passwordFile+".new", []byte(password), 0o600), os.Rename(passwordFile+".new", passwordFile)); err != nil {
 			t.Fatal(err)
@@ -85,6 +85,9 @@ func TestMirrorAgent(t *testing.T) {
 	awaitAgent := func(state, folders string) {
 		t.Helper()
 		await(t, "the agent", func() error {
+			if len(ended) > 0 {
+				t.Fatalf("the agent has stopped: %v", <-ended)
+			}
 			_, answer := request("GET", ready+"/readyz", "", "")
 			var names []string
 			entries, _ := os.ReadDir(filepath.Join(root, "certs.d"))

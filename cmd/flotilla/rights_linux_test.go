@@ -54,7 +54,7 @@ func TestRights(t *testing.T) {
 func TestRecoverAsRoot(t *testing.T) {
 	data, bin := folderForOthers(t), build(t)
 	p := serve(t, bin, "--data", data, "--name", "a")
-	if err := errors.Join(p.cmd.Process.Signal(syscall.SIGTERM), p.cmd.Wait()); err != nil {
+	if err := errors.Join(p.cmd.Process.Signal(syscall.SIGTERM), p.wait()); err != nil {
 		t.Fatal(err)
 	}
 	each := func(do func(path string, uid uint32) error) {

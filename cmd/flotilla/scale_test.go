@@ -33,7 +33,7 @@ func TestScale(t *testing.T) {
 		}
 	}
 
-	closed := freePort(t)
+	closed := reservePort(t)
 	if _, err := scale(closed, "--nodes=1", "--headless", "--timeout=1ms"); err == nil {
 		t.Error("a mesh that is down is a success without --allow-outage")
 	}
