@@ -104,17 +104,27 @@ type sharedSync struct {
 
 // shareSync joins the running call of syncEvaluation, or starts one. A call that began before the poll is
 // of no use, because the site may have got a newer list in between.
+//
+// The call belongs to no poll, so that a site that disconnects does not fail the others. At most one runs.
+// It ends at the latest after sharedSyncTimeout, or when the Centre has stopped and the catalog closes.
 func (c *Centre) shareSync(ctx context.Context, pollStart time.Time) (*evaluation, error) {
 	for {
-		result, err, _ := c.syncs.Do("", func() (any, error) {
+		results := c.syncs.DoChan("", func() (any, error) {
 			start := time.Now()
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sharedSyncTimeout) // other polls wait too
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sharedSyncTimeout)
 			defer cancel()
 			e, err := c.syncEvaluation(ctx)
 			return sharedSync{e, start}, err
 		})
-		if sync := result.(sharedSync); err != nil || sync.start.After(pollStart) {
-			return sync.evaluation, err
+		select {
+		case result := <-results:
+			if shared := result.Val.(sharedSync); result.Err != nil || shared.start.After(pollStart) {
+				return shared.evaluation, result.Err
+			}
+		case <-c.stopping:
+			return nil, errStopping
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
 		}
 	}
 }
