@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
@@ -17,22 +18,36 @@ func TestSyncCoordinatorGoes(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *Config) { cfg.toleratesPauses = true })
 	s := c.outside(0, registrytest.Plain)
 	const images = 12
+	var manifests []oci.Descriptor
 	for i := range images {
-		s.Image("app", "amd64", []int{300<<10 + i}, fmt.Sprint("v", i))
+		manifests = append(manifests, s.Image("app", "amd64", []int{300<<10 + i}, fmt.Sprint("v", i)))
 	}
 	hold := make(chan struct{})
 	s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs", "storage"}})
 	repo := s.Host + "/app"
 	c.sync(0, Sync{Repo: repo})
+	// These are the limits of a sync, and held downloads never free a slot. The ring may give all the
+	// blobs to one node, so only one node's downloads are certain to start.
+	const imagesAtOnce, downloadsPerNode = 6, 2
+	for i := range c.nodes { // a manifest that is not stored at the crash has to come again
+		c.await("the manifests of the first images", func() error {
+			if here := c.indexed(i, repo, manifests); len(here) < imagesAtOnce {
+				return fmt.Errorf("node %d has %d", i, len(here))
+			}
+			return nil
+		})
+	}
 	var running SyncStatus
 	c.await("a sync that is in the middle", func() (err error) {
-		if running, err = c.syncStatus(0, repo); err == nil && (running.State != SyncRunning || len(s.Counts().Sent) < 4) {
+		if running, err = c.syncStatus(0, repo); err == nil && (running.State != SyncRunning || len(s.Counts().Sent) < downloadsPerNode) {
 			err = fmt.Errorf("%+v, %+v", running, s.Counts())
 		}
 		return err
 	})
 	coordinator := slices.IndexFunc(c.nodes, func(n *Node) bool { return n.cfg.Name == running.Node })
+	ring, coordinatorID := c.nodes[coordinator].members.Ring(), c.nodes[coordinator].id()
 	c.nodes[coordinator].crash()
+	sentAtCrash := s.Counts().Sent
 	defer close(hold) // not before: the registry would send the rest to a node that has gone, and count it
 	s.Break(registrytest.Fault{})
 	others := c.others(coordinator)
@@ -53,6 +68,11 @@ func TestSyncCoordinatorGoes(t *testing.T) {
 		}
 	}
 	for d, n := range counts.Sent {
+		// The limit allows for half a blob that is lost in the crash. More is lost if the download had
+		// timed out and resumed by then, because the registry sends half of each response.
+		if ring.Rank(d)[0].ID == coordinatorID {
+			n -= max(0, sentAtCrash[d]-0.5)
+		}
 		if n > 1.6 {
 			t.Errorf("blob %s came %v times", d, n)
 		}
