@@ -229,6 +229,7 @@ type Blobs struct {
 	cacheGrowth        atomic.Int64              // bytes downloaded since cache growth last triggered a pass
 	lastNudge          atomic.Pointer[time.Time] // when another member last triggered a pass
 	lastRoomWake       atomic.Pointer[time.Time] // when evictForRoom last triggered a pass
+	searchRetries      atomic.Int64              // consecutive passes with an incomplete search, since a member last joined or returned
 	repairSends        sync.Map                  // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
 	repairLimiter      *rate.Limiter             // shared by all repairs of this node
 	repairCursors      repairCursors             // guarded by passSlot

@@ -66,6 +66,8 @@ type reconcilePass struct {
 	lackingOwners  map[string]bool      // owners that lack a blob that this node holds
 	failedRequests map[string]int       // consecutive unanswered requests, by member
 
+	hasIncompleteSearch bool // isSearchIncomplete was true for some blob
+
 	health             Health                       // the figures so far; guarded by b.health.mu while repairs run
 	repairStart        time.Time                    // when the repairs started
 	initialBytesToMove int64                        // bytes missing at repairStart
@@ -100,7 +102,7 @@ func (p *reconcilePass) run(ctx context.Context) error {
 	b := p.b
 	defer p.workers.open(ctx)()
 	b.missingPins.beginPass()
-	for _, step := range []func(context.Context) error{p.scanBlobs, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
+	for _, step := range []func(context.Context) error{p.scanBlobs, p.retryIncompleteSearch, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
 		if err := step(ctx); errors.Is(err, errMembershipChanged) {
 			b.log.Info("the membership changed under a pass, which ends early")
 			b.Wake()
@@ -183,6 +185,7 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 			p.resetFutureUseTime(&batch[i])
 			p.addToHealth(&batch[i])
 			p.applyDecision(&batch[i])
+			p.hasIncompleteSearch = p.hasIncompleteSearch || p.isSearchIncomplete(&batch[i])
 		}
 		if err := p.queueSurplus(batch); err != nil {
 			return err

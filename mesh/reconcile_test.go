@@ -195,6 +195,29 @@ func TestFoundWhereItIs(t *testing.T) {
 	}
 }
 
+// A member that has just joined refuses requests for a moment. It may have the only copy of a blob, so
+// the pass that its arrival triggers must not be the last.
+func TestUnansweredSearchIsRetried(t *testing.T) {
+	t.Parallel()
+	c, names := healing(t, option{replicas: 1}, "a", "-b")
+	owner, holder := c.nodes[0], c.nodes[1]
+	content := bytesOf(1, 1000)
+	d := digest.FromBytes(content)
+	names.want(d, len(content))
+	until(t, "it is lost", func() bool { owner.reconcile(t); return names.isLost(d) })
+
+	holder.hold(t, content)
+	holder.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
+	<-owner.blobs.Due() // the start
+	owner.reconcile(t)
+	holder.setTamper(nil)
+	until(t, "another pass is due", func() bool { return due(owner) })
+	owner.reconcile(t)
+	if names.isLost(d) || !owner.holds(d) {
+		t.Errorf("lost: %v, held by its owner: %v", names.isLost(d), owner.holds(d))
+	}
+}
+
 // TestSend: what the owners cannot know of is sent to them, by one holder.
 func TestSend(t *testing.T) {
 	c, names := healing(t, option{replicas: 2}, "a", "a", "-a", "-a")

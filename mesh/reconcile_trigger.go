@@ -4,12 +4,14 @@ import (
 	"context"
 	"maps"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // minWakeInterval is the minimum time between passes that one kind of event triggers, such as nudges
@@ -72,6 +74,7 @@ func (b *Blobs) watchMembership(ctx context.Context) {
 		}
 		due = due || b.pins != nil && !maps.Equal(keepers, oldKeepers)
 		if membership = r.Fingerprint(); due && len(up) > 0 {
+			b.searchRetries.Store(0)
 			b.Wake()
 		}
 		select {
@@ -80,6 +83,43 @@ func (b *Blobs) watchMembership(ctx context.Context) {
 		case <-changed:
 		}
 	}
+}
+
+// A pass that could not search every live member for a missing blob is repeated after
+// firstSearchRetryDelay, and then after four times the last delay. Each pass scans every blob, so
+// a member that never answers causes at most maxSearchRetries more of them.
+const (
+	firstSearchRetryDelay = time.Second
+	maxSearchRetries      = 4
+)
+
+// isSearchIncomplete reports whether this node needs a copy of v, knows no holder, and has no answer
+// from a member that is up. Members that are down do not count, because their return triggers a pass.
+func (p *reconcilePass) isSearchIncomplete(v *blobState) bool {
+	if v.refState != refWanted || !v.isOwner || v.held || len(v.holders) > 0 {
+		return false
+	}
+	return slices.ContainsFunc(p.unaskedNodes(v), func(n ring.Node) bool { return !n.Down && n.ID != p.b.id })
+}
+
+// retryIncompleteSearch schedules another pass if a search was incomplete. A member that joins or
+// returns triggers a pass before it accepts requests, and it may have the only copy of a blob.
+func (p *reconcilePass) retryIncompleteSearch(context.Context) error {
+	b := p.b
+	if !p.hasIncompleteSearch {
+		b.searchRetries.Store(0)
+		return nil
+	}
+	if retries := b.searchRetries.Add(1); retries <= maxSearchRetries {
+		b.tasks.start(context.Background(), func(ctx context.Context) {
+			select {
+			case <-ctx.Done():
+			case <-time.After(firstSearchRetryDelay << (2 * (retries - 1))):
+				b.Wake()
+			}
+		})
+	}
+	return nil
 }
 
 // nudgeLackingOwners asks the owners that lack blobs to run a pass. Each owner fetches its own
