@@ -212,10 +212,17 @@ func (s *State) RepoKnown(repo string) (bool, error) {
 		return false, err
 	}
 	defer s.mu.RUnlock()
-	prefix := repoPrefix(repo)
-	ok, err := hasKeyWithPrefix(db, prefix)
-	if err != nil {
+	// Every missing child of an index leads here. The search stops at the repository's first record,
+	// which may be that large index, and with the race detector Pebble copies it each time.
+	_, ok, generation := s.readCache.get(repo, repoExistsEntry)
+	if ok {
+		return true, nil
+	}
+	if ok, err = hasKeyWithPrefix(db, repoPrefix(repo)); err != nil {
 		return false, fmt.Errorf("read repository: %w", err)
+	}
+	if ok {
+		s.readCache.put(repo, repoExistsEntry, cachedRead{}, generation)
 	}
 	return ok, nil
 }

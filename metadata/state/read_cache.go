@@ -26,6 +26,9 @@ type readCache struct {
 	generation uint64                           // incremented before and after each write, so odd during one
 }
 
+// repoExistsEntry takes the place of a tag or digest in the empty entry which says that a repository exists.
+const repoExistsEntry = ""
+
 // cachedRead holds the manifest of a tag, or the link of a digest.
 type cachedRead struct {
 	manifest *Manifest // nil for a link

@@ -111,3 +111,21 @@ func TestCachedLinkFollowsWrites(t *testing.T) {
 		t.Errorf("after the restore of an empty snapshot: found %v, error %v", ok, err)
 	}
 }
+
+func TestCachedRepositoryFollowsWrites(t *testing.T) {
+	r := newReplica(t)
+	for i, step := range []struct {
+		op     any
+		exists bool
+	}{{pushed("b", "blob"), false}, {pushed("a", "blob"), true}, {unlinked("a", "blob"), false}} {
+		r.must(command(i, step.op))
+		for range 2 {
+			if known, err := r.RepoKnown("a"); known != step.exists || err != nil {
+				t.Fatalf("step %d: known %v, error %v; want %v", i, known, err, step.exists)
+			}
+		}
+		if _, isCached, _ := r.readCache.get("a", repoExistsEntry); isCached != step.exists {
+			t.Fatalf("step %d: cached %v, want %v", i, isCached, step.exists)
+		}
+	}
+}
