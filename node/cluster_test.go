@@ -77,6 +77,9 @@ func (c *cluster) config(i int) Config {
 	// With the race detector, nodes wait for the CPU for seconds. They would take each other for dead,
 	// and the leader would lose its lease.
 	cfg.toleratesPauses = raceDetector
+	// On a busy machine, the first scrub would start in the middle of a test. It would add to the bytes
+	// that are checked, and quarantine the blobs that the test has damaged.
+	cfg.scrubDelay = time.Hour
 	if i > 0 {
 		cfg.Join = []string{c.nodes[0].GossipAddr()}
 		cfg.SecretFile = filepath.Join(c.dir, "n0", "mesh.secret")
