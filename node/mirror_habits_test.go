@@ -3,7 +3,11 @@ package node
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,14 +50,14 @@ func TestMirrorHabits(t *testing.T) {
 			mustPull(s, app, "v", index)
 		},
 		"a small image beside ten large downloads": func() {
-			s := c.outside(0, registrytest.Plain)
-			small, hold := s.Image("small", "amd64", []int{10 << 10}, "v"), make(chan struct{})
+			hold := make(chan struct{})
+			s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.URL = trickleBlobs(t, u.URL, "large", hold) })
+			small := s.Image("small", "amd64", []int{10 << 10}, "v")
 			var downloads sync.WaitGroup
 			var ended atomic.Int32
 			defer downloads.Wait()
 			defer close(hold)
 			const running = 4 // the limit for blobs of this size
-			s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs"}, Times: running})
 			for i := range 10 {
 				b := s.Blob("large", v1.MediaTypeImageLayer, make([]byte, 1<<20+1+i))
 				m := v1.Manifest{MediaType: oci.TypeImage, Config: b, Layers: []oci.Descriptor{}}
@@ -66,7 +70,7 @@ func TestMirrorHabits(t *testing.T) {
 				})
 			}
 			awaitRequests(s, "GET manifests", 10)
-			c.await("stalled downloads", func() error {
+			c.await("slow downloads", func() error {
 				if n := len(s.Counts().Sent); n < running {
 					return fmt.Errorf("%d", n)
 				}
@@ -86,8 +90,10 @@ func TestMirrorHabits(t *testing.T) {
 			mustPull(s, "app", "v", cached)
 			hold := make(chan struct{})
 			defer close(hold)
+			s.Reset()
 			s.Break(registrytest.Fault{Hold: hold, On: []string{"manifests"}, Times: 1})
 			mustPull(s, "app", "v", cached)
+			awaitRequests(s, "HEAD manifests", 1) // the check runs in the background, and the other tag must not get its fault
 			mustPull(s, "other", "v", other)
 		},
 		"30,000 tags": func() {
@@ -169,4 +175,39 @@ func TestMirrorFailureStaysWithItsName(t *testing.T) {
 	if err := shop.pullMirrored(0, func(rest string) string { return "/v2/apps/till" + rest }, "v", own.digest); err != nil {
 		t.Error(err)
 	}
+}
+
+// trickleBlobs returns the URL of a proxy to a registry. It passes on the blobs of repo a byte at a time
+// until hold is closed. Unlike with Fault.Hold, the downloads do not time out, so they keep their slots.
+func trickleBlobs(t *testing.T, registryURL, repo string, hold <-chan struct{}) string {
+	t.Helper()
+	target, err := url.Parse(registryURL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.FlushInterval = -1
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if strings.HasPrefix(r.Request.URL.Path, "/v2/"+repo+"/blobs/") {
+			r.Body = tricklingBody{r.Body, hold}
+		}
+		return nil
+	}
+	server := httptest.NewServer(proxy)
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+type tricklingBody struct {
+	io.ReadCloser
+	hold <-chan struct{}
+}
+
+func (b tricklingBody) Read(p []byte) (int, error) {
+	select {
+	case <-b.hold:
+	case <-time.After(100 * time.Millisecond):
+		p = p[:min(len(p), 1)]
+	}
+	return b.ReadCloser.Read(p)
 }
