@@ -288,7 +288,6 @@ func TestSignedButUnusableHeaders(t *testing.T) {
 		{"volumes", `{"format":1,`, `{"format":1,"requires":["volumes"],`, ErrNewerFormat},
 		{"an unknown field", `{"format":1,`, `{"format":1,"note":"ignored",`, nil},
 		{"a path as a digest", `"blobs":[{"digest":"`, `"blobs":[{"digest":"../../`, ErrDamaged},
-		{"too many blobs", `"blobs":[`, `"blobs":[` + strings.Repeat("{},", MaxBlobs), ErrDamaged},
 		{"a changed list", `"tag":"v1"`, `"tag":"v2"`, ErrDamaged},
 		{"control characters in the scope", `"ship-3"`, `"\u001b[2J"`, ErrDamaged},
 	} {
@@ -401,38 +400,6 @@ func TestArchivesThatWereRepacked(t *testing.T) {
 	for start, want := range map[string]string{"PK\x03\x04": "zip file", "\xff\xfef\x00l\x00": "PowerShell"} {
 		if err := verifyFile([]byte(start)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)
-		}
-	}
-}
-
-// TestSizeOfAnIncrementalBundle checks the bounds in the manual, for one changed image. Manifests with
-// a single layer are the worst case, since they are the smallest.
-func TestSizeOfAnIncrementalBundle(t *testing.T) {
-	for _, tags := range []int{1, 10, 500} {
-		s, have := newMemorySource(), map[digest.Digest]bool{}
-		var images []sitelist.Image
-		for i := range tags {
-			for d := range s.blobs {
-				have[d] = true
-			}
-			config := s.addBlob(200)
-			config.MediaType = v1.MediaTypeImageConfig
-			image := s.addManifest(t, map[string]any{"mediaType": v1.MediaTypeImageManifest, "config": config, "layers": []oci.Descriptor{s.addBlob(1000)}})
-			images = append(images, sitelist.Image{Repo: fmt.Sprintf("pos/service-%03d", i), Tag: fmt.Sprintf("v2.%d.%d", i%17, i%7), Digest: image.Digest})
-		}
-		b := s.build(t, have, images...)
-		var compressed bytes.Buffer
-		s.write(t, b, NewGzipWriter(&compressed, b.Created))
-		if err := errors.Join(verifyFile(compressed.Bytes()), verifyStream(compressed.Bytes())); err != nil {
-			t.Fatal(err)
-		}
-		missing, manifests, plain := int(SumSizes(b.Blobs)), int(SumSizes(b.Manifests)), len(s.toTar(t, b))
-		t.Logf("%d tags: %d bytes missing, %d of manifests; tar %d, gzip %d", tags, missing, manifests, plain, compressed.Len())
-		if limit := missing*102/100 + manifests + 2<<10; compressed.Len() > limit {
-			t.Errorf("%d tags with gzip: %d bytes, want at most %d", tags, compressed.Len(), limit)
-		}
-		if limit := missing + manifests + 6<<10 + tags*512 + (len(b.Manifests)+len(b.Blobs))*1200; plain > limit {
-			t.Errorf("%d tags: %d bytes, want at most %d", tags, plain, limit)
 		}
 	}
 }

@@ -54,17 +54,32 @@ func NewTarWriter(w io.Writer, modified time.Time) Writer {
 // compressed already.
 func NewGzipWriter(w io.Writer, modified time.Time) Writer {
 	compressor, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // fails only for an invalid level
-	return gzipWriter{NewTarWriter(compressor, modified), compressor}
+	return gzipWriter{&tarWriter{tar.NewWriter(compressor), modified}, compressor}
 }
 
 type gzipWriter struct {
-	Writer
+	*tarWriter
 	compressor *gzip.Writer
+}
+
+// writeBlob flushes before and after the content of a blob. In a deflate block that is mostly
+// incompressible, the tar header and the padding would keep their size of about 1 KiB.
+func (w gzipWriter) writeBlob(blob File, content io.Reader) error {
+	if err := w.writeHeader(blobPath(blob.Digest), blob.Size); err != nil {
+		return err
+	}
+	if err := w.compressor.Flush(); err != nil {
+		return err
+	}
+	if err := copyExactly(w.tar, content, blob.Size); err != nil {
+		return err
+	}
+	return w.compressor.Flush()
 }
 
 // Finish implements Writer.
 func (w gzipWriter) Finish() error {
-	if err := w.Writer.Finish(); err != nil {
+	if err := w.tarWriter.Finish(); err != nil {
 		return err
 	}
 	return w.compressor.Close()
@@ -75,8 +90,12 @@ type tarWriter struct {
 	modified time.Time
 }
 
+func (w *tarWriter) writeHeader(name string, size int64) error {
+	return w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o644, ModTime: w.modified})
+}
+
 func (w *tarWriter) writeFile(name string, size int64, content io.Reader) error {
-	if err := w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o644, ModTime: w.modified}); err != nil {
+	if err := w.writeHeader(name, size); err != nil {
 		return err
 	}
 	return copyExactly(w.tar, content, size)

@@ -53,7 +53,7 @@ archive, - writes one to standard output, and any other name is a new folder.
 With --have, the bundle omits the blobs of an inventory or of an earlier bundle. It still
 has the whole list of tags and all manifests, which a name that ends in .tar.gz compresses.`,
 		Example: `  flotilla bundle export /media/usb/b1 --site ship-3
-  flotilla bundle export b2.tar --repo 'pos/**' --tag stable --have inventory.json`,
+  flotilla bundle export b2.tgz --repo 'pos/**' --tag stable --have inventory.json`,
 		Args: oneArgument("folder or file"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := o.checkFlags(c, args[0]); err != nil {
