@@ -89,7 +89,7 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 			return fmt.Errorf("%s: %w", image.Name(), err)
 		}
 	}
-	if err := checkCounts(max(len(b.bundle.Manifests), len(b.bundle.Referrers)), len(b.bundle.Blobs)); err != nil {
+	if err := checkCounts(len(b.bundle.Manifests), len(b.bundle.Referrers), len(b.bundle.Blobs)); err != nil {
 		return oci.ErrUnsupported.Because("%v: export fewer tags", err)
 	}
 	return nil

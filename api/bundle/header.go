@@ -133,7 +133,7 @@ func decodeHeader(body []byte) (h Header, _ error) {
 	if err := json.Unmarshal(body, &outline); err != nil {
 		return h, damagedError("%s is not valid: %v", HeaderFile, err)
 	}
-	if err := checkCounts(max(len(outline.Manifests), len(outline.Referrers)), len(outline.Blobs)); err != nil {
+	if err := checkCounts(len(outline.Manifests), len(outline.Referrers), len(outline.Blobs)); err != nil {
 		return h, damagedError("%v", err)
 	}
 	if _, err := sitelist.Decode(bytes.NewReader(outline.List)); err != nil {
@@ -148,9 +148,14 @@ func decodeHeader(body []byte) (h Header, _ error) {
 	return h, nil
 }
 
-func checkCounts(manifests, blobs int) error {
-	if manifests > MaxManifests || blobs > MaxBlobs {
-		return fmt.Errorf("a bundle holds at most %d manifests and %d blobs", MaxManifests, MaxBlobs)
+func checkCounts(manifests, referrers, blobs int) error {
+	switch {
+	case manifests > MaxManifests:
+		return fmt.Errorf("a bundle holds at most %d manifests", MaxManifests)
+	case referrers > MaxManifests:
+		return fmt.Errorf("a bundle holds at most %d referrers", MaxManifests)
+	case blobs > MaxBlobs:
+		return fmt.Errorf("a bundle holds at most %d blobs", MaxBlobs)
 	}
 	return nil
 }
@@ -159,8 +164,8 @@ func (h Header) check() error {
 	if len(h.Requires) > 0 || h.List.Base != "" {
 		return errors.New("the header requires an unnamed feature, or its site list is not whole")
 	}
-	err := cmp.Or(h.List.Check(), h.Scope.Check(),
-		checkFiles([]File{h.Index}, maxIndexBytes), checkFiles(h.Manifests, oci.MaxManifest), checkFiles(h.Blobs, maxBlobBytes))
+	err := cmp.Or(h.List.Check(), h.Scope.Check(), checkFiles("index", []File{h.Index}, maxIndexBytes),
+		checkFiles("manifest", h.Manifests, oci.MaxManifest), checkFiles("blob", h.Blobs, maxBlobBytes))
 	if err != nil {
 		return err
 	}
@@ -170,14 +175,17 @@ func (h Header) check() error {
 	return nil
 }
 
-func checkFiles(files []File, maxSize int64) error {
+func checkFiles(kind string, files []File, maxSize int64) error {
 	seen := make(map[digest.Digest]bool, len(files))
 	for _, f := range files {
 		if _, err := oci.ParseDigest(f.Digest.String()); err != nil {
 			return err
 		}
-		if f.Size < 0 || f.Size > maxSize || seen[f.Digest] {
-			return fmt.Errorf("%s is listed twice, or has an invalid size", f.Digest)
+		if f.Size < 0 || f.Size > maxSize {
+			return fmt.Errorf("the %s %s has %d bytes, and must have 0 to %d", kind, f.Digest, f.Size, maxSize)
+		}
+		if seen[f.Digest] {
+			return fmt.Errorf("the %s %s is listed twice", kind, f.Digest)
 		}
 		seen[f.Digest] = true
 	}

@@ -196,16 +196,19 @@ func readVerified(a Archive, name string, want File) ([]byte, error) {
 
 // ReadFile returns a file of at most maxSize bytes, or fs.ErrNotExist.
 func ReadFile(a Archive, name string, maxSize int64) ([]byte, error) {
+	entry, err := a.Stat(name)
+	if err != nil {
+		return nil, err
+	}
+	if entry.Size > maxSize {
+		return nil, damagedError("%.200q is larger than %d bytes", name, maxSize)
+	}
 	content, err := a.Open(name)
 	if err != nil {
 		return nil, err
 	}
 	defer content.Close()
-	body, err := io.ReadAll(io.LimitReader(content, maxSize+1))
-	if int64(len(body)) > maxSize {
-		return nil, damagedError("%.200q is larger than %d bytes", name, maxSize)
-	}
-	return body, err
+	return io.ReadAll(io.LimitReader(content, entry.Size)) // a file in a folder may grow meanwhile
 }
 
 // verifyingReader checks the size and digest of a file. It withholds the last bytes of a damaged

@@ -65,8 +65,10 @@ func (s *tarScanner) scan() (*tarEntry, error) {
 	switch s.entries++; {
 	case s.entries > maxTarEntries:
 		return nil, damagedError("it has more than %d entries", maxTarEntries)
-	case isSparse(h) || entry.Size > maxBlobBytes:
-		return nil, damagedError("%.200q is a sparse file, or is too large", h.Name)
+	case isSparse(h):
+		return nil, damagedError("%.200q is a sparse file", h.Name)
+	case entry.Size > maxBlobBytes:
+		return nil, damagedError("%.200q is larger than %d TiB", h.Name, maxBlobBytes>>40)
 	}
 	s.end = entry.Position + entry.Size
 	return entry, nil

@@ -91,6 +91,12 @@ func TestDecodeRefusesInvalidLists(t *testing.T) {
 	}
 }
 
+func TestDecodeRefusesALargeList(t *testing.T) {
+	if _, err := Decode(bytes.NewReader(make([]byte, MaxListBytes+1))); err == nil || !strings.Contains(err.Error(), "larger than 16 MiB") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func FuzzDecode(f *testing.F) {
 	base := listOf("a=1", "b=1")
 	f.Add(encode(base))

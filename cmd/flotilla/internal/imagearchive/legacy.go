@@ -84,6 +84,9 @@ func (c *Contents) readLegacy(body []byte, hasLayers map[digest.Digest]bool, nam
 
 // findFiles reads the config of an image, and locates its layers.
 func (r *legacyReader) findFiles(image legacyImage) error {
+	if len(image.Layers) > maxLayers {
+		return fmt.Errorf("the image with the config %.200q has more than %d layers", image.Config, maxLayers)
+	}
 	entry, err := r.statFile(image.Config)
 	if err != nil {
 		return err
@@ -98,7 +101,7 @@ func (r *legacyReader) findFiles(image legacyImage) error {
 	}
 	r.configs[image.Config] = blob{File: bundle.File{Digest: d, Size: entry.Size}, path: image.Config, position: entry.Position}
 	var config struct{ RootFS v1.RootFS }
-	if err := json.Unmarshal(body, &config); err != nil || len(config.RootFS.DiffIDs) != len(image.Layers) || len(image.Layers) > maxLayers {
+	if err := json.Unmarshal(body, &config); err != nil || len(config.RootFS.DiffIDs) != len(image.Layers) {
 		return fmt.Errorf("%w: %.200q is not the config of an image with %d layers", bundle.ErrDamaged, image.Config, len(image.Layers))
 	}
 	for i, name := range image.Layers {
