@@ -25,6 +25,7 @@ shops=(1 2 3 4 5 6 7 8) clone=9
 link_kinds=('' lte lte lte lte satellite satellite vpn vpn)
 sites=3,1,1,1,1,1,1,1,2 fault=link rate=1000 thin=-
 centre_url=https://$(address h0)
+power_cut_shops=(7 1 5) # one for each kind of link, the fastest first
 small_image=20000
 declare -A sent_before=() # by shop: the bytes sent to it before the last move of a tag
 
@@ -153,7 +154,13 @@ watch_tag() {
   kill $!
 }
 
+# The first image replaces one that is too small to be a delta base. For the second, the centre tries deltas in vain.
 case_moved_tag() {
+  time_moved_tag
+  time_moved_tag
+}
+
+time_moved_tag() {
   local shop size=$((${EDGE_MIB:-4} << 20)) took bound down
   prepare_image pos/till 3 "$size"
   for shop in "${shops[@]}"; do : >"$work/watch-$shop.log" && spawn "watch-$shop" watch_tag "$shop"; done
@@ -171,22 +178,46 @@ case_moved_tag() {
   for shop in "${shops[@]}"; do expect_complete 1 "$shop" pos/till; done
 }
 
-# One shop on each kind of link loses its node when half of the image has come. Headers and repeated packets take 0.06 of
+# mount_disk SHOP IMAGE: mounts the image as the shop's data directory. The file system commits nothing by itself for minutes.
+mount_disk() { mount -o loop,commit=300 "$2" "$work/data/$(host_of "$1")"; }
+
+# format_disk SHOP: gives the shop an empty ext4 file system of its own.
+format_disk() {
+  mkdir "$work/data/$(host_of "$1")"
+  truncate -s 2G "$work/disk-$1"
+  mkfs.ext4 -q -m 0 -E nodiscard "$work/disk-$1"
+  mount_disk "$1" "$work/disk-$1"
+}
+
+# drop_unsynced SHOP: leaves on the disk of a killed node only what it has synced. A copy of the image is mounted, because
+# the mount namespaces of the other hosts keep the old file system alive.
+drop_unsynced() {
+  local data
+  data=$work/data/$(host_of "$1")
+  xfs_io -x -c shutdown "$data" # ext4 has the same ioctl; neither data nor journal are flushed
+  cp --sparse=always "$work/disk-$1" "$work/disk-$1.cut"
+  umount "$data"
+  mv "$work/disk-$1.cut" "$work/disk-$1"
+  mount_disk "$1" "$work/disk-$1"
+}
+
+# One shop on each kind of link loses its power when half of the image has come. Headers and repeated packets take 0.06 of
 # the 0.1 that is allowed, and up to 0.6 MiB are in transit, so an image of 12 MiB would sometimes miss the bound.
 case_power_cut() {
-  local shop size=$((24 << 20)) crossed victims=(7 1 5) # the fastest first
+  local shop size=$((24 << 20)) crossed
   local -A crossed_at_cut=()
-  for shop in "${victims[@]}"; do
+  for shop in "${power_cut_shops[@]}"; do
     release "own/shop-$shop" 3 "$size"
     expect "shop-$shop downloads" await 120 has_received "$shop" "$((size / 2))"
     kill -KILL "${pid[shop-$shop]}"
     crossed_at_cut[$shop]=$(ratio "$(sent_to "$shop")" "$size")
     end "shop-$shop" KILL || true
+    drop_unsynced "$shop"
     start_shop "$shop"
     expect_complete 180 "$shop" "own/shop-$shop"
     crossed=$(ratio "$(sent_to "$shop")" "$size")
-    say "  shop-$shop, ${link_kinds[shop]}: killed at ${crossed_at_cut[$shop]} times the bytes; $crossed in the end"
-    expect "shop-$shop is killed in mid-download" is_at_most "${crossed_at_cut[$shop]}" 0.9
+    say "  shop-$shop, ${link_kinds[shop]}: cut at ${crossed_at_cut[$shop]} times the bytes; $crossed in the end"
+    expect "shop-$shop is cut in mid-download" is_at_most "${crossed_at_cut[$shop]}" 0.9
     expect "at most 1.1 times the bytes cross to shop-$shop" is_at_most "$crossed" 1.1
   done
 }
@@ -387,6 +418,7 @@ open_shops() {
   release pos/till 1 "$small_image"
   mkdir "$work/data/h5"
   mount -t tmpfs -o size=512m tmpfs "$work/data/h5"
+  for shop in "${power_cut_shops[@]}"; do format_disk "$shop"; done
   for shop in "${shops[@]}"; do
     centre pin add --site "shop-$shop" --repo "own/shop-$shop" --tag stable >/dev/null
     release "own/shop-$shop" 1 "$small_image"
@@ -400,7 +432,9 @@ open_shops() {
 
 for name in "${cases[@]}"; do declare -F "case_$name" >/dev/null || die "there is no case $name"; done
 need_namespaces
-for command in curl jq openssl nginx ps/procps; do need "${command%/*}" "${command#*/}" || die "$command does not install"; done
+for command in curl jq openssl nginx ps/procps mkfs.ext4/e2fsprogs xfs_io/xfsprogs; do
+  need "${command%/*}" "${command#*/}" || die "$command does not install"
+done
 link_tools || die "cannot install what builds links"
 [[ -n ${FLOTILLA:-} && -n ${LEAP:-} ]] || build_all
 open_shops

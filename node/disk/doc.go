@@ -1,42 +1,44 @@
 // Package disk is the content-addressed blob store of one node. A blob is verified
 // before it gets its name, and is durable before a write is acknowledged.
 //
-//	store.go         Store: open, close, and whole-blob reads and writes
-//	write.go         the copy loop of all writes, and disk failure
-//	write_buffer.go  gathers reads into large writes
-//	commit.go        durably renames a verified file to its digest
-//	dirsync.go       group commit for directory syncs
-//	shards.go        creates the shard directories in advance, and removes empty ones
+//	store.go             Store: open, close, and whole-blob reads and writes
+//	write.go             the copy loop of all writes, and disk failure
+//	write_buffer.go      gathers reads into large writes
+//	write_checkpoint.go  syncs a download while it runs
+//	commit.go            durably renames a verified file to its digest
+//	dirsync.go           group commit for directory syncs
+//	shards.go            creates the shard directories in advance, and removes empty ones
 //
-//	space.go         free space and inodes: which writes fit
-//	capacity.go      counts the bytes that Config.Capacity limits
-//	evict.go         decides when cached blobs are evicted, and how many
-//	readonly.go      serves from a read-only file system
+//	space.go             free space and inodes: which writes fit
+//	capacity.go          counts the bytes that Config.Capacity limits
+//	evict.go             decides when cached blobs are evicted, and how many
+//	readonly.go          serves from a read-only file system
 //
-//	upload.go        chunked upload sessions
-//	upload_state.go  persistence and expiry of upload sessions
-//	upload_move.go   hands an unused session over to another node
-//	staged.go        blobs whose bytes arrive before their digest
-//	upload_lazy.go   sessions of the previous process that are read on demand
-//	fill.go          downloads from a Sender, one per blob
-//	fill_reader.go   readers of a download that is still running
-//	fill_resume.go   resumes interrupted downloads
+//	upload.go            chunked upload sessions
+//	upload_state.go      persistence and expiry of upload sessions
+//	upload_move.go       hands an unused session over to another node
+//	staged.go            blobs whose bytes arrive before their digest
+//	upload_lazy.go       sessions of the previous process that are read on demand
+//	fill.go              downloads from a Sender, one per blob
+//	fill_reader.go       readers of a download that is still running
+//	fill_resume.go       resumes interrupted downloads
 //	fill_side_file.go
 //	                 append-only files beside a download: its journal, and parts ahead of it
-//	scratch.go       unlinked temporary files
+//	fill_trim.go         drops the end of a partial download that a power cut has lost
+//	scratch.go           unlinked temporary files
 //
-//	walk.go          lists the stored blobs
-//	shard_sizes.go   the size of all blobs, cached by directory
-//	blob_reader.go   reads a stored blob, and reports read errors
-//	remove.go        time of last use, and removal of unused blobs
-//	clock.go         keeps times of use in order while the system clock is behind
-//	scrub.go         verifies stored blobs to find corruption
-//	scrub_reads.go   verifies blobs that are read repeatedly
-//	quarantine.go    takes damaged files out of service
+//	walk.go              lists the stored blobs
+//	shard_sizes.go       the size of all blobs, cached by directory
+//	blob_reader.go       reads a stored blob, and reports read errors
+//	remove.go            time of last use, and removal of unused blobs
+//	clock.go             keeps times of use in order while the system clock is behind
+//	scrub.go             verifies stored blobs to find corruption
+//	scrub_reads.go       verifies blobs that are read repeatedly
+//	quarantine.go        takes damaged files out of service
 //
-//	watchdog.go      detects a hung disk
-//	size.go          size of a file system
-//	stats.go         counters and gauges
+//	watchdog.go          detects a hung disk
+//	size.go              size of a file system
+//	stats.go             counters and gauges
 //	os_unix.go, os_windows.go, os_linux.go, os_notlinux.go
 //	                 system calls that differ between operating systems
 //

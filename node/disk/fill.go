@@ -339,7 +339,7 @@ func (s *Store) prepareFillFile(ctx context.Context, f *fill, w *hashingWriter, 
 		return err
 	}
 	if f.resumable && size >= minResumableSize {
-		w.checkpointAt, w.checkpointSize = time.Now(), w.size
+		w.checkpoints = newCheckpointSchedule(time.Now(), w.size, size)
 	}
 	if w.file != nil {
 		if size != f.resumedBlobSize {

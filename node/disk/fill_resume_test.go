@@ -38,17 +38,22 @@ func (l *link) Next(_ context.Context, off int64) (io.ReadCloser, int64, error) 
 }
 
 // TestFillGoesOn: what came of a large blob is not sent again, neither after its sources
-// failed nor after a restart. Where the disk lost some of it, the blob comes as a whole.
+// failed nor after a restart or a power cut. If the disk has changed some of it, the whole blob is sent.
 func TestFillGoesOn(t *testing.T) {
 	const size = 3 << 20
 	b, d := content(size)
 	for name, damage := range map[string]func(t *testing.T, part string){
 		"as it was": nil,
 		"shorter":   func(t *testing.T, part string) { must(t, os.Truncate(part, 1000)) },
-		"damaged": func(t *testing.T, part string) {
-			must(t, os.WriteFile(part, make([]byte, size/2), 0o600))
+		"ends in zeros after a power cut": func(t *testing.T, part string) {
+			must(t, errors.Join(os.Truncate(part, 1000), os.Truncate(part, size/2)))
 		},
-		"longer than the blob": func(t *testing.T, part string) { must(t, os.Truncate(part, 2*size)) },
+		"damaged": func(t *testing.T, part string) {
+			must(t, os.WriteFile(part, bytes.Repeat([]byte{1}, size/2), 0o600))
+		},
+		"longer than the blob": func(t *testing.T, part string) {
+			must(t, os.WriteFile(part, bytes.Repeat([]byte{1}, 2*size), 0o600))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -187,6 +187,7 @@ func Open(cfg Config) (*Store, error) {
 	if err := ignoreReadOnly(s.removeTempFiles()); err != nil {
 		return nil, fmt.Errorf("open store: remove what was left of fills: %w", err)
 	}
+	s.trimPartials()
 	if err := s.loadUploads(); err != nil {
 		return nil, fmt.Errorf("open store: read uploads: %w", err)
 	}

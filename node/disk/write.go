@@ -18,11 +18,6 @@ const (
 	// writeback. That leaves little work for the final fsync, and makes a 64 MiB write a quarter
 	// faster.
 	writebackSize = 8 << 20
-	// checkpointInterval is how often a slow download that can resume is synced. The kernel alone would
-	// leave half a minute of it to a power cut.
-	checkpointInterval = time.Second
-	// slowDownloadSize is the number of bytes in that interval below which a download is slow.
-	slowDownloadSize = 1 << 20
 	// Every copy starts with a small buffer, so an idle sender holds little memory. A copy that
 	// fills it switches to a large buffer, unless maxLargeBuffers are in use. One half of a large
 	// buffer is hashed while the other is read and written. Both halves fit into a core's cache.
@@ -60,11 +55,9 @@ type hashingWriter struct {
 	onRead func(size int64) bool
 	// isScratch marks a file that only saves work, and is therefore not worth an eviction.
 	isScratch bool
-	// checkpointAt and checkpointSize are the time and size at the last checkpoint. The time is zero for
-	// a file that no later download would resume.
-	checkpointAt   time.Time
-	checkpointSize int64
-	checkpointDone chan error // receives the result of the background sync; nil if there is none
+
+	checkpoints    checkpointSchedule // zero for a file that no later download would resume
+	checkpointDone chan error         // receives the result of the background sync; nil if there is none
 
 	hashDone chan struct{} // closed when the background hash of the last buffer is done; nil if there is none
 }
@@ -186,50 +179,10 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 	if w.observer != nil {
 		w.observer.ObserveWrite(w.size-int64(n), w.size, w.openForReading)
 	}
-	if w.isCheckpointDue(time.Now()) {
+	if w.checkpoints.isDue(time.Now(), w.size) {
 		return s.startCheckpoint(w)
 	}
 	return nil
-}
-
-// startCheckpoint syncs w's file in the background, unless the previous sync is still running. Bytes that
-// waited in memory for a sync would be lost in a crash too.
-func (s *Store) startCheckpoint(w *hashingWriter) error {
-	if w.checkpointDone != nil && len(w.checkpointDone) == 0 {
-		return nil
-	}
-	if err := w.waitForCheckpoint(); err != nil {
-		return err
-	}
-	done, file := make(chan error, 1), w.file
-	w.checkpointDone = done
-	go func() { done <- s.sys.syncFile(file) }()
-	return nil
-}
-
-// waitForCheckpoint returns the result of the background sync, if there is one. After a failure it removes
-// the file, because no later sync would report the lost bytes again.
-func (w *hashingWriter) waitForCheckpoint() error {
-	if w.checkpointDone == nil {
-		return nil
-	}
-	err := <-w.checkpointDone
-	if w.checkpointDone = nil; err != nil {
-		_ = os.Remove(w.file.Name())
-		return asDiskError(err)
-	}
-	return nil
-}
-
-// isCheckpointDue reports whether w's file should be synced now, and starts the next interval if this one has
-// ended. A fast download is never synced: it can soon repeat what is lost.
-func (w *hashingWriter) isCheckpointDue(now time.Time) bool {
-	if w.checkpointAt.IsZero() || now.Sub(w.checkpointAt) < checkpointInterval {
-		return false
-	}
-	isSlow := w.size-w.checkpointSize < slowDownloadSize
-	w.checkpointAt, w.checkpointSize = now, w.size
-	return isSlow
 }
 
 // openForReading opens w's file a second time.

@@ -2,9 +2,7 @@ package disk
 
 import (
 	"bytes"
-	"errors"
 	"io"
-	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -75,37 +73,4 @@ func TestWriteBufferSurvivesPanicInRead(t *testing.T) {
 		}
 	}()
 	_, _, _ = b.fillAndWrite(io.MultiReader(bytes.NewReader([]byte("a")), panickingReader{}), make([]byte, 2), 0, func(int64) bool { return false })
-}
-
-func TestOnlySlowResumableDownloadsAreSynced(t *testing.T) {
-	now := time.Now()
-	if (&hashingWriter{size: 1}).isCheckpointDue(now) {
-		t.Error("a file that cannot resume is synced")
-	}
-	w := &hashingWriter{checkpointAt: now}
-	for i, step := range []struct {
-		after time.Duration
-		bytes int64
-		want  bool
-	}{{checkpointInterval / 2, 1, false}, {checkpointInterval / 2, 1, true}, {0, 1, false}, {checkpointInterval, slowDownloadSize, false}, {checkpointInterval, 1, true}} {
-		if now, w.size = now.Add(step.after), w.size+step.bytes; w.isCheckpointDue(now) != step.want {
-			t.Errorf("step %d: want %t", i, step.want)
-		}
-	}
-}
-
-func TestAFailedCheckpointDiscardsTheDownload(t *testing.T) {
-	file, err := os.CreateTemp(t.TempDir(), "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = file.Close() // so that the sync fails
-	s, w := &Store{}, &hashingWriter{file: file}
-	s.sys.syncFile = (*os.File).Sync
-	if err := s.startCheckpoint(w); err != nil || w.waitForCheckpoint() == nil {
-		t.Errorf("the start returns %v, or the failure is lost", err)
-	}
-	if _, err := os.Stat(file.Name()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the file stays: %v", err)
-	}
 }
