@@ -61,6 +61,7 @@ func checkTargets(out io.Writer, builds []*build) error {
 	checkRatios := func(other result, limit float64, name string) {
 		check(large.dryRun.Seconds()/other.dryRun.Seconds(), limit, "gc --dry-run with %d images against %s", large.images, name)
 		check(large.pass.Seconds()/other.pass.Seconds(), limit, "the pass with %d images against %s", large.images, name)
+		check(large.changedPass.Seconds()/other.changedPass.Seconds(), limit, "the pass after changes with %d images against %s", large.images, name)
 	}
 	if len(results) > 1 {
 		checkRatios(small, float64(large.images)/float64(small.images), fmt.Sprint(small.images))
