@@ -39,7 +39,8 @@ type headOffice struct {
 	polls    atomic.Int64
 	requests atomic.Int64 // of the registry API
 	blobs    atomic.Int64 // those of requests that are for a blob
-	asked    sync.Map     // set of the tags and digests that those requests have named
+	sending  atomic.Int64 // requests for a blob that have not ended
+	asked    sync.Map     // by tag or digest, the Range header of the first request that named it
 }
 
 type meteredListener struct {
@@ -75,9 +76,11 @@ func newHeadOffice(t *testing.T) *headOffice {
 		if r.SetURL(h.target.Load()); r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
 		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
-			h.asked.Store(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], nil)
+			h.asked.LoadOrStore(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], r.In.Header.Get("Range"))
 			if h.requests.Add(1); strings.Contains(r.In.URL.Path, "/blobs/") {
 				h.blobs.Add(1)
+				h.sending.Add(1)
+				context.AfterFunc(r.In.Context(), func() { h.sending.Add(-1) })
 			}
 		}
 	}})
@@ -295,6 +298,76 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	h.administer(http.MethodPost, "site-resume?site=shop-*", "")
 	h.awaitShop(admin.SiteComplete, "", printer1)
 	h.expectLocalPull(shop, "pos/printer", "stable", printer1)
+}
+
+func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
+	const (
+		rate = 64 << 10
+		size = 64 * rate // takes longer than patience, so the window closes in mid-download on any machine
+		// unpaced is what may cross ahead of the rate: a receive window, a burst, and the polls and handshakes.
+		unpaced = rate + rate/8 + 32<<10
+	)
+	h := newHeadOffice(t)
+	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+	shop, img := h.newShop(1), newImage(size)
+	shop.awaitEdgeState(0, admin.EdgeComplete)
+	setLimits := func(opensIn time.Duration, bytesPerSecond int) {
+		opens := time.Now().UTC().Add(opensIn)
+		h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"window":"%s-%s","rate":%d}`,
+			opens.Format("15:04"), opens.Add(4*time.Hour).Format("15:04"), bytesPerSecond))
+	}
+	partialSize := func() (size int64) {
+		names, _ := filepath.Glob(filepath.Join(shop.cfgs[0].Data, "fills", "part-*"+img.layer().Encoded()+"*"))
+		for _, name := range names {
+			if info, err := os.Stat(name); err == nil {
+				size = max(size, info.Size())
+			}
+		}
+		return size
+	}
+
+	t.Log("a download is no faster than the rate")
+	setLimits(-2*time.Hour, rate)
+	began, before := time.Now(), h.bytes.Load()
+	h.publish("pos/till", "stable", img)
+	shop.await("a part of the layer", func() error {
+		if n := partialSize(); n < 5*rate && !shop.nodes[0].disk.Has(img.layer()) {
+			return fmt.Errorf("%d bytes", n)
+		}
+		return nil
+	})
+	crossed, elapsed := h.bytes.Load()-before, time.Since(began)
+	if t.Logf("%d bytes crossed in %v", crossed, elapsed); crossed > int64(rate*elapsed.Seconds())+unpaced {
+		t.Fatalf("that is more than %d bytes per second", rate)
+	}
+
+	t.Log("a window that closes stops the download")
+	setLimits(2*time.Hour, rate)
+	shop.awaitEdgeState(0, admin.EdgeWaiting)
+	whenClosed := h.bytes.Load()
+	shop.await("the end of the download", func() error {
+		if n := h.sending.Load(); n > 0 {
+			return fmt.Errorf("the centre is sending %d blobs", n)
+		}
+		return nil
+	})
+	h.awaitShop(admin.SiteWaiting, sitelist.ReasonWindow, img)
+	kept := partialSize()
+	if late := h.bytes.Load() - whenClosed; late > unpaced || kept < 5*rate || kept >= size {
+		t.Fatalf("%d bytes crossed after the window closed, and the site keeps %d of %d as a partial file", late, kept, size)
+	}
+
+	t.Log("the download resumes at its byte when the window opens")
+	h.asked.Clear()
+	setLimits(-2*time.Hour, 0)
+	shop.awaitEdgeState(0, admin.EdgeComplete)
+	byteRange, _ := h.asked.Load(img.layer().String())
+	var offset int64
+	if _, err := fmt.Sscanf(fmt.Sprint(byteRange), "bytes=%d-", &offset); err != nil || offset < kept {
+		t.Errorf("the site had %d bytes, and asked for the range %q", kept, byteRange)
+	}
+	t.Logf("%d bytes crossed for a layer of %d, which resumed at %d", h.bytes.Load()-before, size, offset)
+	h.expectLocalPull(shop, "pos/till", "stable", img)
 }
 
 func TestSiteMakesRoomButKeepsItsCurrentImage(t *testing.T) {
