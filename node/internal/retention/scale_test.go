@@ -26,6 +26,8 @@ const (
 	maxCPUPerTag = 100 * time.Microsecond // 10 s for 100,000 tags
 	// maxEntriesPerPush is how many entries of a deletion may be committed while one push waits.
 	maxEntriesPerPush = 10
+	// maxPushTime catches a pass that blocks pushes while it commits nothing, such as during its scan.
+	maxPushTime = time.Second
 )
 
 // TestScale removes nearly all tags of a large repository while a client pushes to it, and then deletes
@@ -54,6 +56,9 @@ func TestScale(t *testing.T) {
 			}
 			if hasLimits && (cpu > time.Duration(tags)*maxCPUPerTag || mostEntries > maxEntriesPerPush) {
 				t.Errorf("want at most %v of CPU, and %d entries", time.Duration(tags)*maxCPUPerTag, maxEntriesPerPush)
+			}
+			if hasLimits && (pushes == 0 || longest > maxPushTime) {
+				t.Errorf("want pushes during the pass, each within %v", maxPushTime)
 			}
 
 			cpu = measureCPU(func() { m.deleteRepository("app") })
