@@ -105,6 +105,8 @@ start_centre() {
   local to from fifo=$work/fifo$centre
   mesh_start
   administer user add root --admin --password-stdin <<<"$password" >/dev/null
+  # The first login changes the metadata. Just after a change, a list of sites waits up to 1 s for the next evaluation of the pins.
+  browse /login -d username=root --data-urlencode "password=$password"
   mkfifo "$fifo.commands" "$fifo.answers"
   "$work/edgescale" "$FLOTILLA_CA" "$password" "$sites" "${public[@]:nodes[0]:3}" <"$fifo.commands" >"$fifo.answers" 2>"$work/sites$centre.log" &
   pid[sites$centre]=$!
@@ -146,10 +148,31 @@ report_idle() {
   cost_row "idle memory, MiB" "$(mean_of idle-memory)" 1228
 }
 
-report_changes() {
+# browse PATH [CURL FLAGS...]: loads a page of the centre into $work/page.html, with the cookies of earlier pages.
+browse() {
+  ask -sSf -H 'Accept: text/html' -b "$work/cookies$centre" -c "$work/cookies$centre" -o "$work/page.html" "${@:2}" "https://${public[nodes[0]]}$1"
+}
+
+# report_page WHAT PATH SELECTED: times a list of sites, which must count that many and show the first 100.
+report_page() {
+  local seconds shown
+  seconds=$(browse "$2" -w '%{time_total}')
+  shown=$(grep -c '<a href="/sites/shop-' "$work/page.html") || true
+  grep -qF "<strong>$3</strong> in all" "$work/page.html" || die "$2 is not a list of $3 sites"
+  ((shown == ($3 < 100 ? $3 : 100))) || die "$2 shows $shown of $3 sites"
+  row "$1, s" "$(calculate "$seconds")" 1
+  row "$1, KiB" "$(calculate "$(wc -c <"$work/page.html") / 1024")" 64
+}
+
+report_lists() {
   local before=$EPOCHREALTIME
   administer edge list >/dev/null
-  row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")"
+  row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")" 1
+  report_page "the page of sites" /sites "$sites"
+  report_page "the page of sites, filtered by name" "/sites?site=shop-*0" $(((sites + 9) / 10)) # the numbers start at 0
+}
+
+report_changes() {
   cost_row "CPU of a change and its reports, s" "$(mean_of change-cpu)"
   row "the slowest of $(count_of change-time) more changes reaches 99 %, s" "$(max_of change-time)" 10
   row "peak memory, MiB" "$(sum_of_nodes status "/^VmHWM/ ? int(\$2 / 1024) : 0")"
@@ -199,6 +222,7 @@ for_all end_idle
 for_reported report_idle
 # The changes follow the idle time, in which a centre stores the first report of each site.
 for ((turn = 0; turn < 10; turn++)); do for_all measure change change; done
+for_reported report_lists
 for_reported report_changes
 for_reported measure_restart
 for_all stop_centre
