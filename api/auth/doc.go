@@ -25,7 +25,7 @@
 //	external_logins.go      a summary of the servers outside the mesh that can let a client in
 //	password.go             password checks with bounded CPU use and uniform timing
 //
-//	trust.go                the issuers whose tokens are the passwords of robots, and their keys
+//	trust.go                the issuers whose tokens are the passwords of robots, their keys, and the matching of claims
 //	trust_login.go          logins with such tokens, and their cache
 //	trust_keys.go           fetching the keys of these issuers
 //	trust_section.go        the section "trust" of the configuration document
